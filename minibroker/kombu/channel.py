@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from ..errors import MiniBrokerError, NotImplementedByBroker
 from ..events import Cancelled, ChannelClosed, Confirmed, Returned
-from ..model.channel.methods import call
+from ..model.method_table import call
 from ..model.queues.entry import Entry
 from ..wire.amqp import spec
 from .values import (

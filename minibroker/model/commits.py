@@ -16,9 +16,9 @@ from .timers import Timers
 
 if TYPE_CHECKING:
     from .channel import Channel
-    from .channel.settling import Settlement
-    from .channel.transaction import Transaction
     from .queues import Entry
+    from .settlement import Settlement
+    from .transaction import Transaction
 
 RECORD = 100
 """Bytes that a message takes besides its body, about."""

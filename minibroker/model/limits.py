@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from ..errors import NotAllowed, PreconditionFailed
 from .parameters import USER_LIMITS
+from .profile import noted
 
 if TYPE_CHECKING:
     from .host import Host
@@ -101,6 +102,15 @@ def check_channel_limits(host: Host, user: str) -> None:
         raise NotAllowed(
             f"number of channels opened for user '{user}' has reached the maximum allowed user "
             f"limit of ({limit})"
+        )
+
+
+def check_size(size: int, most: int) -> None:
+    """Refuse a body of so many bytes where that is more than may be."""
+    if size > most:
+        raise noted(
+            PreconditionFailed(f"message size {size} is larger than configured max size {most}"),
+            lambda other: size <= other.max_message_size,
         )
 
 

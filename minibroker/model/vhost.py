@@ -15,7 +15,6 @@ from weakref import WeakSet
 from ..events import Cancelled
 from ..wire.fields import Table
 from .arguments import QueueDeclaration, QueueSettings, parse_exchange
-from .channel.settling import Unsettled
 from .connection import Connection
 from .counts import queue_counts
 from .dead_letter import DeadLetters
@@ -31,6 +30,7 @@ from .policy import PolicySet
 from .queues import KINDS, BaseQueue, Entry
 from .queues.ledgers import both
 from .routing import Router
+from .settlement import Unsettled
 
 if TYPE_CHECKING:
     from ..server.mqtt.shared import Shared

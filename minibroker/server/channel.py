@@ -11,7 +11,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from ..errors import ChannelInvalid, CommandInvalid
-from ..model.channel.methods import METHODS, call
+from ..model.method_table import METHODS, call
 from ..wire.amqp import spec
 from .outgoing import Confirms
 

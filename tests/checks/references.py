@@ -208,7 +208,7 @@ INTERNAL = {
     "pauses",
     "minibroker.kombu.transport.Transport": "*",
     "minibroker.management.hosting.HostedApp": "closing forked",
-    "minibroker.model.channel.channel.Channel": "access_changed answer begin_commit "
+    "minibroker.model.channel.Channel": "access_changed answer begin_commit "
     "begin_transaction carry_out "
     "choose_path confirms delivered drop_reply_queue dropped end ensure_open finish gets give_back "
     "had_consumers handed_out is_in_memory last_queue last_tag leave may_go_on may_take plain "

@@ -28,7 +28,7 @@ from minibroker.errors import (
 )
 from minibroker.events import Blocked, Cancelled, ChannelClosed, Confirmed, Unblocked
 from minibroker.events import Returned as ReturnedEvent
-from minibroker.model.channel import methods
+from minibroker.model import method_table as methods
 from minibroker.model.queues.entry import Entry
 
 from .. import exceptions

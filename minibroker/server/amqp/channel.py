@@ -6,8 +6,8 @@ import struct
 from typing import TYPE_CHECKING
 
 from ...errors import FrameInvalid, UnexpectedFrame
-from ...model.channel.publishing import check_size
 from ...model.counts import count_size
+from ...model.limits import check_size
 from ...wire.amqp import decode_properties
 from ...wire.amqp.frames import BASIC
 from ...wire.amqp.spec import BasicPublish

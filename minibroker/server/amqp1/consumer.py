@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ...model.channel import credit
+from ...model import credit
 from ...wire.amqp.table import FAILURES
 from ...wire.amqp1.records import Attach, Flow
 from ...wire.amqp1.sections import read

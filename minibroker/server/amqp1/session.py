@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
 from ...errors import AMQPError, ConnectionForced
-from ...model.channel import credit
+from ...model import credit
 from ...wire.amqp1.frames import frame
 from ...wire.amqp1.records import (
     Accepted,

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from ...events import Cancelled, ChannelClosed, Confirmed, Returned
-from ...model.channel.publishing import checked
+from ...model.channel import checked
 from ...model.counts import count_size
 from ...model.message import Message
 from ...model.queues import Entry

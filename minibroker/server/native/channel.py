@@ -6,7 +6,7 @@ from reprlib import Repr
 from typing import TYPE_CHECKING, Any
 
 from ...errors import FrameInvalid, SyntaxInvalid, UnexpectedFrame
-from ...model.channel.publishing import check_size
+from ...model.limits import check_size
 from ...wire.native import LongBody
 from ..channel import ABSOLUTE_MAX, ServerChannel
 

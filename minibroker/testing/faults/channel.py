@@ -10,7 +10,8 @@ from copy import copy
 from typing import TYPE_CHECKING, Any, Literal, cast
 
 from ...events import ChannelClosed, Confirmed, Returned
-from ...model.channel import Channel, credit
+from ...model import credit
+from ...model.channel import Channel
 from ...model.exchanges import DelayedExchange
 from ...model.message import copied
 from ...model.queues import Queue
@@ -23,12 +24,12 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Sequence
 
     from ...model.channel import DeclareOk, GetOk
-    from ...model.channel.settling import Settlement
-    from ...model.channel.transaction import Destinations, Transaction
     from ...model.connection import Connection, Event
     from ...model.message import Message
     from ...model.queues import BaseQueue
     from ...model.queues.consumers import Consumer
+    from ...model.settlement import Settlement
+    from ...model.transaction import Destinations, Transaction
     from .faults import Faults
 
 

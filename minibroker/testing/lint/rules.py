@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 
-from ...model.channel.channel import GENERATED
+from ...model.channel import GENERATED
 from ...model.direct_reply import is_reply_address
 from ...model.explaining import Explanation, explain
 from ...model.explaining.hints import suggestion

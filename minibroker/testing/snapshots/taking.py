@@ -13,12 +13,12 @@ from dataclasses import replace
 from operator import attrgetter
 from typing import TYPE_CHECKING
 
-from ...model.channel.settling import Settlement, groups
 from ...model.exchanges import DelayedExchange, Exchange, ExchangeDeclaration
 from ...model.queues import Queue, QuorumQueue, Stream
 from ...model.queues.paged import Page
 from ...model.queues.quorum import QuorumEntry
 from ...model.queues.ready import TwoLevels
+from ...model.settlement import Settlement, groups
 from .images import (
     BindingImage,
     Deadline,

@@ -28,10 +28,10 @@ if TYPE_CHECKING:
     from ...broker.broker import Broker
     from ...events import Returned
     from ...model.channel import Channel
-    from ...model.channel.settling import Settlement
     from ...model.exchanges import Exchange
     from ...model.message import Message
     from ...model.queues import BaseQueue, Entry
+    from ...model.settlement import Settlement
     from .trail import Trail
 
 WAYS = {

@@ -8,7 +8,7 @@ import pytest
 
 from minibroker.errors import ChannelInvalid, PreconditionFailed, ResourceError
 from minibroker.events import Cancelled, ChannelClosed
-from minibroker.model.channel.timeouts import timeout_of
+from minibroker.model.ack_timeouts import timeout_of
 from minibroker.model.queues import Entry
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker import Broker, ManualClock
-from minibroker.model.channel.credit import grant, has_all, settle
+from minibroker.model.credit import grant, has_all, settle
 from minibroker.model.queues import Entry
 
 if TYPE_CHECKING:

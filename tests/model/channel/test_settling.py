@@ -11,7 +11,7 @@ from minibroker.errors import (
     NotImplementedByBroker,
     PreconditionFailed,
 )
-from minibroker.model.channel.settling import Settlement, groups
+from minibroker.model.settlement import Settlement, groups
 
 from ..told import entries, publish, ready, turns
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from minibroker.model.channel.timeouts import CHECKS, Timeouts
+from minibroker.model.ack_timeouts import CHECKS, Timeouts
 from minibroker.model.timers import Timers
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ import pytest
 
 from minibroker.model.arguments import KINDS
 from minibroker.model.arguments.table import QUEUE_ARGUMENTS
-from minibroker.model.channel.methods import METHODS
+from minibroker.model.method_table import METHODS
 from minibroker.model.profile import get_profile
 from minibroker.server.channel import HANDLERS
 from minibroker.wire.amqp import spec

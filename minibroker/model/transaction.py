@@ -9,14 +9,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple, cast
 
-from ..exchanges import Exchange
-from ..message import Message
-from ..queues import BaseQueue
-from ..routing import HELD
-from .settling import Settlement
+from .exchanges import Exchange
+from .message import Message
+from .queues import BaseQueue
+from .routing import HELD
+from .settlement import Settlement
 
 if TYPE_CHECKING:
-    from ..vhost import VHost
+    from .vhost import VHost
 
 
 class Destinations(NamedTuple):

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import chain, takewhile
 from operator import attrgetter
 from typing import TYPE_CHECKING, NamedTuple
 
-from ...errors import (
+from ..common.advice import warn_user
+from ..errors import (
     AccessRefused,
     AMQPError,
     ChannelInvalid,
@@ -18,32 +19,39 @@ from ...errors import (
     NotImplementedByBroker,
     PreconditionFailed,
 )
-from ...events import Cancelled, ChannelClosed, Confirmed, Returned
-from ...wire.amqp import encode_table, encoded_once
-from ...wire.fields import Table, copy_table
-from ...wire.properties import PLAIN, PSEUDO_QUEUE, Properties
-from ..arguments import QueueDeclaration, parse_consumer, parse_name_prefix
-from ..commits import Commit
-from ..counts import answers
-from ..declare import check_name, plain_name
-from ..direct_reply import ReplyQueue
-from ..exchanges import ExchangeDeclaration
-from ..message import Message
-from ..queues import BaseQueue, Entry
-from ..queues.consumers import Consumer
-from ..queues.entry import new
-from ..queues.quorum import count_consumers
-from ..queues.refusals import check_consumer, check_get, check_reject
-from ..routing import HELD
+from ..events import Cancelled, ChannelClosed, Confirmed, Returned
+from ..wire.amqp import encode_properties, encode_table, encoded_once
+from ..wire.fields import Table, copy_table
+from ..wire.properties import PLAIN, PSEUDO_QUEUE, USUAL_MODES, Properties
 from . import credit
-from .publishing import cannot_be_carried, check_exchange, checked, owned
-from .settling import Settlement, groups
+from .ack_timeouts import Timeouts, timeout_of
+from .arguments import (
+    QueueDeclaration,
+    parse_consumer,
+    parse_expiration,
+    parse_name_prefix,
+    sender_selected,
+)
+from .commits import Commit
+from .counts import answers
+from .declare import check_name, plain_name
+from .direct_reply import ReplyQueue
+from .exchanges import ExchangeDeclaration
+from .limits import check_size
+from .message import MarkedMessage, Message
+from .profile import noted
+from .queues import BaseQueue, Entry
+from .queues.consumers import Consumer
+from .queues.entry import new
+from .queues.quorum import count_consumers
+from .queues.refusals import check_consumer, check_get, check_reject
+from .routing import HELD
+from .settlement import Settlement, groups
 from .shared_limit import SharedLimit
-from .timeouts import Timeouts, timeout_of
 from .transaction import Destinations, Transaction
 
 if TYPE_CHECKING:
-    from ..connection import Connection
+    from .connection import Connection
 
 GENERATED = "amq.gen-"
 """What the names begin with that the broker gives to queues."""
@@ -362,7 +370,7 @@ class Channel:
                 "exchange", destination, source, routing_key, arguments or {}, self.connection
             )
 
-    # -- publishing; what is checked is in `publishing`
+    # -- publishing
 
     def confirm_select(self) -> None:
         """Turn on publisher confirms: every publish from now on is confirmed by an event.
@@ -1196,3 +1204,111 @@ class Channel:
 def _is_kept(queues: tuple[BaseQueue, ...]) -> bool:
     """Whether a queue keeps also what was not published to outlive the broker."""
     return any(queue.place is not None and queue.place.keeps_all for queue in queues)
+
+
+# -- what a publish has to pass, in the order of RabbitMQ's `rabbit_channel`
+
+
+def owned(channel: Channel, properties: Properties) -> Properties:
+    """The properties as one message has them, whatever the program that publishes changes then.
+
+    What AMQP cannot carry goes to `cannot_be_carried`.
+    """
+    headers, is_logged = properties.headers, channel.journal is not None
+    if properties.checked:
+        properties.checked = False  # from here on consumers have the headers
+        if is_logged:
+            encoded_once(properties)
+        return properties
+    if not is_logged and properties.is_plain():
+        if headers:
+            return properties.with_headers(dict(headers))
+        properties.checked = True
+        return properties
+    try:
+        encoded = encode_properties(properties)
+    except (TypeError, ValueError) as error:
+        if not isinstance(headers or {}, Mapping):
+            raise
+        cannot_be_carried(channel, error)
+        return properties.with_headers(headers and dict(headers))
+    if headers:
+        properties = properties.with_headers(copy_table(headers))
+    else:
+        properties.checked = True
+    if is_logged:
+        properties.encoded = encoded
+    return properties
+
+
+def cannot_be_carried(channel: Channel, error: Exception) -> None:
+    """Raise why AMQP cannot carry a value; a warning where nothing has to carry it."""
+    if not channel.is_in_memory:
+        raise error
+    warn_user(f"{error}: only a broker in memory takes that, and no server or log")
+
+
+def checked(
+    channel: Channel, exchange: str, routing_key: str, properties: Properties, body: bytes
+) -> Message:
+    """What is to be published, if it may be."""
+    check_name("routing key", routing_key)
+    check_size(len(body), channel.max_message_size)
+    check_exchange(channel, exchange)
+    profile = channel.vhost.profile
+    if profile.sender_checked_first:
+        _check_topic(channel, exchange, routing_key)
+    if properties.reply_to == PSEUDO_QUEUE:
+        if channel.reply is None:
+            raise PreconditionFailed("fast reply consumer does not exist")
+        properties = properties.replace(reply_to=channel.reply.name)
+    if profile.sender_checked_first:
+        _check_user(channel, properties)
+    message = _inspected(exchange, routing_key, properties, body)
+    if not profile.sender_checked_first:
+        _check_topic(channel, exchange, routing_key)
+        _check_user(channel, properties)
+    mode = properties.delivery_mode
+    if mode not in USUAL_MODES and not profile.delivery_mode_above_2:
+        raise noted(
+            PreconditionFailed(f"invalid message: {{delivery_mode_unknown,{mode}}}"),
+            lambda other: other.delivery_mode_above_2,
+        )
+    return message
+
+
+def check_exchange(channel: Channel, name: str) -> None:
+    """Refuse an exchange that is not there, or to which this channel may not publish."""
+    channel.connection.access.check("write", "exchange", name)
+    if channel.vhost.declarations.exchange(name).internal:
+        raise AccessRefused(
+            f"cannot publish to internal exchange '{name}' in vhost '{channel.vhost.name}'"
+        )
+
+
+def _check_topic(channel: Channel, exchange: str, routing_key: str) -> None:
+    access = channel.connection.access
+    if access.restricted and channel.exchanges[exchange].type == "topic":
+        access.check_topic("write", exchange, routing_key)
+
+
+def _check_user(channel: Channel, properties: Properties) -> None:
+    connection, user = channel.connection, properties.user_id
+    if user not in {None, connection.user} and not connection.impersonates:
+        raise PreconditionFailed(
+            f"user_id property set to '{user}' but authenticated user was '{connection.user}'"
+        )
+
+
+def _inspected(exchange: str, routing_key: str, properties: Properties, body: bytes) -> Message:
+    """The message with what the broker reads out of its properties."""
+    if not properties.inspect:
+        return Message(exchange, routing_key, properties, body)
+    ttl = None if properties.expiration is None else parse_expiration(properties.expiration)
+    headers = properties.headers or {}
+    cc, bcc = sender_selected(headers)
+    if "BCC" in headers:
+        properties = properties.with_headers({n: v for n, v in headers.items() if n != "BCC"})
+    if ttl is None and not cc and not bcc:
+        return Message(exchange, routing_key, properties, body)
+    return MarkedMessage(exchange, routing_key, properties, body, ttl, (*cc, *bcc))

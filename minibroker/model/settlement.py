@@ -11,12 +11,12 @@ from dataclasses import dataclass
 from operator import attrgetter
 from typing import TYPE_CHECKING, cast
 
-from ..queues import Entry
-from ..queues.consumers import Consumer
+from .queues import Entry
+from .queues.consumers import Consumer
 
 if TYPE_CHECKING:
-    from ..vhost import VHost
     from .channel import Channel
+    from .vhost import VHost
 
 _consumer = attrgetter("consumer")
 _queue = attrgetter("queue")

@@ -8,11 +8,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
-from ..message import Message
-from ..queues.consumers import Consumer
-from ..queues.quorum import QuorumQueue
-from ..queues.stream import Stream
-from .settling import Settlement
+from .message import Message
+from .queues.consumers import Consumer
+from .queues.quorum import QuorumQueue
+from .queues.stream import Stream
+from .settlement import Settlement
 
 if TYPE_CHECKING:
     from .channel import Channel

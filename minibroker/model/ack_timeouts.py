@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
-from ..queues import BaseQueue, Entry
-from ..queues.consumers import Consumer
-from ..timers import Timer, Timers
+from .queues import BaseQueue, Entry
+from .queues.consumers import Consumer
+from .timers import Timer, Timers
 
 CHECKS = 30
 """How often a delivery is looked at within its timeout: it may overstay by a thirtieth."""

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from ...errors import NotImplementedByBroker
-from ...wire.amqp import spec
+from ..errors import NotImplementedByBroker
+from ..wire.amqp import spec
 from .channel import Channel
 
 
