@@ -1,0 +1,503 @@
+"""What programs use of a released version works in every later one, wherever it has moved.
+
+`released_interface.txt` lists it. Each name has to be there, take each call that it took, and do
+its work on a broker in memory.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import logging
+import pkgutil
+import re
+from contextlib import ExitStack
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+from functools import cached_property
+from operator import attrgetter
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+import minibroker_client as client
+from minibroker import Broker, ManualClock, Message, Properties, recording
+from minibroker.kombu import serializer
+from minibroker.server import Server
+from minibroker.testing import TestBroker, TestVHost
+from minibroker_client import aio, compression, serialization
+from minibroker_client.bridge import Bridge, BridgeLink
+from minibroker_client.remote import Features
+from minibroker_client.remote.fields import texts_of
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+# Faults are set here and never happen, which a test broker warns of when it is closed.
+pytestmark = pytest.mark.filterwarnings("ignore:faults")
+
+LINE = re.compile(r"(?P<path>[^( ]+)(?:\((?P<parameters>.*)\))?(?: is (?P<bases>.+))?")
+
+
+@dataclass
+class Released:
+    """One line of the list."""
+
+    path: str
+    signature: inspect.Signature | None
+    bases: list[str]
+
+    @classmethod
+    def parse(cls, line: str) -> Released:
+        path, parameters, bases = LINE.fullmatch(line).groups()
+        if parameters is None:
+            return cls(path, None, (bases or "").split())
+        return cls(path, inspect.signature(eval(f"lambda {parameters}: None")), [])
+
+    @property
+    def parameters(self) -> list[inspect.Parameter]:
+        """All but `*args` and `**kwargs`."""
+        every = self.signature.parameters.values()
+        return [each for each in every if each.kind not in (each.VAR_POSITIONAL, each.VAR_KEYWORD)]
+
+    def calls(self, values: dict[str, Any]) -> list[tuple[list[Any], dict[str, Any]]]:
+        """The ways to pass `values`: by keyword, and by position as far as that was allowed."""
+        by_position, by_keyword = [], dict(values)
+        for parameter in self.parameters:
+            if parameter.kind is parameter.KEYWORD_ONLY or parameter.name not in values:
+                break
+            by_position.append(by_keyword.pop(parameter.name))
+        return [([], values), (by_position, by_keyword)]
+
+
+LINES = Path(__file__).with_name("released_interface.txt").read_text(encoding="utf-8").splitlines()
+RELEASED = [Released.parse(line) for line in LINES if line and not line.startswith("#")]
+
+
+class Objects(ExitStack):
+    """What the list calls `<name>`: the objects that a program is handed, each made when needed.
+
+    The broker has the exchanges "orders" and "copies", the queue "jobs" with ten messages, the
+    virtual host "shop", the user "guest" and a policy. One message was dead-lettered.
+    """
+
+    def find(self, path: str) -> Any:
+        if path.startswith("<"):
+            return attrgetter(path[1:].replace(">", ""))(self)
+        return pkgutil.resolve_name(path)
+
+    def filled(self, broker: Broker) -> Any:
+        self.enter_context(broker)
+        broker.add_vhost("shop")
+        broker.add_user("guest", password="guest")
+        broker.set_permissions("guest")
+        broker.set_policy("short", "^till", {"max-length": 1000})
+        channel = broker.connect().channel()
+        channel.declare_exchange("orders", durable=False)
+        channel.declare_exchange("copies", durable=False)
+        channel.declare_queue("jobs")
+        for _ in range(10):
+            channel.publish("", "jobs", b"sweep", Properties(message_id="A1", reply_to="back"))
+        channel.declare_queue("codes", arguments={"x-dead-letter-exchange": "copies"})
+        channel.publish("", "codes", b"1234")
+        channel.reject(channel.get("codes").entry.tag, requeue=False)
+        return broker
+
+    def result_of(self, returned: Any) -> Any:
+        """What a call gives, once it is awaited where it has to be."""
+
+        async def wait() -> Any:
+            return await returned
+
+        return self.loop.run(wait()) if inspect.isawaitable(returned) else returned
+
+    loop = cached_property(lambda self: self.enter_context(asyncio.Runner()))
+
+    # -- the broker
+
+    clock = cached_property(lambda _: ManualClock())
+    broker = cached_property(lambda self: self.filled(Broker(clock=self.clock)))
+    server = cached_property(lambda self: self.broker.listen(port=0))
+    connection = cached_property(lambda self: self.broker.connect())
+    declared = cached_property(lambda self: self.connection.channel().declare_queue("jobs"))
+    fetched = cached_property(lambda self: self.connection.channel().get("jobs"))
+    consumer = cached_property(lambda self: self.entry.consumer)
+    message = cached_property(lambda self: self.entry.message)
+    properties = cached_property(lambda _: Properties(message_id="A1"))
+
+    @cached_property
+    def channel(self) -> Any:
+        """It holds delivery 1, and has the consumer "worker"."""
+        channel = self.connection.channel()
+        channel.qos(1)
+        channel.consume("jobs", tag="worker")
+        return channel
+
+    @cached_property
+    def entry(self) -> Any:
+        return self.channel.connection.drain(timeout=0)
+
+    # -- the test kit
+
+    test_broker = cached_property(lambda self: self.filled(TestBroker()))
+    test_vhost = cached_property(lambda self: TestVHost(self.test_broker, "/"))
+    faults = cached_property(lambda self: self.test_broker.faults)
+    fault = cached_property(lambda self: self.faults.on("publish"))
+    saved = cached_property(lambda self: self.test_broker.save())
+    fault_now = cached_property(lambda self: self.faults.now())
+    explanation = cached_property(lambda self: self.test_broker.explain("", "jobs"))
+    journey = cached_property(lambda self: self.test_broker.journey("A1"))
+    finding = cached_property(lambda self: self.test_broker.lint()[0])
+    published = cached_property(lambda self: self.test_broker.published()[0])
+    queued = cached_property(lambda self: self.test_broker.messages("jobs")[0])
+
+    @cached_property
+    def case(self) -> Any:
+        cases = []
+        self.fault.call(cases.append)
+        self.test_broker.connect().channel().publish("", "jobs", b"sweep")
+        return cases[0]
+
+    # -- recording
+
+    topology = cached_property(lambda _: recording.Topology())
+    event = cached_property(lambda _: recording.events.Unblocked(1, 0, "server", 0.0, "/"))
+
+    @cached_property
+    def proxy(self) -> Any:
+        return self.enter_context(recording.HostedProxy(self.server.url, ignore))
+
+    @cached_property
+    def writer(self) -> Any:
+        return self.enter_context(
+            recording.TraceWriter("monday.trace", recording.Header(), overwrite=True)
+        )
+
+    @cached_property
+    def trace(self) -> Any:
+        self.writer.flush()
+        return recording.read_trace("monday.trace")
+
+    # -- the client
+
+    client = cached_property(lambda self: self.enter_context(client.Connection(self.broker)))
+    exchange = cached_property(lambda self: client.Exchange("orders", durable=False)(self.client))
+    producer = cached_property(lambda self: self.client.Producer(routing_key="jobs"))
+    client_consumer = cached_property(lambda self: self.client.Consumer(self.queue))
+    client_message = cached_property(lambda self: self.queue.get())
+    binding = cached_property(lambda self: client.binding(self.exchange, "jobs"))
+    pool = cached_property(lambda self: self.client.Pool(2))
+    pooled = cached_property(lambda self: self.pool.acquire())
+    compression = cached_property(lambda _: compression.CompressionRegistry())
+    health = cached_property(lambda self: self.bridge.health()["up"])
+
+    @cached_property
+    def client_channel(self) -> Any:
+        """It holds delivery 1, and has the consumer "worker"."""
+        channel = self.client.channel()
+        channel.qos(1)
+        channel.consume("jobs", ignore, tag="worker")
+        self.client.drain_events(timeout=0)
+        return channel
+
+    @cached_property
+    def queue(self) -> Any:
+        return client.Queue("jobs", self.exchange, "jobs", durable=False)(self.client)
+
+    @cached_property
+    def simple(self) -> Any:
+        simple = self.client.SimpleQueue("simple")
+        simple.put("sweep")
+        return simple
+
+    @cached_property
+    def serialization(self) -> Any:
+        registry = serialization.SerializerRegistry()
+        registry.register("text", str, str, "text/plain")
+        return registry
+
+    @cached_property
+    def bridge(self) -> Any:
+        link = BridgeLink(
+            name="up", source="memory://a", queue="q", target="memory://b", exchange=""
+        )
+        bridge = Bridge(link)
+        self.callback(bridge.stop)
+        return bridge
+
+    # -- the client for asyncio
+
+    aio_queue = cached_property(lambda self: self.result_of(self.aio_channel.declare_queue("jobs")))
+    aio_producer = cached_property(lambda self: self.result_of(self.aio.producer("", "jobs")))
+
+    @cached_property
+    def aio(self) -> Any:
+        connection = self.result_of(aio.connect(self.broker))
+        self.callback(lambda: self.result_of(connection.close()))
+        return connection
+
+    @cached_property
+    def aio_channel(self) -> Any:
+        """It holds delivery 1."""
+        channel = self.result_of(self.aio.channel(confirm=False))
+        self.result_of(channel.get("jobs"))
+        return channel
+
+
+def ignore(*_: object, **__: object) -> None:
+    """A callback that does nothing."""
+
+
+@pytest.fixture
+def objects(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Objects]:
+    monkeypatch.chdir(tmp_path)
+    with Objects() as objects:
+        yield objects
+
+
+def test_each_name_is_where_it_was(objects: Objects) -> None:
+    missing = []
+    for released in RELEASED:
+        try:
+            objects.find(released.path)
+        except (ImportError, AttributeError) as error:
+            missing.append(f"{released.path}: {error}")
+    assert missing == []
+
+
+def test_each_error_is_caught_by_what_caught_it(objects: Objects) -> None:
+    escaping = [
+        f"{released.path} is no {base}"
+        for released in RELEASED
+        for base in released.bases
+        if base not in [each.__name__ for each in objects.find(released.path).__mro__]
+    ]
+    assert escaping == []
+
+
+def changes(released: Released, today: inspect.Signature) -> Iterator[str]:
+    """Where a call that the release took is refused today, or means something else."""
+    everything = {each.name: each.name for each in released.parameters}
+    required = {each.name: each.name for each in released.parameters if each.default is each.empty}
+    for args, kwargs in released.calls(required) + released.calls(everything):
+        try:
+            bound = today.bind(*args, **kwargs)
+        except TypeError as error:
+            yield str(error)
+            continue
+        for name, value in bound.arguments.items():
+            if isinstance(value, str) and value != name:
+                yield f"{name} has the place of {value}"
+    for name, was in released.signature.parameters.items():
+        now = today.parameters.get(name)
+        if now is not None and was.default not in (was.empty, ..., now.default):
+            yield f"{name} is {now.default!r} by default, not {was.default!r}"
+
+
+SETTINGS = "minibroker.server:ServerSettings"
+
+
+@pytest.mark.xfail(strict=True, reason="anonymous_user has taken the place of refusal_delay")
+def test_server_settings_take_the_calls_that_they_took(objects: Objects) -> None:
+    (released,) = [each for each in RELEASED if each.path == SETTINGS]
+    assert list(changes(released, inspect.signature(objects.find(SETTINGS)))) == []
+
+
+def test_each_function_takes_the_calls_that_it_took(objects: Objects) -> None:
+    changed = {
+        f"{released.path}: {change}"
+        for released in RELEASED
+        if released.signature is not None and released.path != SETTINGS
+        for change in changes(released, inspect.signature(objects.find(released.path)))
+    }
+    assert not changed, "\n".join(sorted(changed))
+
+
+# -- calling them
+
+# What a required parameter is given, by its name. "<name>" is one of the `Objects`.
+ARGUMENTS: dict[str, Any] = {
+    "body": b"sweep",
+    "broker": "<broker>",
+    "callback": ignore,
+    "channel": "<client_channel>",
+    "code": 406,
+    "conn": "<client>",
+    "connection": "<client>",
+    "consumer": "<client_consumer>",
+    "consumer_tag": "worker",
+    "content_encoding": "utf-8",
+    "content_type": "text/plain",
+    "count": 2,
+    "data": "sweep",
+    "decoder": str,
+    "definition": {"max-length": 1000},
+    "destination": "copies",
+    "duration": "5s",
+    "encoder": str,
+    "entity": "<queue>",
+    "errors": (OSError,),
+    "event": "<event>",
+    "events": [],
+    "exchange": "orders",
+    "fun": ignore,
+    "function": ignore,
+    "kind": "publish",
+    "listener": ignore,
+    "logger": logging.getLogger(__name__),
+    "message": "<message>",
+    "message_id": "A1",
+    "name": "jobs",
+    "password": "a long one",
+    "pattern": "^till",
+    "prefetch_count": 10,
+    "properties": Properties(),
+    "queue": "jobs",
+    "routing_key": "jobs",
+    "source": "orders",
+    "tag": 1,
+    "upstream_url": "<server>.url",
+    "user": "guest",
+}
+MESSAGE = Message("", "jobs", Properties(), b"sweep")
+# Other arguments, also optional ones, by a pattern of the path.
+ARGUMENTS_OF: dict[str, dict[str, Any]] = {
+    "*.cancel": {"tag": "worker"},
+    "*.declare_exchange": {"name": "orders"},
+    "*.delete_exchange": {"name": "orders"},
+    "*.add_vhost": {"name": "another"},
+    "*.delete_vhost": {"name": "shop"},
+    "*.delete_policy": {"name": "short"},
+    "*.delete_user": {"name": "guest"},
+    "*.change_password": {"name": "guest"},
+    "*.listen": {"port": 0},
+    "*.assert_not_published": {"routing_key": "elsewhere"},
+    "*.SimpleQueue": {"name": "simple"},
+    "*.SimpleBuffer": {"name": "simple"},
+    "*:Simple*": {"name": "simple"},
+    "*Permissions": {"configure": "^$", "write": ".*", "read": ".*"},
+    "<connection>.drain": {"timeout": 0},
+    "<test_broker>.restore": {"snapshot": "<saved>"},
+    "<faults>.after": {"publish": 3},
+    "<faults>.randomly": {"chance": 0.1, "seed": 7},
+    "<faults>.split_writes": {"size": 1},
+    "<client>.drain_events": {"timeout": 0},
+    "<client>.ensure": {"obj": "<producer>"},
+    "<client>.revive": {"new_channel": "<client_channel>"},
+    "<client>.supports_exchange_type": {"exchange_type": "topic"},
+    "<client>.switch": {"conn_str": "memory://"},
+    "<exchange>.bind_to": {"exchange": "copies"},
+    "<exchange>.unbind_from": {"source": "copies"},
+    "<exchange>.publish": {"message": "sweep"},
+    "<queue>.*_from": {"exchange": "orders"},
+    "<queue>.bind_to": {"exchange": "orders"},
+    "<queue>.consume": {"callback": ignore},
+    "<queue>.from_dict": {"queue": "jobs"},
+    "<client_consumer>.add_queue": {"queue": "<queue>"},
+    "<client_consumer>.flow": {"active": True},
+    "<client_consumer>.receive": {"message": "<client_message>"},
+    "<simple>.put": {"message": "sweep"},
+    "<pool>.resize": {"limit": 5},
+    "<pool>.re[lp]*": {"resource": "<pooled>"},
+    "<compression>.*": {"encoder": bytes, "decoder": bytes},
+    "<serialization>.*": {"name": "text"},
+    "minibroker.recording:paced": {"messages": [], "speed": 1, "now": float, "wait": ignore},
+    "minibroker.recording:TraceWriter": {
+        "path": "new.trace",
+        "header": recording.Header(),
+        "overwrite": True,
+    },
+    "minibroker.recording:read_trace": {"path": "monday.trace"},
+    "minibroker.kombu.serializer:encode": {"value": {"order": 7}},
+    "minibroker.kombu.serializer:decode": {"data": serializer.encode({"order": 7})},
+    "minibroker.testing:TestVHost": {"broker": "<test_broker>", "name": "shop"},
+    "minibroker_client*:parse_url": {"url": "amqp://localhost/"},
+    "minibroker_client.aio:connect": {"hostname": "<broker>"},
+    "minibroker_client.bridge:BridgeLink": {"source": "memory://a", "target": "memory://b"},
+    "minibroker_client.compression:compress": {"content_type": "zlib"},
+    "minibroker_client.compression:get_*": {"t": "zlib"},
+    "minibroker_client.compression:decompress": {
+        "body": compression.compress(b"sweep", "zlib")[0],
+        "content_type": "zlib",
+    },
+    "minibroker_client.common:QoS": {"initial_value": 10},
+    "minibroker_client.common:insured": {"pool": "<pool>", "args": (), "kwargs": {}},
+    "minibroker_client.common:itermessages": {"queue": "<queue>"},
+    "minibroker_client.common:send_reply": {"req": "<client_message>", "producer": "<producer>"},
+    "minibroker_client.entity:maybe_delivery_mode": {"mode": "persistent"},
+    "minibroker_client.remote:RemoteTransport": {"features": Features()},
+    "minibroker_client.remote.fields:message_of": {"fields": texts_of(MESSAGE)},
+    "minibroker_client.serialization:prepare_accept_content": {"content_types": ["json"]},
+}
+# What has to be done before a call, by a pattern of the path.
+BEFORE: dict[str, Any] = {
+    "<channel>.tx_[cr]*": lambda objects: objects.channel.tx_select(),
+    "<client_channel>.tx_[cr]*": lambda objects: objects.client_channel.tx_select(),
+    "<aio_channel>.tx_[cr]*": lambda objects: objects.result_of(objects.aio_channel.tx_select()),
+    "<connection>.drain": lambda objects: objects.channel,
+    "<client>.drain_events": lambda objects: objects.client_channel.ack(1),
+    "<client_consumer>.receive": lambda objects: objects.client_consumer.register_callback(ignore),
+    "minibroker.recording:read_trace": lambda objects: objects.trace,
+    "<test_broker>.restart": lambda objects: objects.test_broker.kill(),
+    "<fault>.lose_ack": lambda objects: setattr(objects, "fault", objects.faults.on("ack")),
+    "<fault>.out_of_order": lambda objects: setattr(objects, "fault", objects.faults.on("requeue")),
+}
+# What a broker in memory is not enough for, or what would change the whole process.
+NOT_CALLED = [
+    "<broker>.snapshot",  # needs a log
+    "<fault_now>.half_open",  # needs a socket
+    "minibroker_client.bridge:Bridge",  # takes no named parameter; `Objects.bridge` calls it
+    "minibroker.server.tls:*",  # need certificates
+    "minibroker.testing.celery:follow_clock",  # needs Celery
+    "minibroker_client*:register*",
+    "minibroker_client*:unregister",
+    "minibroker_client*able_insecure_serializers",
+    "minibroker_client.pools:set_limit",
+    "minibroker_client.mixins:ConsumerMixin.*",  # for subclasses to override
+]
+
+
+def matching(table: dict[str, Any], path: str) -> list[Any]:
+    return [value for pattern, value in table.items() if fnmatchcase(path, pattern)]
+
+
+def arguments_for(released: Released, objects: Objects) -> dict[str, Any]:
+    """The examples above, and the released default for every other parameter."""
+    special = {}
+    for arguments in matching(ARGUMENTS_OF, released.path):
+        special |= arguments
+    values = {}
+    for parameter in released.parameters:
+        name = parameter.name
+        if name in special or parameter.default is parameter.empty:
+            # A record takes anything: its fields are given their own names.
+            value = (ARGUMENTS | special).get(name, name)
+            is_object = isinstance(value, str) and value.startswith("<")
+            values[name] = objects.find(value) if is_object else value
+        elif parameter.default is not ...:
+            values[name] = parameter.default
+    return values
+
+
+# What a call may return that has to be closed.
+OPENED = (Broker, Server, aio.Connection, recording.HostedProxy, recording.TraceWriter)
+CALLED = [
+    released
+    for released in RELEASED
+    if released.signature is not None
+    and not any(fnmatchcase(released.path, pattern) for pattern in NOT_CALLED)
+]
+
+
+@pytest.mark.usefixtures("objects")
+@pytest.mark.parametrize("released", CALLED, ids=attrgetter("path"))
+def test_each_function_works_with_its_released_arguments(released: Released) -> None:
+    for way in (0, 1):
+        with Objects() as objects:
+            for prepare in matching(BEFORE, released.path):
+                prepare(objects)
+            args, kwargs = released.calls(arguments_for(released, objects))[way]
+            result = objects.result_of(objects.find(released.path)(*args, **kwargs))
+            if isinstance(result, OPENED):
+                objects.result_of(result.close())
