@@ -1,8 +1,8 @@
 """The server's side of AMQP 1.0, without sockets: bytes in, bytes out.
 
-`connection` reads frames, `handshake` is all before a session. A `session` has links: `publisher`
-those on which messages come, `consumer` those on which they leave, `management` those that declare
-and bind; `filters` are those of streams. `conversion` is between messages of AMQP 1.0 and 0-9-1.
+A `connection` logs in and has sessions; a `session` has links, which `attaching` makes. Messages
+come on a `publisher` link and leave on a `consumer` link; `management` links declare and bind.
+`filters` choose messages of streams, and `conversion` translates between AMQP 1.0 and 0-9-1.
 Source: AMQP 1.0, and RabbitMQ documentation, "AMQP 1.0".
 """
 

@@ -22,8 +22,7 @@ class Place(NamedTuple):
     routing_key: str
 
 
-def name_of(encoded: str) -> str:
-    """A name in an address. Raises Refusal."""
+def _unquoted(encoded: str) -> str:
     try:
         return unquote_to_bytes(encoded).decode()
     except UnicodeDecodeError:
@@ -35,7 +34,7 @@ def queue_in(address: object) -> str:
     if isinstance(address, str) and address.startswith(QUEUES):
         name = address[len(QUEUES) :]
         if name and "/" not in name:
-            return name_of(name)
+            return _unquoted(name)
     raise Refusal(
         INVALID_FIELD, f"bad address {address!r:.300}: a source is {QUEUES}NAME, percent-encoded"
     )
@@ -45,9 +44,9 @@ def place_in(address: str) -> Place:
     """Where an address leads that messages are sent to. Raises Refusal."""
     if address.startswith(EXCHANGES):
         name, *keys = address[len(EXCHANGES) :].split("/")
-        exchange = name_of(name)
+        exchange = _unquoted(name)
         if exchange not in {"", "amq.default"} and len(keys) < 2:
-            return Place(exchange, name_of(keys[0]) if keys else "")
+            return Place(exchange, _unquoted(keys[0]) if keys else "")
     elif address.startswith(QUEUES):
         return Place("", queue_in(address))
     raise Refusal(

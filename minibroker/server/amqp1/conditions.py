@@ -7,71 +7,51 @@ from __future__ import annotations
 
 from typing import Any
 
-from ...errors import (
-    AccessRefused,
-    AMQPError,
-    ChannelInvalid,
-    ConnectionForced,
-    FrameInvalid,
-    NotAllowed,
-    NotFound,
-    NotImplementedByBroker,
-    PreconditionFailed,
-    ResourceLocked,
-    SyntaxInvalid,
-    UnexpectedFrame,
-)
+from ... import errors
 from ...wire.amqp1.records import Error
 
-DECODE_ERROR = "amqp:decode-error"
 INTERNAL_ERROR = "amqp:internal-error"
 INVALID_FIELD = "amqp:invalid-field"
 NOT_ALLOWED = "amqp:not-allowed"
 NOT_IMPLEMENTED = "amqp:not-implemented"
 PRECONDITION_FAILED = "amqp:precondition-failed"
-RESOURCE_DELETED = "amqp:resource-deleted"
-FRAMING_ERROR = "amqp:connection:framing-error"
-UNATTACHED_HANDLE = "amqp:session:unattached-handle"
-HANDLE_IN_USE = "amqp:session:handle-in-use"
-MESSAGE_SIZE_EXCEEDED = "amqp:link:message-size-exceeded"
-TRANSFER_LIMIT_EXCEEDED = "amqp:link:transfer-limit-exceeded"
 
-CONDITIONS: dict[type[AMQPError], str] = {
-    AccessRefused: "amqp:unauthorized-access",
-    ChannelInvalid: "amqp:illegal-state",
-    ConnectionForced: INTERNAL_ERROR,
-    FrameInvalid: FRAMING_ERROR,
-    NotAllowed: NOT_ALLOWED,
-    NotFound: "amqp:not-found",
-    NotImplementedByBroker: NOT_IMPLEMENTED,
-    PreconditionFailed: PRECONDITION_FAILED,
-    ResourceLocked: "amqp:resource-locked",
-    SyntaxInvalid: DECODE_ERROR,
-    UnexpectedFrame: "amqp:illegal-state",
+CONDITIONS: dict[type, str] = {
+    errors.AccessRefused: "amqp:unauthorized-access",
+    errors.ChannelInvalid: "amqp:illegal-state",
+    errors.FrameInvalid: "amqp:connection:framing-error",
+    errors.NotAllowed: NOT_ALLOWED,
+    errors.NotFound: "amqp:not-found",
+    errors.NotImplementedByBroker: NOT_IMPLEMENTED,
+    errors.PreconditionFailed: PRECONDITION_FAILED,
+    errors.ResourceLocked: "amqp:resource-locked",
+    errors.SyntaxInvalid: "amqp:decode-error",
+    errors.UnexpectedFrame: "amqp:illegal-state",
 }
 """By what the model raises; all else is an internal error."""
 
 
-class Refusal(Exception):
-    """Something is refused, with a condition that AMQP 0-9-1 has no code for."""
+class Refusal(errors.FrameInvalid):
+    """A frame is refused with a condition that AMQP 0-9-1 has no reply code for."""
 
-    info: dict[str, Any] | None = None
-    """What the client is told besides."""
-
-    def __init__(self, condition: str, text: str) -> None:
+    def __init__(self, condition: str, text: str, info: dict[str, Any] | None = None) -> None:
         super().__init__(text)
         self.condition = condition
+        self.info = info
+        """What the client is told besides."""
 
 
-class SessionRefusal(Refusal):
-    """The same, and with the link the whole session ends."""
+def too_large(size: int, most: int) -> Refusal:
+    """The refusal of a message of `size` bytes."""
+    text = f"message size ({size} bytes) > maximum message size ({most} bytes)"
+    return Refusal("amqp:link:message-size-exceeded", text)
 
 
-def told(error: AMQPError | Refusal) -> Error:
+def error_record(error: errors.AMQPError) -> Error:
     """What a client is told of an error."""
     if isinstance(error, Refusal):
         return Error(error.condition, str(error), error.info)
-    kinds = (kind for kind in type(error).__mro__ if kind in CONDITIONS)
-    condition = next((CONDITIONS[kind] for kind in kinds), INTERNAL_ERROR)
-    text = f"Connection forced: {error}" if isinstance(error, ConnectionForced) else str(error)
-    return Error(condition, text)
+    if isinstance(error, errors.ConnectionForced):
+        return Error(INTERNAL_ERROR, f"Connection forced: {error}")
+    conditions = (CONDITIONS[kind] for kind in type(error).__mro__ if kind in CONDITIONS)
+    return Error(next(conditions, INTERNAL_ERROR), str(error))

@@ -1,55 +1,96 @@
-"""One client's connection in AMQP 1.0: frames in, frames out. No socket, no clock, no thread."""
+"""One client's connection in AMQP 1.0: greeting, login, `open`, and the frames of its sessions.
+
+Source: AMQP 1.0 part 2, 2.2 and 2.4, part 5, 5.3; RabbitMQ's `rabbit_amqp_reader`.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any
 
-from ...errors import AMQPError, FrameInvalid, UnexpectedFrame
-from ...events import Blocked, Cancelled, ChannelClosed, Confirmed, Returned, Unblocked
+from ...errors import AMQPError, CommandInvalid, ConnectionForced, FrameInvalid, UnexpectedFrame
+from ...events import Blocked, Cancelled, ChannelClosed, Confirmed, Returned
 from ...model.queues import Entry
-from ...wire.amqp1.frames import AMQP, HEARTBEAT, SASL, Frame, frame, read
-from ...wire.amqp1.records import Begin, Close, Record, Transfer, decoded, transfer_in
-from ..connection import CLOSED, CLOSING, OPEN, STARTING, ServerConnection
-from . import handshake
-from .conditions import Refusal, told
+from ...wire.amqp.constants import PROTOCOL_HEADER
+from ...wire.amqp1 import frames, records
+from ...wire.amqp1.frames import AMQP, SASL, SMALLEST_MAX, Frame
+from ...wire.amqp1.records import Close, End, Open, Record, Transfer, decoded, transfer_in
+from ...wire.amqp1.values import Array, Symbol
+from ..amqp.handshake import server_properties
+from ..connection import (
+    CLOSED,
+    CLOSING,
+    GREETING,
+    OPEN,
+    OPENING,
+    STARTING,
+    TUNING,
+    ServerConnection,
+)
+from ..sasl import LoginRefused, authenticate, mechanisms
+from .attaching import attach
+from .conditions import NOT_ALLOWED, Refusal, error_record
+from .conversion import to_field
+from .management import NODE
 from .session import Session
 
 LARGEST_FRAME = 1 << 20
 """Bytes of a frame where the settings have no limit: a larger message comes in several."""
 TRANSFER = bytes((0, 0x53, Transfer.code))
 """What the body of a frame with a message begins with."""
+SESSIONS = 64
+"""Sessions that a connection may have at one time (RabbitMQ's `session_max_per_connection`)."""
+CAPABILITIES = ("LINK_PAIR_V1_0", "ANONYMOUS-RELAY")
+VHOST = "vhost:"
+LOGGED_IN, WRONG_LOGIN = 0, 1
+LARGEST_IDLE = 0xFFFF
+AWAITING_HEADER = {GREETING, TUNING}
+"""The states in which a protocol header is due, and no frame: before the login, and after it."""
+
+_SESSION_RECORDS: dict[type[Record], Callable[[Session, Any], None]] = {
+    records.Attach: attach,
+    records.Detach: Session.on_detach,
+    records.Disposition: Session.on_disposition,
+    records.Flow: Session.on_flow,
+}
+"""What a client may send in a session, beside messages and `end`."""
+_SESSION_EVENTS: dict[type, Callable[[Session, Any], None]] = {
+    Cancelled: Session.cancelled,
+    ChannelClosed: lambda session, event: session.end(event.error),
+    Confirmed: Session.confirmed,
+    Returned: Session.returned,
+}
+"""What the model tells a session, beside deliveries."""
 
 
 class AMQP1Connection(ServerConnection):
-    """See the module. Thread-safe as far as the broker's lock goes."""
+    """Frames in, frames out: no socket, no clock, no thread. Guarded by the broker's lock."""
 
     protocol: str = "AMQP 1-0"
 
     def begin(self) -> None:
-        """See the base."""
+        """Set up what only this protocol has."""
         self.peer.protocol = "amqp10"
         self.sessions: dict[int, Session] = {}
         """By the number of their channel, which is the same in both directions."""
-        self.most = self.settings.frame_max or LARGEST_FRAME
+        self._largest_frame = self.settings.frame_max or LARGEST_FRAME
         """Bytes of a frame that may come; `frame_max` are those that the client takes."""
-        self.anonymous = self.settings.anonymous_user
-        self.opened = False
+        self._opened = False
         """Whether the client has heard `open`."""
         self._rest = b""
 
     # -- in
 
     def consume(self, data: bytes) -> None:
-        """See the base."""
+        """Handle bytes, from where the last ones ended."""
         data, self._rest, at = self._rest + data, b"", 0
         try:
             while self.state is not CLOSED:
-                if self.state in handshake.GREETED:
+                if self.state in AWAITING_HEADER:
                     if len(data) - at < 8:
                         break
                     at += 8
-                    handshake.greet(self, data[at - 8 : at])
+                    self._greet(data[at - 8 : at])
                     continue
                 found, after = self._next(data, at)
                 if found is None:
@@ -64,15 +105,13 @@ class AMQP1Connection(ServerConnection):
                     return
         except AMQPError as error:
             self.fail(error)
-        except Refusal as refusal:
-            self.refuse(refusal)
         if self.state is not CLOSED:
             self._rest = data[at:]
 
     def _next(self, data: bytes, at: int) -> tuple[Frame | None, int]:
         """The next frame. Where none begins, the client hears so, and nothing more is read."""
         try:
-            return read(data, at, self.most)
+            return frames.read(data, at, self._largest_frame)
         except FrameInvalid as error:
             self.fail(error)
             self.hang_up("")
@@ -89,111 +128,179 @@ class AMQP1Connection(ServerConnection):
             self._close()
         elif self.state is OPEN:
             self._in_session(found.channel, record, found.body[end:])
+        elif self.state is STARTING and isinstance(record, records.SaslInit):
+            self._log_in(record)
+        elif self.state is OPENING and isinstance(record, Open):
+            self._open(record)
         elif self.state is not CLOSING:
-            handshake.take(self, record)
+            name = type(record).__name__.lower()
+            raise UnexpectedFrame(f"unexpected {name} in connection state {self.state.value}")
+
+    def clear(self) -> None:
+        """Forget the frame that has begun."""
+        self._rest = b""
+
+    # -- the handshake
+
+    def _greet(self, header: bytes) -> None:
+        """A protocol header says what is spoken next: first SASL, then AMQP 1.0."""
+        if self.state is TUNING and header == frames.GREETING:
+            self.write(frames.GREETING)
+            self.state = OPENING
+        elif self.state is TUNING:
+            self.hang_up(f"{header!r} behind the login")
+        elif not self.broker.profile.prefers_amqp_1:
+            self.write(PROTOCOL_HEADER)
+            self.hang_up(f"it speaks AMQP 1.0: {header!r}")
+        elif header != frames.SASL_GREETING:
+            self.write(frames.SASL_GREETING)
+            self.hang_up(f"it speaks AMQP 1.0 and does not log in: {header!r}")
+        else:
+            self.write(frames.SASL_GREETING)
+            offered = mechanisms(self.peer, self.settings.anonymous_user).split()
+            names = Array(Symbol(each) for each in offered if each != "AMQPLAIN")
+            self._say(records.SaslMechanisms(names), SASL)
+            self.state = STARTING
+
+    def _log_in(self, init: records.SaslInit) -> None:
+        mechanism, response = init.mechanism or "", init.initial_response or b""
+        anonymous = self.settings.anonymous_user
+        try:
+            self.user = authenticate(mechanism, response, self.broker.users, self.peer, anonymous)
+        except LoginRefused as error:
+            self._refuse_login(error.user, error.reason)
+        except CommandInvalid as error:
+            self._refuse_login("", str(error))
+        else:
+            self._say(records.SaslOutcome(LOGGED_IN), SASL)
+            self.state = TUNING
+
+    def _refuse_login(self, user: str, reason: str) -> None:
+        self.outlet.told("login refused", user=user, reason=reason)
+        self._say(records.SaslOutcome(WRONG_LOGIN), SASL)
+        self.hang_up("")
+
+    def _open(self, asked: Open) -> None:
+        most, idle = asked.max_frame_size, asked.idle_time_out or 0
+        if most is not None and most < SMALLEST_MAX:
+            text = f"max_frame_size ({most}) < minimum maximum frame size ({SMALLEST_MAX})"
+            raise Refusal("amqp:frame-size-too-small", text)
+        if 0 < idle < 1000:
+            text = f"idle-time-out ({idle} ms) < minimum idle-time-out (1000 ms)"
+            raise Refusal(NOT_ALLOWED, text)
+        said = {str(key): to_field(value) for key, value in (asked.properties or {}).items()}
+        self.client_properties = {"connection_name": asked.container_id or "", **said}
+        host = asked.hostname or ""
+        self.attach(host.removeprefix(VHOST) if host.startswith(VHOST) else "/")
+        self.frame_max = int(most or 0)
+        highest = (
+            SESSIONS - 1 if asked.channel_max is None else min(asked.channel_max, SESSIONS - 1)
+        )
+        self.channel_max = highest + 1
+        interval = min(idle // 1000 or LARGEST_IDLE, self.settings.heartbeat or LARGEST_IDLE)
+        interval = 0 if interval == LARGEST_IDLE else interval
+        self.heartbeats.start(self.now(), interval)
+        self.state = OPEN
+        self._say_open(highest, interval * 1000)
+
+    def _say_open(self, highest_channel: int, idle: int) -> None:
+        properties = server_properties(self.broker.profile).items()
+        answer = Open(
+            container_id=NODE,
+            max_frame_size=self._largest_frame,
+            channel_max=highest_channel,
+            idle_time_out=idle or None,
+            offered_capabilities=Array(map(Symbol, CAPABILITIES)),
+            properties={Symbol(name): each for name, each in properties if isinstance(each, str)},
+        )
+        self._opened = True
+        self._say(answer)
+
+    # -- sessions
 
     def _in_session(self, number: int, record: Record, payload: bytes) -> None:
         session = self.sessions.get(number)
-        if session is not None:
-            session.take(record, payload)
-        elif not isinstance(record, Begin):
+        if session is None:
+            self._begin_session(number, record)
+        elif isinstance(record, End):
+            session.on_end()
+            del self.sessions[number]
+        elif not session.ended:
+            try:
+                if isinstance(record, Transfer):
+                    session.on_transfer(record, payload)
+                elif type(record) in _SESSION_RECORDS:
+                    _SESSION_RECORDS[type(record)](session, record)
+                else:
+                    raise Refusal(NOT_ALLOWED, f"Unexpected frame {type(record).__name__.lower()}")
+            except ConnectionForced:
+                raise
+            except AMQPError as error:
+                session.end(error)
+
+    def _begin_session(self, number: int, record: Record) -> None:
+        if not isinstance(record, records.Begin):
             name = type(record).__name__.lower()
             raise UnexpectedFrame(f"{name} on channel {number}, which has no session")
-        elif number >= self.channel_max:
+        if number >= self.channel_max:
             raise FrameInvalid(
                 f"channel number ({number}) exceeds maximum channel number ({self.channel_max - 1})"
             )
-        else:
-            assert self.model is not None
-            self.sessions[number] = Session(self, self.model.channel(number), record)
-
-    def _close(self) -> None:
-        """The client closes the connection, or answers that it was closed."""
-        if self.state is not CLOSING:
-            self.close_model()
-            if self.opened:
-                self.say(0, Close())
-        self.hang_up("closed by the client" if self.state is not CLOSING else "")
-
-    def clear(self) -> None:
-        """See the base."""
-        self._rest = b""
+        assert self.model is not None
+        self.sessions[number] = Session(self, self.model.channel(number), record)
 
     # -- out
 
-    def say(self, channel: int, record: Record, kind: int = AMQP) -> None:
-        """A record for the client."""
-        data = frame(channel, record.encoded(), kind)
+    def _say(self, record: Record, kind: int = AMQP) -> None:
+        data = frames.frame(0, record.encoded(), kind)
         self.weight += len(data)
         self.out.append(data)
 
-    def say_open(self, highest: int, idle: int) -> None:
-        """The answer to `open`."""
-        self.opened = True
-        self.say(0, handshake.opening(self, highest, idle))
-
     def drain(self) -> None:
-        """See the base."""
+        """Turn what lies in the outbox of the model into frames."""
         if self.model is None:
             return
         outbox = self.model.outbox
         while outbox:
-            item = outbox.popleft()
+            item: Any = outbox.popleft()
             if isinstance(item, Entry):
                 assert item.consumer is not None
                 session = self.sessions.get(item.consumer.channel.number)
                 if session is not None:
                     session.deliver(item)
-            else:
-                _EVENTS[type(item)](self, item)
+            elif type(item) in _SESSION_EVENTS:
+                session = self.sessions.get(item.channel.number)
+                if session is not None and session.model is item.channel:
+                    _SESSION_EVENTS[type(item)](session, item)
+            elif isinstance(item, Blocked):
+                self.tell_blocked()
         for session in self.sessions.values():
             session.settle_up()
 
     def beat(self) -> None:
-        """See the base."""
-        self.out.append(HEARTBEAT)
+        """Send an empty frame."""
+        self.out.append(frames.HEARTBEAT)
 
     # -- the end
 
-    def refuse(self, refusal: Refusal) -> None:
-        """Close the connection for a reason that AMQP 0-9-1 has no code for."""
-        error = FrameInvalid(str(refusal))
-        error.__cause__ = refusal
-        self.fail(error)
+    def _close(self) -> None:
+        """The client closes the connection, or answers that it was closed."""
+        if self.state is not CLOSING:
+            self.close_model()
+            if self._opened:
+                self._say(Close())
+        self.hang_up("closed by the client" if self.state is not CLOSING else "")
 
     def say_closing(self, error: AMQPError, class_id: int, method_id: int) -> None:
-        """See the base. Who is not logged in hears nothing."""
+        """Send `close` with the error. A client that is not logged in hears nothing."""
         if not self.user:
             self.hang_up("")
             return
-        if not self.opened:  # it has to come first
-            self.say_open(0, 0)
-        cause = error.__cause__
-        self.say(0, Close(told(cause if isinstance(cause, Refusal) else error)))
+        if not self._opened:  # `open` has to come first
+            self._say_open(0, 0)
+        self._say(Close(error_record(error)))
 
     def close_model(self) -> None:
-        """See the base."""
+        """Leave the broker, with all sessions."""
         super().close_model()
         self.sessions.clear()
-
-
-def _of_session(
-    handle: Callable[[Session, Any], None],
-) -> Callable[[AMQP1Connection, Any], None]:
-    def find(connection: AMQP1Connection, event: Any) -> None:
-        session = connection.sessions.get(event.channel.number)
-        if session is not None and session.model is event.channel:
-            handle(session, event)
-
-    return find
-
-
-_EVENTS: dict[type, Callable[[AMQP1Connection, Any], None]] = {
-    Blocked: lambda connection, _: connection.tell_blocked(),
-    Cancelled: _of_session(Session.cancelled),
-    ChannelClosed: _of_session(lambda session, event: session.end(told(event.error))),
-    Confirmed: _of_session(Session.confirmed),
-    Returned: _of_session(Session.came_back),
-    Unblocked: lambda _connection, _event: None,
-}
-"""What lies in the outbox beside deliveries."""

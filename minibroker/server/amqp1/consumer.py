@@ -2,35 +2,31 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Sequence
 
 from ...model import credit
+from ...model.queues import Entry
+from ...model.queues.consumers import Consumer
 from ...wire.amqp.table import FAILURES
 from ...wire.amqp1.records import Attach, Flow
 from ...wire.amqp1.sections import read
-from .conditions import MESSAGE_SIZE_EXCEEDED, Refusal, told
+from .conditions import too_large
 from .conversion import Wrapping, wrapping
-from .link import NUMBERS, OutgoingLink
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from ...model.queues import Entry
-    from ...model.queues.consumers import Consumer
-    from .filters import Matches
-    from .session import Session
+from .filters import Matches
+from .flow_control import OutgoingLink
+from .session import NUMBERS, Session
 
 SETTLED = 1
 """`snd-settle-mode`: what is sent needs no answer."""
 
 
 class ConsumerLink(OutgoingLink):
-    """See the module."""
+    """A consumer of the model, whose credit is that of the link."""
 
     def __init__(
         self, session: Session, asked: Attach, consumer: Consumer, filters: Sequence[Matches] = ()
     ) -> None:
-        super().__init__(session, asked.handle or 0)
+        super().__init__(session, asked)
         self.consumer = consumer
         self.settled = consumer.no_ack or asked.snd_settle_mode == SETTLED
         self._most = asked.max_message_size or 0
@@ -47,7 +43,7 @@ class ConsumerLink(OutgoingLink):
     # -- how much the client wants
 
     def flow(self, said: Flow) -> None:
-        """See the base."""
+        """Give the consumer the credit that the client grants."""
         if said.link_credit is not None:
             self.take_credit(said)
             self._draining = bool(said.drain)
@@ -55,10 +51,10 @@ class ConsumerLink(OutgoingLink):
                 credit.grant(self.consumer, self._credit)
             self.session.connection.drain()
         if said.echo and not self._draining:
-            self.tell(self.consumer.queue.message_count)
+            self.report(self.consumer.queue.message_count)
 
     def settle_up(self) -> None:
-        """See the base: a link that is drained uses up the credit that nothing came for."""
+        """Ack what needs no answer. A link that is drained uses up the credit that is left."""
         if self._sent:
             sent, self._sent = self._sent, []
             credit.settle(self.session.model, sent, "ack")
@@ -73,15 +69,15 @@ class ConsumerLink(OutgoingLink):
             self.use_up()
             if not self.consumer.no_ack:
                 credit.grant(self.consumer, 0)
-            self.tell(self.consumer.queue.message_count, drain=True)
+            self.report(self.consumer.queue.message_count, drain=True)
 
     # -- what it gets
 
     def deliver(self, entry: Entry) -> None:
-        """Something for the client."""
+        """Send a message to the client, unless a filter holds it back."""
         session = self.session
-        if not self._credit:
-            return  # a reply that nobody waits for
+        if not self._credit or entry.consumer is not self.consumer:
+            return  # a reply that nobody waits for, or for an earlier link with this handle
         try:
             message = self._encoded(entry)
         except FAILURES as error:  # published in process, see `outgoing`
@@ -95,10 +91,7 @@ class ConsumerLink(OutgoingLink):
                 self._passed = True
                 return
         if self._most and len(message) > self._most:
-            text = (
-                f"message size ({len(message)} bytes) > maximum message size ({self._most} bytes)"
-            )
-            session.detach(self, told(Refusal(MESSAGE_SIZE_EXCEEDED, text)))
+            session.detach(self, too_large(len(message), self._most))
             return
         self._credit -= 1
         self._count = (self._count + 1) % NUMBERS
@@ -110,7 +103,7 @@ class ConsumerLink(OutgoingLink):
             self._sent.append(entry.tag)
 
     def _encoded(self, entry: Entry) -> bytes:
-        """The message as bytes. What stands around the last body is there if it is the same."""
+        """The message as bytes. The sections around the last body are used again if they fit."""
         message, last = entry.message, self._last
         if (
             last is None
@@ -127,7 +120,10 @@ class ConsumerLink(OutgoingLink):
         return before + after if holds_body else before + message.body + after
 
     def close(self) -> None:
-        """See the base. What the client had and did not settle goes back."""
+        """What the client had and did not settle goes back to the queue."""
+        unsettled = self.session.unsettled
+        for delivery in [each for each, (link, _) in unsettled.items() if link is self]:
+            del unsettled[delivery]
         model, consumer = self.session.model, self.consumer
         credit.settle(model, self._sent, "ack")
         model.connection.withdraw(model, consumer)

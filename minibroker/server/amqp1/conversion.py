@@ -11,22 +11,17 @@ from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, NamedTuple
-from urllib.parse import quote, unquote
+from typing import Any, NamedTuple
+from urllib.parse import unquote
 from uuid import UUID
 
-from ...model.message import copied
+from ...model.message import Message, copied
+from ...model.queues import Entry
 from ...wire.amqp import encoded_once
 from ...wire.amqp.table import EPOCH, MAX_SECONDS
 from ...wire.amqp1 import sections
 from ...wire.amqp1.records import Header, MessageProperties, decoded
-from ...wire.amqp1.sections import (
-    ANNOTATIONS,
-    APPLICATION,
-    Kept,
-    KeptProperties,
-    only_carried,
-)
+from ...wire.amqp1.sections import KeptProperties, KeptSections, Sections
 from ...wire.amqp1.values import (
     Array,
     Char,
@@ -41,13 +36,8 @@ from ...wire.amqp1.values import (
 from ...wire.fields import MAX_KEY, FarTimestamp
 from ...wire.lettered import Long
 from ...wire.properties import FIELDS, MAX_TEXT, PERSISTENT, Properties
+from .addresses import QUEUES, address_of
 
-if TYPE_CHECKING:
-    from ...model.message import Message
-    from ...model.queues import Entry
-    from ...wire.amqp1.sections import Sections
-
-QUEUES = "/queues/"
 MEMO = 1000
 """Headers, and ways of messages, that are remembered as bytes."""
 LONGEST = (1 << 32) - 1
@@ -114,9 +104,9 @@ class CarriedProperties(KeptProperties):
         """A property that was not read yet."""
         if name not in FIELDS:
             raise AttributeError(name)
-        given, _ = decoded(Kept.unpacked(self.sections).before)
+        given, _ = decoded(KeptSections.unpacked(self.sections).before)
         assert isinstance(given, MessageProperties)
-        made = to_properties(sections.Sections(header=self.header, properties=given, is_data=True))
+        made = to_properties(Sections(header=self.header, properties=given, is_data=True))
         for each in FIELDS:
             setattr(self, each, getattr(made, each))
         return getattr(self, name)
@@ -129,9 +119,9 @@ def _header_in(data: bytes) -> Header:
     return header
 
 
-def carried(data: bytes, start: int) -> Properties | None:
+def carried_properties(data: bytes, start: int) -> Properties | None:
     """The properties of a message whose body begins at `start`, if they need not be read."""
-    first = only_carried(data)
+    first = sections.only_carried(data)
     if first < 0:
         return None
     header = _header_in(data[:first])
@@ -144,7 +134,7 @@ def carried(data: bytes, start: int) -> Properties | None:
     made.priority = header.priority
     made.encoded = made.packed = None
     made.checked, made.inspect = True, False
-    made.sections = Kept(before=data[first:start]).packed()
+    made.sections = KeptSections(before=data[first:start]).packed()
     return made
 
 
@@ -170,7 +160,7 @@ def to_field(value: Any) -> Any:
 
 
 def _fields(table: dict[str, Any]) -> dict[str, Any]:
-    """Those whose names fit a field table."""
+    """The entries whose names are short enough for a field table."""
     return {name: value for name, value in table.items() if len(name.encode()) <= MAX_KEY}
 
 
@@ -228,14 +218,14 @@ def wrapping(entry: Entry) -> Wrapping:
         not entry.redelivered,
         entry.deliveries or None,
     )
-    kept, notes = _kept(message)
+    kept, notes = _kept_sections(message)
     written = properties.headers
     if written:
         own = {name: written[name] for name in written if name.startswith(BY_BROKER)}
         notes.update(_annotations(own))
     if notes:
         route = _route(message.exchange, message.routing_key)
-        annotations = sections.section(ANNOTATIONS, notes | route)
+        annotations = sections.section(sections.ANNOTATIONS, notes | route)
     else:
         annotations = _only_route(message.exchange, message.routing_key)
     return Wrapping(header + annotations + kept.before, kept.after, kept.holds_body)
@@ -255,27 +245,27 @@ def _route(exchange: str, routing_key: str) -> dict[Symbol, str]:
 @lru_cache(MEMO)
 def _only_route(exchange: str, routing_key: str) -> bytes:
     """The annotations of nearly every message."""
-    return sections.section(ANNOTATIONS, _route(exchange, routing_key))
+    return sections.section(sections.ANNOTATIONS, _route(exchange, routing_key))
 
 
-def _kept(message: Message) -> tuple[Kept, dict[Any, Any]]:
+def _kept_sections(message: Message) -> tuple[KeptSections, dict[Any, Any]]:
     """What a message has in AMQP 1.0 beside its body, and its annotations but for the broker's."""
     properties = message.properties
     if properties.sections:
-        kept = Kept.unpacked(properties.sections)
+        kept = KeptSections.unpacked(properties.sections)
         return kept, decode(kept.annotations)[0] if kept.annotations else {}
     written = properties.headers or {}
-    notes: dict[Any, Any] = dict(
-        _annotations({name: written[name] for name in written if not name.startswith(BY_BROKER)})
+    notes = _annotations(
+        {name: written[name] for name in written if not name.startswith(BY_BROKER)}
     )
     if properties.type is not None and properties.type != ENCODED:
         notes[Symbol("x-basic-type")] = properties.type
-    return Kept(before=_before(properties, len(message.body))), notes
+    return KeptSections(before=_sections_before_body(properties, len(message.body))), notes
 
 
 def annotated(message: Message, added: dict[Any, Any]) -> Message:
     """The same message with more annotations; those of simple types are headers, too."""
-    kept, notes = _kept(message)
+    kept, notes = _kept_sections(message)
     kept.annotations = encode({**notes, **added})
     headers = dict(message.properties.headers or {})
     for name, value in added.items():
@@ -290,7 +280,7 @@ def annotated(message: Message, added: dict[Any, Any]) -> Message:
 
 
 def _annotations(headers: Mapping[str, Any]) -> dict[Symbol, Any]:
-    """What headers say that are no application's own."""
+    """The annotations that stand for `CC` and for the headers that begin with `x-`."""
     notes: dict[Symbol, Any] = {}
     for name, value in headers.items():
         if name == "x-death" and isinstance(value, list | tuple) and all(map(_is_death, value)):
@@ -326,18 +316,17 @@ def _death(row: Mapping[str, Any]) -> dict[Symbol, Any]:
     }
 
 
-def _before(properties: Properties, size: int) -> bytes:
+def _sections_before_body(properties: Properties, size: int) -> bytes:
     """What stands before a body of so many bytes that came over AMQP 0-9-1."""
-    timestamp = from_field(properties.timestamp)
     reply_to = properties.reply_to
     made = MessageProperties(
         message_id=_uuid_or_text(properties.message_id),
         user_id=None if properties.user_id is None else properties.user_id.encode(),
-        reply_to=None if reply_to is None else QUEUES + quote(reply_to, safe=""),
+        reply_to=None if reply_to is None else address_of(reply_to),
         correlation_id=_uuid_or_text(properties.correlation_id),
         content_type=_ascii(properties.content_type),
         content_encoding=_ascii(properties.content_encoding),
-        creation_time=timestamp,
+        creation_time=from_field(properties.timestamp),
         group_id=properties.app_id,
     )
     application = {
@@ -347,7 +336,7 @@ def _before(properties: Properties, size: int) -> bytes:
     }
     parts = [made.encoded()]
     if application:
-        parts.append(sections.section(APPLICATION, application))
+        parts.append(sections.section(sections.APPLICATION, application))
     if properties.type != ENCODED:
         parts.append(sections.data_head(size))
     return b"".join(parts)
@@ -380,11 +369,7 @@ def from_field(value: Any) -> Any:
     if isinstance(value, bytes | bytearray):
         return bytes(value)
     if isinstance(value, Mapping):
-        return {_key(key): from_field(each) for key, each in value.items()}
+        return {Symbol(key) if key.isascii() else key: from_field(value[key]) for key in value}
     if isinstance(value, list | tuple):
         return [from_field(each) for each in value]
     return value
-
-
-def _key(name: str) -> str:
-    return Symbol(name) if name.isascii() else name

@@ -8,17 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import fields
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 from ...wire.amqp1.records import MessageProperties
+from ...wire.amqp1.sections import Sections
 from ...wire.amqp1.values import Described
 from .conversion import to_field
 from .sql import BadExpression, compiled
 
-if TYPE_CHECKING:
-    from ...wire.amqp1.sections import Sections
-
-Matches: TypeAlias = "Callable[[Sections], bool]"
+Matches: TypeAlias = Callable[[Sections], bool]
 PROPERTIES, APPLICATION, SQL = "properties", "application-properties", "sql"
 EXPRESSIONS: dict[object, str] = {
     "amqp:properties-filter": PROPERTIES,
@@ -62,10 +60,10 @@ class Filters(NamedTuple):
     """A message has to pass all of them."""
 
 
-def chosen(
-    wanted: dict[Any, Any], is_stream: bool, now: Callable[[], int], tell: Callable[[str], None]
+def choose_filters(
+    wanted: dict[Any, Any], is_stream: bool, now: Callable[[], int], log: Callable[[str], None]
 ) -> Filters:
-    """The filters of a link. `tell` hears why an expression in SQL is none.
+    """The filters of a link. `log` is told why an expression in SQL is refused.
 
     Of two for the same part of a message the later one counts, and one in SQL stands alone.
     """
@@ -84,7 +82,7 @@ def chosen(
         section = EXPRESSIONS.get(kind, "")
         if not is_stream or section in matches or SQL in matches or (section == SQL and matches):
             continue
-        found = _expression(section, str(name), asked, now, tell)
+        found = _sql(str(name), asked, now, log) if section == SQL else _fields(section, asked)
         if found is not None:
             matches[section] = found
             names.add(name)
@@ -92,27 +90,25 @@ def chosen(
     return Filters(taken, arguments, tuple(matches.values()))
 
 
-def _expression(
-    section: str, name: str, asked: Any, now: Callable[[], int], tell: Callable[[str], None]
+def _sql(
+    name: str, asked: Any, now: Callable[[], int], log: Callable[[str], None]
 ) -> Matches | None:
-    """What tells whether a message passes a filter; None for a filter that is not known here."""
-    if section != SQL:
-        return _fields(section, asked)
+    """The test that a filter in SQL stands for; None if it is not a valid one."""
     if name != SQL_NAME or not isinstance(asked, str):
         return None
     try:
         return compiled(asked, now)
     except BadExpression as error:
-        tell(str(error))
+        log(str(error))
         return None
 
 
 def _fields(section: str, wanted: Any) -> Matches | None:
-    """What compares fields of a section with those that are wanted."""
+    """The test that compares fields of a section with the wanted ones; None if they are invalid."""
     if not isinstance(wanted, dict) or not 0 < len(wanted) <= MOST:
         return None
     if any(
-        not isinstance(name, str) or (isinstance(each, str) and _is_odd(each))
+        not isinstance(name, str) or (isinstance(each, str) and _has_unknown_modifier(each))
         for name, each in wanted.items()
     ):
         return None
@@ -129,8 +125,7 @@ def _fields(section: str, wanted: Any) -> Matches | None:
     return None
 
 
-def _is_odd(text: str) -> bool:
-    """Whether a text begins with `&` and means nothing."""
+def _has_unknown_modifier(text: str) -> bool:
     return text.startswith("&") and not text.startswith(("&&", "&p:", "&s:"))
 
 

@@ -10,12 +10,13 @@ import re
 from base64 import urlsafe_b64encode
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 from urllib.parse import parse_qsl, quote, unquote
 from zlib import crc32
 
-from ...errors import AMQPError, NotFound, PreconditionFailed
-from ...model.exchanges import check_type
+from ...errors import AMQPError, CommandInvalid, NotFound, PreconditionFailed
+from ...model.channel import Channel
+from ...model.exchanges import Binding, check_type
 from ...wire.amqp import encode_table
 from ...wire.amqp1.records import Attach, Flow, MessageProperties
 from ...wire.amqp1.sections import APPLICATION, VALUE, read, section
@@ -23,12 +24,8 @@ from ...wire.amqp1.values import Array, Described, UnsignedLong, decode
 from ...wire.lettered import UnsignedInt
 from .conditions import INVALID_FIELD, PRECONDITION_FAILED, Refusal
 from .conversion import from_field, to_field
-from .link import NUMBERS, IncomingLink, OutgoingLink
-
-if TYPE_CHECKING:
-    from ...model.channel import Channel
-    from ...model.exchanges import Binding
-    from .session import Session
+from .flow_control import IncomingLink, OutgoingLink
+from .session import NUMBERS, Session
 
 NODE = "rabbit@localhost"
 """What the one node of this broker is called where RabbitMQ names its nodes."""
@@ -46,23 +43,22 @@ def _check_paired(asked: Attach) -> None:
 
 
 class ResponseLink(OutgoingLink):
-    """On which answers go."""
+    """The link on which answers go."""
 
     def __init__(self, session: Session, asked: Attach) -> None:
         _check_paired(asked)
-        super().__init__(session, asked.handle or 0)
-        self.name = asked.name
+        super().__init__(session, asked)
         self._answers: deque[bytes] = deque()
 
     def flow(self, said: Flow) -> None:
-        """See the base."""
+        """Send as many of the waiting answers as the client wants."""
         if said.link_credit is not None:
             self.take_credit(said)
             self._send()
         if said.drain:
             self.use_up()
         if said.drain or said.echo:
-            self.tell(len(self._answers), bool(said.drain))
+            self.report(len(self._answers), bool(said.drain))
 
     def answer(self, message: bytes) -> None:
         """Send an answer, as soon as the client wants one."""
@@ -79,50 +75,34 @@ class ResponseLink(OutgoingLink):
 
 
 class RequestLink(IncomingLink):
-    """On which requests come."""
+    """The link on which requests come."""
 
     credit_max = 8
 
     def __init__(self, session: Session, asked: Attach) -> None:
         _check_paired(asked)
-        super().__init__(session, asked.handle or 0, asked.initial_delivery_count or 0)
-        self._name = asked.name
+        super().__init__(session, asked)
 
     def message(self, data: bytes, delivery: int, settled: bool) -> None:
-        """See the base."""
-        pair = next(
-            (
-                each
-                for each in self.session.links.values()
-                if isinstance(each, ResponseLink) and each.name == self._name
-            ),
-            None,
-        )
+        """Carry out a request, and answer on the other link of the pair."""
+        same_name = (each for each in self.session.links.values() if each.name == self.name)
+        pair = next((each for each in same_name if isinstance(each, ResponseLink)), None)
         if pair is None:
-            raise Refusal(
-                PRECONDITION_FAILED, "received transfer on half open management link pair"
-            )
+            text = "received transfer on half open management link pair"
+            raise Refusal(PRECONDITION_FAILED, text)
         request = read(data)
         asked = request.properties
         body = None if request.is_data else decode(request.body)[0]
         value = body.value if isinstance(body, Described) else request.body or None
-        status, answer = answered(self.session.model, asked.subject or "", asked.to or "", value)
+        status, answer = _carry_out(self.session.model, asked.subject or "", asked.to or "", value)
         said = MessageProperties(subject=str(status), correlation_id=asked.message_id)
         pair.answer(
             said.encoded() + section(APPLICATION, {"http:response": "1.1"}) + section(VALUE, answer)
         )
 
 
-class RequestRefused(Exception):
-    """The answer to a request that cannot be done."""
-
-    def __init__(self, status: int, text: str) -> None:
-        super().__init__(text)
-        self.status = status
-
-
 class Request(NamedTuple):
-    """What is asked for."""
+    """What the handler of a route is given. An AMQPError that it raises becomes the status."""
 
     channel: Channel
     name: str
@@ -131,8 +111,8 @@ class Request(NamedTuple):
     body: Any
 
 
-def answered(channel: Channel, method: str, target: str, body: Any) -> tuple[int, Any]:
-    """Do a request: the status, and the body of the answer."""
+def _carry_out(channel: Channel, method: str, target: str, body: Any) -> tuple[int, Any]:
+    """The status and the body of the answer to a request."""
     path, _, query = target.partition("?")
     kind, _, rest = path.lstrip("/").partition("/")
     name, *further = rest.split("/")
@@ -140,11 +120,9 @@ def answered(channel: Channel, method: str, target: str, body: Any) -> tuple[int
     handle = _ROUTES.get(f"{method} /{shape}")
     if handle is None:
         return 400, f"no such request: {method} {target}"
-    asked = Request(channel, name if kind == "bindings" else unquote(name), _query(query), body)
+    name = name if kind == "bindings" else unquote(name)
     try:
-        return handle(asked)
-    except RequestRefused as wrong:
-        return wrong.status, str(wrong)
+        return handle(Request(channel, name, dict(parse_qsl(query, keep_blank_values=True)), body))
     except NotFound as error:
         return 404, str(error)
     except PreconditionFailed as error:
@@ -153,19 +131,15 @@ def answered(channel: Channel, method: str, target: str, body: Any) -> tuple[int
         return (403 if error.reply_code == 403 else 400), str(error)
 
 
-def _query(text: str) -> dict[str, str]:
-    return dict(parse_qsl(text, keep_blank_values=True))
-
-
-def _fields(asked: Request, what: str, known: dict[str, Any]) -> dict[str, Any]:
-    """The fields of a body, with what is not said as `known` has it. Raises Wrong."""
-    if not isinstance(asked.body, dict):
-        raise RequestRefused(400, f"bad {what}: a map is wanted")
+def _fields(request: Request, what: str, known: dict[str, Any]) -> dict[str, Any]:
+    """The fields of a body. `known` has the defaults, and by them the types."""
+    if not isinstance(request.body, dict):
+        raise CommandInvalid(f"bad {what}: a map is wanted")
     fields = dict(known)
-    for name, value in asked.body.items():
+    for name, value in request.body.items():
         kind = type(known[name]) if name in known else None
         if kind is None or not isinstance(value, kind):
-            raise RequestRefused(400, f"bad {what} property {name}: {value!r:.100}")
+            raise CommandInvalid(f"bad {what} property {name}: {value!r:.100}")
         fields[str(name)] = to_field(value)
     return fields
 
@@ -173,14 +147,14 @@ def _fields(asked: Request, what: str, known: dict[str, Any]) -> dict[str, Any]:
 # -- queues
 
 
-def _get_queue(asked: Request) -> tuple[int, Any]:
-    queue = asked.channel.vhost.declarations.queue(asked.name, asked.channel.connection)
+def _get_queue(request: Request) -> tuple[int, Any]:
+    queue = request.channel.vhost.declarations.queue(request.name, request.channel.connection)
     declared, kind = queue.declaration, queue.kind
     return 200, {
         "message_count": UnsignedLong(queue.message_count),
         "consumer_count": UnsignedInt(len(queue.consumers)),
         "name": queue.name,
-        "vhost": asked.channel.vhost.name,
+        "vhost": request.channel.vhost.name,
         "durable": declared.durable,
         "auto_delete": declared.auto_delete,
         "exclusive": declared.exclusive,
@@ -191,86 +165,88 @@ def _get_queue(asked: Request) -> tuple[int, Any]:
     }
 
 
-def _put_queue(asked: Request) -> tuple[int, Any]:
-    _named(asked.name, "queue")
+def _put_queue(request: Request) -> tuple[int, Any]:
+    _check_name(request.name, "queue")
     known = {"durable": True, "exclusive": False, "auto_delete": False, "arguments": {}}
-    fields = _fields(asked, "queue", known)
-    there = asked.name in asked.channel.vhost.queues
-    asked.channel.declare_queue(asked.name, **fields)
-    return (200 if there else 201), _get_queue(asked)[1]
+    fields = _fields(request, "queue", known)
+    there = request.name in request.channel.vhost.queues
+    request.channel.declare_queue(request.name, **fields)
+    return (200 if there else 201), _get_queue(request)[1]
 
 
-def _delete_queue(asked: Request) -> tuple[int, Any]:
-    return 200, {"message_count": UnsignedLong(asked.channel.delete_queue(asked.name))}
+def _delete_queue(request: Request) -> tuple[int, Any]:
+    return 200, {"message_count": UnsignedLong(request.channel.delete_queue(request.name))}
 
 
-def _purge_queue(asked: Request) -> tuple[int, Any]:
-    return 200, {"message_count": UnsignedLong(asked.channel.purge_queue(asked.name))}
+def _purge_queue(request: Request) -> tuple[int, Any]:
+    return 200, {"message_count": UnsignedLong(request.channel.purge_queue(request.name))}
 
 
-def _named(name: str, what: str) -> None:
+def _check_name(name: str, what: str) -> None:
     if not name:
-        raise RequestRefused(400, f"declare {what} with empty name not allowed")
+        raise CommandInvalid(f"declare {what} with empty name not allowed")
     if "\n" in name or "\r" in name:
-        raise RequestRefused(
-            400, f"Bad name '{name}': line feed and carriage return characters not allowed"
+        raise CommandInvalid(
+            f"Bad name '{name}': line feed and carriage return characters not allowed"
         )
 
 
 # -- exchanges
 
 
-def _put_exchange(asked: Request) -> tuple[int, Any]:
-    _named(asked.name, "exchange")
+def _put_exchange(request: Request) -> tuple[int, Any]:
+    _check_name(request.name, "exchange")
     known = {
         "durable": True, "auto_delete": False, "type": "direct", "internal": False, "arguments": {},
     }  # fmt: skip
-    fields = _fields(asked, "exchange", known)
+    fields = _fields(request, "exchange", known)
     try:
-        check_type(fields["type"], asked.channel.vhost.profile)
+        check_type(fields["type"], request.channel.vhost.profile)
     except AMQPError as error:
-        raise RequestRefused(400, str(error)) from None
-    asked.channel.declare_exchange(asked.name, **fields)
+        raise CommandInvalid(str(error)) from None
+    request.channel.declare_exchange(request.name, **fields)
     return 204, None
 
 
-def _delete_exchange(asked: Request) -> tuple[int, Any]:
-    asked.channel.delete_exchange(asked.name)
+def _delete_exchange(request: Request) -> tuple[int, Any]:
+    request.channel.delete_exchange(request.name)
     return 204, None
 
 
 # -- bindings
 
 
-def _post_binding(asked: Request) -> tuple[int, Any]:
+def _post_binding(request: Request) -> tuple[int, Any]:
     known = {"source": "", "binding_key": "", "arguments": {}}
-    to_queue = isinstance(asked.body, dict) and "destination_queue" in asked.body
+    to_queue = isinstance(request.body, dict) and "destination_queue" in request.body
     kind = "destination_queue" if to_queue else "destination_exchange"
-    fields = _fields(asked, "binding", {**known, kind: ""})
-    channel = asked.channel
+    fields = _fields(request, "binding", {**known, kind: ""})
+    channel = request.channel
     bind = channel.bind_queue if to_queue else channel.bind_exchange
     try:
         bind(fields[kind], fields["source"], fields["binding_key"], fields["arguments"])
     except NotFound as error:
-        raise RequestRefused(400, str(error)) from None
+        raise CommandInvalid(str(error)) from None
     return 204, None
 
 
-def _get_bindings(asked: Request) -> tuple[int, Any]:
-    query = asked.query
+def _get_bindings(request: Request) -> tuple[int, Any]:
+    query = request.query
     if "dste" not in query and "dstq" not in query:
-        raise RequestRefused(400, f"missing 'dste' or 'dstq' in query: {query}")
+        raise CommandInvalid(f"missing 'dste' or 'dstq' in query: {query}")
     kind = "e" if "dste" in query else "q"
-    found = _bindings(asked.channel, query.get("src", ""), kind, query[f"dst{kind}"])
-    return 200, [_shown(each, kind) for each in found if each.routing_key == query.get("key", "")]
+    found = _bindings(request.channel, query.get("src", ""), kind, query[f"dst{kind}"])
+    return 200, [
+        _describe(each, kind) for each in found if each.routing_key == query.get("key", "")
+    ]
 
 
-def _delete_binding(asked: Request) -> tuple[int, Any]:
-    match = _BINDING.fullmatch(asked.name)
+def _delete_binding(request: Request) -> tuple[int, Any]:
+    match = _BINDING.fullmatch(request.name)
     if match is None:
-        raise RequestRefused(400, f"bad binding path segment '{asked.name}'")
+        raise CommandInvalid(f"bad binding path segment '{request.name}'")
     source, kind, destination, key, arguments = match.groups()
-    channel, key = asked.channel, unquote(key)
+    channel, key = request.channel, unquote(key)
     for each in _bindings(channel, unquote(source), kind, unquote(destination)):
         if each.routing_key == key and _hash(each) == arguments:
             unbind = channel.unbind_queue if kind == "q" else channel.unbind_exchange
@@ -296,7 +272,7 @@ def _hash(binding: Binding) -> str:
     return urlsafe_b64encode(number.to_bytes(4, "big")).decode().rstrip("=")
 
 
-def _shown(binding: Binding, kind: str) -> dict[str, Any]:
+def _describe(binding: Binding, kind: str) -> dict[str, Any]:
     source, destination, key = (
         quote(each, safe="")
         for each in (binding.source.name, binding.destination.name, binding.routing_key)

@@ -2,25 +2,20 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import Any
 
-from ...errors import AccessRefused, NotFound
+from ...errors import AccessRefused, AMQPError, NotFound
 from ...model.counts import count_size
+from ...model.queues import BaseQueue
 from ...wire.amqp1.records import Attach, Disposition, Rejected, Released
-from ...wire.amqp1.sections import plain_body, read
+from ...wire.amqp1.sections import Sections, plain_body, read
 from ...wire.amqp1.values import Symbol
-from .addresses import place_in
-from .conditions import MESSAGE_SIZE_EXCEEDED, PRECONDITION_FAILED, Refusal, told
-from .conversion import carried, to_properties
-from .link import IncomingLink
-
-if TYPE_CHECKING:
-    from ...model.queues import BaseQueue
-    from ...wire.amqp1.records import Error
-    from ...wire.amqp1.sections import Sections
-    from ...wire.properties import Properties
-    from .addresses import Place
-    from .session import Session
+from ...wire.properties import Properties
+from .addresses import Place, place_in
+from .conditions import PRECONDITION_FAILED, Refusal, error_record, too_large
+from .conversion import carried_properties, to_properties
+from .flow_control import IncomingLink
+from .session import Session
 
 REMEMBERED = 100
 SHORT = 256
@@ -30,7 +25,7 @@ OVERHEAD = 1 << 20
 
 
 class PublisherLink(IncomingLink):
-    """See the module."""
+    """Publishes each message on the channel of its session, which confirms it."""
 
     def __init__(
         self,
@@ -38,16 +33,16 @@ class PublisherLink(IncomingLink):
         asked: Attach,
         place: Place | None = None,
         queue: BaseQueue | None = None,
-        is_own: bool = False,
+        owns_queue: bool = False,
     ) -> None:
         """`place` is where it leads, None for where each message says. `queue` is the only one to
-        which it leads, if there is one, and `is_own` says that it goes with the link.
+        which it leads, if there is one, and `owns_queue` says that it ends with the link.
         """
-        super().__init__(session, asked.handle or 0, asked.initial_delivery_count or 0)
+        super().__init__(session, asked)
         self._place = place
         self._queue = queue
-        self._is_own = is_own
-        self._is_over = False
+        self._owns_queue = owns_queue
+        self._queue_is_gone = False
         """Whether its queue was deleted, and the client does not know yet."""
         if queue is not None:
             session.model.vhost.follow(queue, self)
@@ -56,32 +51,29 @@ class PublisherLink(IncomingLink):
 
     def queue_deleted(self) -> None:
         """The client hears of it in a turn of its own."""
-        self._is_over = True
+        self._queue_is_gone = True
         self.session.connection.outlet.woken()
 
     def settle_up(self) -> None:
-        """See the base."""
-        if self._is_over:
-            self._is_over = False
+        """End the link if its queue was deleted."""
+        if self._queue_is_gone:
+            self._queue_is_gone = False
             self.session.queue_deleted(self)
 
     def close(self) -> None:
-        """See the base."""
+        """Delete the queue that was made for the link."""
         super().close()
-        if self._is_own and self._queue is not None and not self._queue.deleted:
+        if self._owns_queue and self._queue is not None and not self._queue.deleted:
             self.session.model.vhost.remove_queue(self._queue)
 
     def check_size(self, size: int) -> None:
-        """See the base."""
+        """Refuse a message before it is whole, if its body cannot be small enough any more."""
         most = self.session.model.max_message_size
         if size > most + OVERHEAD:
-            raise Refusal(
-                MESSAGE_SIZE_EXCEEDED,
-                f"message size ({size} bytes) > maximum message size ({most} bytes)",
-            )
+            raise too_large(size, most)
 
     def message(self, data: bytes, delivery: int, settled: bool) -> None:
-        """See the base."""
+        """Publish a message."""
         session = self.session
         start = plain_body(data)
         known = self._known.get(data[:start]) if start else None
@@ -89,7 +81,7 @@ class PublisherLink(IncomingLink):
             try:
                 known, body = self._read(data, start)
             except Refusal as refusal:
-                self._astray(told(refusal), delivery, settled)
+                self._undeliverable(refusal, delivery, settled)
                 return
             if 0 < start <= SHORT:
                 if len(self._known) >= REMEMBERED:
@@ -100,15 +92,12 @@ class PublisherLink(IncomingLink):
         (exchange, key), properties = known
         most = session.model.max_message_size
         if len(body) > most:
-            raise Refusal(
-                MESSAGE_SIZE_EXCEEDED,
-                f"message size ({len(body)} bytes) > maximum message size ({most} bytes)",
-            )
+            raise too_large(len(body), most)
         count_size(session.model.vhost.host.sizes, len(body))
         try:
             tag = session.model.publish(exchange, key, body, properties, mandatory=not settled)
         except (AccessRefused, NotFound) as error:
-            self._astray(told(error), delivery, settled)
+            self._undeliverable(error, delivery, settled)
             return
         if not settled:
             self.pending += 1
@@ -117,7 +106,7 @@ class PublisherLink(IncomingLink):
     def _read(self, data: bytes, start: int) -> tuple[tuple[Place, Properties], bytes]:
         """Where a message goes with which properties, and its body. Raises Refusal."""
         if start and self._place is not None:
-            properties = carried(data, start)
+            properties = carried_properties(data, start)
             if properties is not None:
                 return (self._place, properties), data[start:]
         message = read(data)
@@ -135,18 +124,17 @@ class PublisherLink(IncomingLink):
         except Refusal as refusal:
             raise Refusal(PRECONDITION_FAILED, f"bad 'to' address string: {refusal}") from None
 
-    def _astray(self, error: Error, delivery: int, settled: bool) -> None:
-        """A message cannot go where it should. Raises Refusal, which ends the link, but where the
-        message said itself where to, and its sender hears what became of it (OASIS "Using the AMQP
-        Anonymous Terminus for Message Routing", 2.2.2).
+    def _undeliverable(self, error: AMQPError, delivery: int, settled: bool) -> None:
+        """A message cannot go where it should. That ends the link, by an AMQPError, unless the
+        message named its own address and can be rejected (OASIS "Using the AMQP Anonymous Terminus
+        for Message Routing", 2.2.2).
         """
-        refusal = Refusal(error.condition or "", error.description or "")
-        if self._place is None:
+        record = error_record(error)
+        if self._place is not None:
             if not settled:
-                state = Rejected(error)
-                self.session.say(Disposition(True, delivery, settled=True, state=state))
-                return
-            refusal.info = {Symbol("delivery-tag"): self.tag}
-        elif not settled:
-            self.session.say(Disposition(True, delivery, settled=True, state=Released()))
-        raise refusal
+                self.session.say(Disposition(True, delivery, settled=True, state=Released()))
+            raise error
+        if settled:
+            info: dict[str, Any] = {Symbol("delivery-tag"): self.first.delivery_tag}
+            raise Refusal(record.condition or "", str(error), info)
+        self.session.say(Disposition(True, delivery, settled=True, state=Rejected(record)))

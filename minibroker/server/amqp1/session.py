@@ -6,64 +6,69 @@ Source: AMQP 1.0 part 2, 2.5 and 2.6; RabbitMQ's `rabbit_amqp_session`.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterable
+from typing import Any
 
 from ...errors import AMQPError, ConnectionForced
+from ...events import Cancelled, Confirmed, Returned
 from ...model import credit
+from ...model.channel import Channel
+from ...model.queues import Entry
+from ...wire.amqp1 import records
 from ...wire.amqp1.frames import frame
-from ...wire.amqp1.records import (
-    Accepted,
-    Attach,
-    Begin,
-    Detach,
-    Disposition,
-    End,
-    Flow,
-    Modified,
-    Record,
-    Rejected,
-    Released,
-    Transfer,
-    of,
-    transfer_head,
-)
+from ...wire.amqp1.records import Begin, Detach, Disposition, End, Flow, Record, Transfer
 from ...wire.amqp1.values import Described
-from .attaching import attached
-from .conditions import (
-    HANDLE_IN_USE,
-    INVALID_FIELD,
-    RESOURCE_DELETED,
-    UNATTACHED_HANDLE,
-    Refusal,
-    SessionRefusal,
-    told,
-)
-from .consumer import ConsumerLink
+from ..connection import ServerConnection
+from .conditions import INVALID_FIELD, NOT_ALLOWED, Refusal, error_record
 from .conversion import annotated
-from .link import NUMBERS
 
-if TYPE_CHECKING:
-    from ...events import Cancelled, Confirmed, Returned
-    from ...model.channel import Channel
-    from ...model.queues import Entry
-    from ...wire.amqp1.records import Error
-    from .connection import AMQP1Connection
-    from .link import Link
-    from .publisher import PublisherLink
-
-ACCEPTED, REJECTED, RELEASED = Accepted(), Rejected(), Released()
+ACCEPTED, REJECTED, RELEASED = records.Accepted(), records.Rejected(), records.Released()
 WINDOW = 4000
 """Transfers that a client may send before it hears that more are wanted."""
 LINKS = 256
 """Links that a session may have at one time (RabbitMQ's `link_max_per_session`)."""
-UNLIMITED = (1 << 32) - 1
+NUMBERS = 1 << 32
+"""Numbers of deliveries and transfers begin anew behind it."""
+UNLIMITED = NUMBERS - 1
+
+
+class Link:
+    """One link, as its session sees it. Each kind of link overrides what concerns it."""
+
+    def __init__(self, session: Session, asked: records.Attach) -> None:
+        self.session = session
+        self.name = asked.name
+        self.handle = asked.handle or 0
+        self.pending = 0
+        """Messages from the client whose outcome is not known yet."""
+
+    def renew(self) -> None:
+        """Let the client send more, if it may need that."""
+
+    def transfer(self, record: Transfer, payload: bytes) -> None:
+        """A message came, or a piece of one. Raises AMQPError, which ends the link."""
+        raise Refusal(NOT_ALLOWED, "this link goes the other way")
+
+    def flow(self, said: Flow) -> None:
+        """The client says how much it takes, or has."""
+
+    def deliver(self, entry: Entry) -> None:
+        """A queue has a message for the client."""
+
+    def settle_up(self) -> None:
+        """Everything that was dealt is on its way."""
+
+    def close(self) -> None:
+        """The link is gone."""
 
 
 class Session:
-    """See the module. Under the broker's lock."""
+    """A session on a channel of the model, called under the broker's lock.
 
-    def __init__(self, connection: AMQP1Connection, model: Channel, begin: Begin) -> None:
+    The `on_` methods take the client's records. An AMQPError that they raise ends the session.
+    """
+
+    def __init__(self, connection: ServerConnection, model: Channel, begin: Begin) -> None:
         self.connection = connection
         self.number = model.number
         self.model = model
@@ -85,53 +90,29 @@ class Session:
         self._waiting: deque[bytes | Flow] = deque()
         """Frames of transfers that the client has no room for, and what comes behind them."""
         self._next_delivery = 0
-        self.unsettled: dict[int, tuple[ConsumerLink, int]] = {}
+        self.unsettled: dict[int, tuple[Link, int]] = {}
         """Deliveries by their numbers: the link, and the tag in the model."""
-        self.unconfirmed: dict[int, tuple[PublisherLink, int]] = {}
+        self.unconfirmed: dict[int, tuple[Link, int]] = {}
         """Messages that came, by their numbers in the model: the link, and that of the delivery."""
-        self._outcomes: list[tuple[int, Record]] = []
+        self._outcomes: list[Disposition] = []
         """What has become of messages that came, and was not said yet."""
+        self._last_confirmed = 0
+        """The delivery with which the last of them ends."""
         self._returned = False
         """Whether no queue took the message that is confirmed next."""
-        connection.say(
-            self.number,
-            Begin(
-                remote_channel=self.number,
-                next_outgoing_id=0,
-                incoming_window=WINDOW,
-                outgoing_window=UNLIMITED,
-                handle_max=LINKS - 1,
-            ),
+        answer = Begin(
+            remote_channel=self.number,
+            next_outgoing_id=0,
+            incoming_window=WINDOW,
+            outgoing_window=UNLIMITED,
+            handle_max=LINKS - 1,
         )
+        self.say(answer)
 
     # -- in
 
-    def take(self, record: Record, payload: bytes) -> None:
-        """Something came for this session."""
-        if isinstance(record, End):
-            if not self.ended:
-                self.connection.drain()
-                self.model.close()
-                self.say(End())
-            del self.connection.sessions[self.number]
-            return
-        if self.ended:
-            return
-        try:
-            if isinstance(record, Transfer):
-                self._transfer(record, payload)
-                return
-            handle = _HANDLERS.get(type(record))
-            if handle is None:
-                name = type(record).__name__.lower()
-                raise SessionRefusal("amqp:not-allowed", f"Unexpected frame {name}")
-            handle(self, record)
-        except ConnectionForced:
-            raise
-        except (AMQPError, Refusal) as error:
-            self.end(told(error))
-
-    def _transfer(self, record: Transfer, payload: bytes) -> None:
+    def on_transfer(self, record: Transfer, payload: bytes) -> None:
+        """A message, or a piece of one. An error ends only its link."""
         self._coming = (self._coming + 1) % NUMBERS
         self._window -= 1
         if self._window <= WINDOW // 2:
@@ -139,45 +120,23 @@ class Session:
             self.flow(Flow())
         handle = record.handle
         link = None if handle is None else self.links.get(handle)
-        if link is not None:
-            try:
-                link.transfer(record, payload)
-            except (ConnectionForced, SessionRefusal):
-                raise
-            except (AMQPError, Refusal) as error:
-                self.detach(link, told(error))
-        elif handle not in self.left:
-            raise SessionRefusal(UNATTACHED_HANDLE, f"Unattached link handle: {handle}")
-
-    def _attach(self, asked: Attach) -> None:
-        handle = asked.handle
-        if handle is None or asked.name is None or asked.role is None:
-            raise SessionRefusal(INVALID_FIELD, "attach without a name, a handle or a role")
-        if handle in self.links:
-            raise SessionRefusal(HANDLE_IN_USE, f"handle {handle} has a link already")
-        if handle >= LINKS:
-            raise SessionRefusal(
-                "amqp:resource-limit-exceeded", f"handle {handle} > handle-max {LINKS - 1}"
-            )
-        self.left.discard(handle)
-        try:
-            link, answer = attached(self, asked)
-        except (ConnectionForced, SessionRefusal):
-            raise
-        except (AMQPError, Refusal) as error:  # a link without an end is a refusal (2.6.3)
-            self.say(Attach(asked.name, handle, not asked.role, initial_delivery_count=0))
-            self.left.add(handle)
-            self.say(Detach(handle, closed=True, error=told(error)))
+        if link is None:
+            self._check_left(handle)
             return
-        self.links[handle] = link
-        self.say(answer)
-        link.begin()
+        try:
+            link.transfer(record, payload)
+        except ConnectionForced:
+            raise
+        except AMQPError as error:
+            self.detach(link, error)
 
-    def filter_refused(self, reason: str) -> None:
-        """A client hears only that a filter is none; the log says why."""
-        self.connection.outlet.told("filter refused", reason=reason, user=self.connection.user)
+    def _check_left(self, handle: int | None) -> None:
+        """A handle without a link is an error, unless the client cannot know yet that it ended."""
+        if handle not in self.left:
+            raise Refusal("amqp:session:unattached-handle", f"Unattached link handle: {handle}")
 
-    def _flow(self, said: Flow) -> None:
+    def on_flow(self, said: Flow) -> None:
+        """The client says how much it takes, in the session and maybe on one link."""
         self.connection.drain()  # what was dealt counts
         ahead = (self._going - (said.next_incoming_id or 0)) % NUMBERS
         self._room = max((said.incoming_window or 0) - ahead, 0)
@@ -187,14 +146,13 @@ class Session:
         if said.handle is None:
             if said.echo:
                 self.flow(Flow())
-            return
-        link = self.links.get(said.handle)
-        if link is not None:
-            link.flow(said)
-        elif said.handle not in self.left:
-            raise SessionRefusal(UNATTACHED_HANDLE, f"Unattached link handle: {said.handle}")
+        elif said.handle in self.links:
+            self.links[said.handle].flow(said)
+        else:
+            self._check_left(said.handle)
 
-    def _disposition(self, said: Disposition) -> None:
+    def on_disposition(self, said: Disposition) -> None:
+        """The client says what became of a range of deliveries."""
         if not said.role:
             return  # of what the client sent: that is settled here as soon as it is known
         first = said.first or 0
@@ -205,9 +163,9 @@ class Session:
         else:
             numbers = [each for each in self.unsettled if (each - first) % NUMBERS < count]
         tags = [self.unsettled.pop(each)[1] for each in numbers if each in self.unsettled]
-        outcome = of(said.state) if isinstance(said.state, Described) else None
+        outcome = records.of(said.state) if isinstance(said.state, Described) else None
         cause, requeue = _settlement(outcome)
-        if isinstance(outcome, Modified) and outcome.message_annotations:
+        if isinstance(outcome, records.Modified) and outcome.message_annotations:
             self._annotate(tags, outcome.message_annotations)
         if cause == "ack":
             self.model.accept(tags)
@@ -218,27 +176,32 @@ class Session:
 
     def _annotate(self, tags: list[int], added: dict[Any, Any]) -> None:
         if other := [name for name in added if not str(name).startswith("x-")]:
-            raise SessionRefusal(INVALID_FIELD, f"annotations are called 'x-...', not {other}")
+            raise Refusal(INVALID_FIELD, f"annotations are called 'x-...', not {other}")
         credit.annotate(self.model, tags, lambda message: annotated(message, added))
 
-    def _detach(self, said: Detach) -> None:
-        handle = said.handle
-        if handle in self.left:
-            self.left.discard(handle)
-            return
-        link = None if handle is None else self.links.pop(handle, None)
-        if link is None:
-            raise SessionRefusal(UNATTACHED_HANDLE, f"Unattached link handle: {handle}")
-        self._drop(link)
-        self.say(Detach(handle, closed=True))
+    def on_detach(self, said: Detach) -> None:
+        """The client ends a link, or answers that the server has."""
+        if said.handle in self.links:
+            self.links.pop(said.handle).close()
+            self.say(Detach(said.handle, closed=True))
+        else:
+            self._check_left(said.handle)
+            self.left.discard(said.handle)
+
+    def on_end(self) -> None:
+        """The client ends the session, or answers that the server has."""
+        if not self.ended:
+            self.connection.drain()
+            self.model.close()
+            self.say(End())
 
     # -- what the model tells
 
     def deliver(self, entry: Entry) -> None:
-        """A consumer of this session got something."""
+        """A consumer of this session got something. Its tag is the handle of its link."""
         assert entry.consumer is not None
         link = self.links.get(int(entry.consumer.tag))
-        if isinstance(link, ConsumerLink) and link.consumer is entry.consumer:
+        if link is not None:
             link.deliver(entry)
 
     def cancelled(self, event: Cancelled) -> None:
@@ -249,9 +212,9 @@ class Session:
 
     def queue_deleted(self, link: Link) -> None:
         """A link has led to a queue that is gone."""
-        self.detach(link, told(Refusal(RESOURCE_DELETED, "the queue is gone")))
+        self.detach(link, Refusal("amqp:resource-deleted", "the queue is gone"))
 
-    def came_back(self, _: Returned) -> None:
+    def returned(self, _: Returned) -> None:
         """No queue took a message; that it is confirmed comes next."""
         self._returned = True
 
@@ -263,40 +226,39 @@ class Session:
         tags: Iterable[int] = (event.tag,)
         if event.multiple:
             tags = [each for each in self.unconfirmed if each <= event.tag]
+        outcomes = self._outcomes
         for tag in tags:
-            found = self.unconfirmed.pop(tag, None)
-            if found is not None:
-                link, delivery = found
-                self._outcomes.append((delivery, outcome))
-                link.pending -= 1
-                link.renew()
+            if tag not in self.unconfirmed:
+                continue
+            link, delivery = self.unconfirmed.pop(tag)
+            if outcomes and outcomes[-1].state is outcome and delivery == self._last_confirmed + 1:
+                outcomes[-1].last = delivery  # one frame for a run of the same outcome
+            else:
+                outcomes.append(Disposition(True, delivery, settled=True, state=outcome))
+            self._last_confirmed = delivery
+            link.pending -= 1
+            link.renew()
 
     def settle_up(self) -> None:
-        """Say what became of messages, in few frames, and how far links were drained."""
+        """Say what became of messages, and how far links were drained."""
         outcomes, self._outcomes = self._outcomes, []
-        first = last = -1
-        state: Record | None = None
-        for delivery, outcome in outcomes:
-            if delivery == last + 1 and outcome is state:
-                last = delivery
-                continue
-            self._say_outcome(first, last, state)
-            first = last = delivery
-            state = outcome
-        self._say_outcome(first, last, state)
+        for outcome in outcomes:
+            self.say(outcome)
         for link in tuple(self.links.values()):
             link.settle_up()
-
-    def _say_outcome(self, first: int, last: int, state: Record | None) -> None:
-        if state is not None:
-            self.say(Disposition(True, first, None if first == last else last, True, state))
 
     # -- out
 
     def say(self, record: Record) -> None:
-        """A record for the client."""
+        """Send a record to the client."""
         if not self.ended:
-            self.connection.say(self.number, record)
+            data = frame(self.number, record.encoded())
+            self.connection.weight += len(data)
+            self.connection.out.append(data)
+
+    def log(self, event: str, reason: str | None) -> None:
+        """Write into the log of the server."""
+        self.connection.outlet.told(event, reason=reason, user=self.connection.user)
 
     def flow(self, flow: Flow) -> None:
         """Say how much may be sent, behind what was delivered before."""
@@ -311,69 +273,55 @@ class Session:
         """Send a message, in as many frames as it needs, and return the number of the delivery."""
         delivery = self._next_delivery
         self._next_delivery = (delivery + 1) % NUMBERS
-        head = transfer_head(handle, delivery, tag, settled, more=False)
+        head = records.transfer_head(handle, delivery, tag, settled, more=False)
         most = (self.connection.frame_max or UNLIMITED) - len(head) - 8
         if len(message) <= most:
             self._put(frame(self.number, head + message))
             return delivery
         for at in range(0, len(message), most):
             more = at + most < len(message)
-            head = transfer_head(handle, delivery, tag, settled, more)
+            head = records.transfer_head(handle, delivery, tag, settled, more)
             self._put(frame(self.number, head + message[at : at + most]))
         return delivery
 
     def _put(self, data: bytes) -> None:
         if self._waiting or not self._room:
             self._waiting.append(data)
-        else:
-            self._sent(data)
-
-    def _sent(self, data: bytes) -> None:
+            return
         self._going = (self._going + 1) % NUMBERS
         self._room -= 1
         self.connection.out.append(data)
 
     def _send_waiting(self) -> None:
         waiting, self._waiting = self._waiting, deque()
-        while waiting:
-            if isinstance(waiting[0], Flow):
-                self.flow(waiting.popleft())  # type: ignore[arg-type]  # it is one
-            elif self._room:
-                self._sent(waiting.popleft())  # type: ignore[arg-type]  # it is bytes
+        while waiting and (self._room or isinstance(waiting[0], Flow)):
+            item = waiting.popleft()
+            if isinstance(item, Flow):
+                self.flow(item)
             else:
-                break
+                self._put(item)
         self._waiting = waiting
 
     # -- the end
 
-    def detach(self, link: Link, error: Error) -> None:
+    def detach(self, link: Link, error: AMQPError) -> None:
         """The server ends a link."""
-        self.connection.outlet.told(
-            "link closed", reason=error.description, user=self.connection.user
-        )
+        record = error_record(error)
+        self.log("link closed", record.description)
         del self.links[link.handle]
         self.left.add(link.handle)
-        self._drop(link)
-        self.settle_up()
-        self.say(Detach(link.handle, closed=True, error=error))
-
-    def _drop(self, link: Link) -> None:
-        """A link is gone: what it had and was not settled goes back to its queue."""
-        if isinstance(link, ConsumerLink):
-            mine = [each for each, (owner, _) in self.unsettled.items() if owner is link]
-            for delivery in mine:
-                del self.unsettled[delivery]
         link.close()
+        self.settle_up()
+        self.say(Detach(link.handle, closed=True, error=record))
 
-    def end(self, error: Error) -> None:
+    def end(self, error: AMQPError) -> None:
         """The server ends the session."""
         if self.ended:
             return
-        self.connection.outlet.told(
-            "session closed", reason=error.description, user=self.connection.user
-        )
+        record = error_record(error)
+        self.log("session closed", record.description)
         self.settle_up()
-        self.say(End(error))
+        self.say(End(record))
         self.ended = True
         self.links.clear()
         self.unsettled.clear()
@@ -384,21 +332,13 @@ class Session:
 
 def _settlement(outcome: Record | None) -> tuple[str, bool]:
     """How an outcome settles a delivery: the cause, and whether it goes back. Raises Refusal."""
-    if isinstance(outcome, Accepted):
+    if isinstance(outcome, records.Accepted):
         return "ack", False
-    if isinstance(outcome, Rejected):
+    if isinstance(outcome, records.Rejected):
         return "reject", False
-    if isinstance(outcome, Released):
+    if isinstance(outcome, records.Released):
         return "nack", True
-    if isinstance(outcome, Modified):
+    if isinstance(outcome, records.Modified):
         failed = "reject" if outcome.delivery_failed else "nack"
         return failed, not outcome.undeliverable_here
-    raise SessionRefusal(INVALID_FIELD, f"Unrecognised state: {outcome} in DISPOSITION")
-
-
-_HANDLERS: dict[type[Record], Callable[[Session, Any], None]] = {
-    Attach: Session._attach,
-    Detach: Session._detach,
-    Disposition: Session._disposition,
-    Flow: Session._flow,
-}
+    raise Refusal(INVALID_FIELD, f"Unrecognised state: {outcome} in DISPOSITION")

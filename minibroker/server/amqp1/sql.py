@@ -12,18 +12,15 @@ import operator
 import re
 from collections.abc import Callable
 from dataclasses import fields
+from functools import partial
 from math import isfinite
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 from uuid import UUID
 
 from ...wire.amqp1.records import MessageProperties
+from ...wire.amqp1.sections import Sections
 
-if TYPE_CHECKING:
-    from ...wire.amqp1.sections import Sections
-
-__all__ = ["BadExpression", "compiled"]
-
-Term: TypeAlias = "Callable[[Sections], Any]"
+Term: TypeAlias = Callable[[Sections], Any]
 """The value of a part of an expression for a message. Texts are bytes, what is unknown is None."""
 
 LONGEST = 4096
@@ -63,7 +60,7 @@ _LEVELS = {
 
 
 class BadExpression(Exception):
-    """A text is no condition that is taken here; says why."""
+    """A text is not a condition that is understood here; the message says why."""
 
 
 class _Word(NamedTuple):
@@ -133,10 +130,11 @@ class _Parser:
             raise BadExpression(f"{text or 'the end'!r} is wanted in place of {found!r}")
 
     def expression(self, least: int) -> Term:
-        """What words make that bind as tightly as `least`, or more."""
+        """The term of the next words, as far as their operators bind at least that tightly."""
+        left: Term
         most = PRODUCT
         if least <= NOT and self._take("NOT"):
-            left, most = _negation(self.expression(NOT)), AND
+            left, most = partial(_negation, self.expression(NOT)), AND
         else:
             left = self._operand()
         while True:
@@ -148,7 +146,7 @@ class _Parser:
             if level == COMPARISON:
                 left, most = self._comparison(left, word.text), AND
             else:
-                left = _JOINED[word.text](left, self.expression(level + 1))
+                left = partial(_OPERATORS[word.text], left, self.expression(level + 1))
                 most = min(most, level)
 
     def _comparison(self, left: Term, sign: str) -> Term:
@@ -156,15 +154,15 @@ class _Parser:
             follows = self._next().text
             if follows not in {"LIKE", "IN"}:
                 raise BadExpression(f"LIKE or IN is wanted behind NOT, and not {follows!r}")
-            return _negation(self._comparison(left, follows))
+            return partial(_negation, self._comparison(left, follows))
         if sign == "LIKE":
-            pattern = self._text()
-            return _like(left, _pattern(pattern, self._text() if self._take("ESCAPE") else None))
+            pattern = _pattern(self._text(), self._text() if self._take("ESCAPE") else None)
+            return partial(_like, left, pattern)
         if sign == "IN":
             return self._among(left)
         if sign == "IS":
             return self._is_null(left)
-        return _compared(sign, left, self.expression(SUM))
+        return partial(_comparison, sign, left, self.expression(SUM))
 
     def _text(self) -> str:
         kind, text = self._next()
@@ -178,12 +176,7 @@ class _Parser:
         while self._take(","):
             values.append(self.expression(SUM))
         self.expect(")")
-
-        def among(message: Sections) -> bool | None:
-            value = left(message)
-            return None if value is None else any(_is_same(value, e(message)) for e in values)
-
-        return among
+        return partial(_is_among, left, values)
 
     def _is_null(self, left: Term) -> Term:
         if self._words[self._at - 2].kind not in {"field", "name", "delimited"}:
@@ -195,7 +188,7 @@ class _Parser:
     def _operand(self) -> Term:
         for sign, apply in (("+", operator.pos), ("-", operator.neg)):
             if self._take(sign):
-                return _signed(apply, self._primary())
+                return partial(_signed, apply, self._primary())
         return self._primary()
 
     def _primary(self) -> Term:
@@ -259,31 +252,21 @@ def _check_printable(text: str) -> None:
         raise BadExpression(f"a control character in {text!r}")
 
 
-# -- what becomes of values
+# -- operators: with all arguments but the message given, each is a `Term`
 
 
-def _negation(term: Term) -> Term:
-    def negation(message: Sections) -> bool | None:
-        value = term(message)
-        return not value if isinstance(value, bool) else None
-
-    return negation
+def _negation(term: Term, message: Sections) -> bool | None:
+    value = term(message)
+    return not value if isinstance(value, bool) else None
 
 
-def _joined(decides: bool) -> Callable[[Term, Term], Term]:
+def _junction(decides: bool, left: Term, right: Term, message: Sections) -> bool | None:
     """AND, which one False decides, or OR, which one True does."""
-
-    def join(left: Term, right: Term) -> Term:
-        def joined(message: Sections) -> bool | None:
-            first = left(message)
-            second = decides if first is decides else right(message)
-            if second is decides:
-                return bool(decides)
-            return not decides if first is second is (not decides) else None
-
-        return joined
-
-    return join
+    first = left(message)
+    second = decides if first is decides else right(message)
+    if second is decides:
+        return bool(decides)
+    return not decides if first is second is (not decides) else None
 
 
 def _is_number(value: Any) -> bool:
@@ -291,7 +274,7 @@ def _is_number(value: Any) -> bool:
 
 
 def _are_alike(left: Any, right: Any) -> bool:
-    """Whether one of them can be the greater one."""
+    """Whether the two can be put in order."""
     if isinstance(left, bytes):
         return isinstance(right, bytes)
     return _is_number(left) and _is_number(right)
@@ -306,18 +289,18 @@ _ORDERS: dict[str, Callable[[Any, Any], bool]] = {
 }  # fmt: skip
 
 
-def _compared(sign: str, left: Term, right: Term) -> Term:
-    order = _ORDERS.get(sign)
+def _comparison(sign: str, left: Term, right: Term, message: Sections) -> bool | None:
+    first, second = left(message), right(message)
+    if first is None or second is None:
+        return None
+    if sign in _ORDERS:
+        return _are_alike(first, second) and bool(_ORDERS[sign](first, second))
+    return _is_same(first, second) is (sign == "=")
 
-    def compared(message: Sections) -> bool | None:
-        first, second = left(message), right(message)
-        if first is None or second is None:
-            return None
-        if order is not None:
-            return _are_alike(first, second) and bool(order(first, second))
-        return _is_same(first, second) is (sign == "=")
 
-    return compared
+def _is_among(left: Term, terms: list[Term], message: Sections) -> bool | None:
+    value = left(message)
+    return None if value is None else any(_is_same(value, each(message)) for each in terms)
 
 
 def _remainder(left: Any, right: Any) -> int | None:
@@ -328,39 +311,31 @@ def _remainder(left: Any, right: Any) -> int | None:
     return rest if left >= 0 else -rest
 
 
-def _calculated(apply: Callable[[Any, Any], Any]) -> Callable[[Term, Term], Term]:
-    def calculate(left: Term, right: Term) -> Term:
-        def calculated(message: Sections) -> float | None:
-            first, second = left(message), right(message)
-            if not (_is_number(first) and _is_number(second)):
-                return None
-            try:
-                result: float | None = apply(first, second)
-            except ArithmeticError:
-                return None
-            return result
-
-        return calculated
-
-    return calculate
+def _calculation(
+    apply: Callable[[Any, Any], Any], left: Term, right: Term, message: Sections
+) -> Any:
+    first, second = left(message), right(message)
+    if not (_is_number(first) and _is_number(second)):
+        return None
+    try:
+        return apply(first, second)
+    except ArithmeticError:
+        return None
 
 
-def _signed(apply: Callable[[Any], Any], term: Term) -> Term:
-    def signed(message: Sections) -> Any:
-        value = term(message)
-        return apply(value) if _is_number(value) else None
-
-    return signed
+def _signed(apply: Callable[[Any], Any], term: Term, message: Sections) -> Any:
+    value = term(message)
+    return apply(value) if _is_number(value) else None
 
 
-_JOINED: dict[str, Callable[[Term, Term], Term]] = {
-    "OR": _joined(True),
-    "AND": _joined(False),
-    "+": _calculated(operator.add),
-    "-": _calculated(operator.sub),
-    "*": _calculated(operator.mul),
-    "/": _calculated(operator.truediv),
-    "%": _calculated(_remainder),
+_OPERATORS: dict[str, Callable[[Term, Term, Sections], Any]] = {
+    "OR": partial(_junction, True),
+    "AND": partial(_junction, False),
+    "+": partial(_calculation, operator.add),
+    "-": partial(_calculation, operator.sub),
+    "*": partial(_calculation, operator.mul),
+    "/": partial(_calculation, operator.truediv),
+    "%": partial(_calculation, _remainder),
 }
 
 
@@ -388,14 +363,11 @@ def _pattern(pattern: str, escape: str | None) -> re.Pattern[str]:
     return re.compile(f"{first}{middle}.*{others[-1]}", re.DOTALL)
 
 
-def _like(left: Term, pattern: re.Pattern[str]) -> Term:
-    def like(message: Sections) -> bool | None:
-        value = left(message)
-        if not isinstance(value, bytes):
-            return None
-        try:
-            return pattern.fullmatch(value.decode()) is not None
-        except UnicodeDecodeError:
-            return None
-
-    return like
+def _like(left: Term, pattern: re.Pattern[str], message: Sections) -> bool | None:
+    value = left(message)
+    if not isinstance(value, bytes):
+        return None
+    try:
+        return pattern.fullmatch(value.decode()) is not None
+    except UnicodeDecodeError:
+        return None

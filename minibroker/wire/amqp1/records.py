@@ -46,7 +46,7 @@ _KINDS: dict[str, tuple[type | tuple[type, ...], Callable[[Any], Any]]] = {
 
 
 class Record:
-    """What all of them have."""
+    """A described list. The annotations of its fields say in which types they are sent."""
 
     __slots__ = ()
 
@@ -205,60 +205,6 @@ class Transfer(Record):
     resume: Flag = None
     aborted: Flag = None
     batchable: Flag = None
-
-
-_transfer = struct.Struct(">3sBBBBBBIBB").pack
-
-
-def transfer_head(handle: int, delivery: int, tag: bytes, settled: bool, more: bool) -> bytes:
-    """A `Transfer` of one byte's handle as bytes, without making a record of it."""
-    size = len(tag)
-    first = _transfer(b"\x00\x53\x14", 0xC0, 13 + size, 6, 0x52, handle, 0x70, delivery, 0xA0, size)
-    return first + tag + (b"\x43\x41" if settled else b"\x43\x42") + (b"\x41" if more else b"\x42")
-
-
-def transfer_in(data: bytes) -> tuple[Transfer, int] | None:
-    """As `decoded`, for a `Transfer` as nearly all clients write it; None for any other frame.
-
-    One comes with each message, and this takes a fraction of the time.
-    """
-    if data[:4] != TRANSFER_HEAD:
-        return None
-    try:
-        handle, at = _number_in(data, 6)
-        delivery, at = _number_in(data, at)
-        tag = at + 2 + data[at + 1]
-        end = 5 + data[4]
-        rest = data[tag:end]
-        if (
-            data[at] != 0xA0  # a short piece of bytes
-            or rest[0] != 0x43  # the message format 0
-            or len(rest) != data[5] - 3  # what follows are fields of one byte
-            or rest[3:].strip(b"\x40\x42")  # which say nothing
-            or end > len(data)
-        ):
-            return None
-        settled = _FLAGS[rest[1]] if len(rest) > 1 else None
-        more = _FLAGS[rest[2]] if len(rest) > 2 else None
-    except (IndexError, KeyError):
-        return None
-    return Transfer(handle, delivery, data[at + 2 : tag], 0, settled, more), end
-
-
-def _number_in(data: bytes, at: int) -> tuple[int, int]:
-    """A `uint` and the offset behind it. Raises KeyError for anything else."""
-    code = data[at]
-    if code == 0x52:
-        return data[at + 1], at + 2
-    if code == 0x70:
-        return int.from_bytes(data[at + 1 : at + 5], "big"), at + 5
-    if code == 0x43:
-        return 0, at + 1
-    raise KeyError(code)
-
-
-TRANSFER_HEAD = b"\x00\x53\x14\xc0"
-_FLAGS = {0x40: None, 0x41: True, 0x42: False}
 
 
 @_record(0x15, "amqp:disposition:list")
@@ -447,3 +393,57 @@ class MessageProperties(Record):
     group_id: Text = None
     group_sequence: Uint = None
     reply_to_group_id: Text = None
+
+
+# -- the short way for `Transfer`, which comes and goes with every message
+
+_transfer = struct.Struct(">3sBBBBBBIBB").pack
+TRANSFER_HEAD = b"\x00\x53\x14\xc0"
+_FLAGS = {0x40: None, 0x41: True, 0x42: False}
+
+
+def transfer_head(handle: int, delivery: int, tag: bytes, settled: bool, more: bool) -> bytes:
+    """A `Transfer` of one byte's handle as bytes, without making a record of it."""
+    size = len(tag)
+    first = _transfer(b"\x00\x53\x14", 0xC0, 13 + size, 6, 0x52, handle, 0x70, delivery, 0xA0, size)
+    return first + tag + (b"\x43\x41" if settled else b"\x43\x42") + (b"\x41" if more else b"\x42")
+
+
+def transfer_in(data: bytes) -> tuple[Transfer, int] | None:
+    """As `decoded`, for a `Transfer` as nearly all clients write it; None for any other frame.
+
+    It takes a fraction of the time.
+    """
+    if data[:4] != TRANSFER_HEAD:
+        return None
+    try:
+        handle, at = _number_in(data, 6)
+        delivery, at = _number_in(data, at)
+        tag = at + 2 + data[at + 1]
+        end = 5 + data[4]
+        rest = data[tag:end]
+        if (
+            data[at] != 0xA0  # a short piece of bytes
+            or rest[0] != 0x43  # the message format 0
+            or len(rest) != data[5] - 3  # what follows are fields of one byte
+            or rest[3:].strip(b"\x40\x42")  # which say nothing
+            or end > len(data)
+        ):
+            return None
+        settled = _FLAGS[rest[1]] if len(rest) > 1 else None
+        more = _FLAGS[rest[2]] if len(rest) > 2 else None
+    except (IndexError, KeyError):
+        return None
+    return Transfer(handle, delivery, data[at + 2 : tag], 0, settled, more), end
+
+
+def _number_in(data: bytes, at: int) -> tuple[int, int]:
+    """A `uint` and the offset behind it. Raises KeyError for anything else."""
+    code = data[at]
+    if code == 0x52:
+        return data[at + 1], at + 2
+    if code == 0x70:
+        return int.from_bytes(data[at + 1 : at + 5], "big"), at + 5
+    if code == 0x43:
+        return 0, at + 1
+    raise KeyError(code)

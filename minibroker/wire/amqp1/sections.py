@@ -38,7 +38,7 @@ LONGEST_HEAD = 8
 
 
 @dataclass(slots=True)
-class Kept:
+class KeptSections:
     """What the broker keeps of a message beside its body."""
 
     annotations: bytes = b""
@@ -56,16 +56,12 @@ class Kept:
         return b"".join((sizes, self.annotations, self.before, self.after))
 
     @classmethod
-    def unpacked(cls, data: bytes) -> Kept:
+    def unpacked(cls, data: bytes) -> KeptSections:
         """What `packed` gave."""
         holds_body, annotations, before = _sizes.unpack_from(data)
         middle = _sizes.size + annotations
         end = middle + before
         return cls(data[_sizes.size : middle], data[middle:end], data[end:], bool(holds_body))
-
-    def bare(self, body: bytes) -> bytes:
-        """The bare message and its footer, as they came."""
-        return b"".join((self.before, b"" if self.holds_body else body, self.after))
 
 
 @dataclass(slots=True)
@@ -79,15 +75,14 @@ class Sections:
     body: bytes = b""
     is_data: bool = False
     """Whether the body is bytes; else it is encoded sections."""
-    kept: Kept = field(default_factory=Kept)
+    kept: KeptSections = field(default_factory=KeptSections)
 
 
 def read(data: bytes) -> Sections:
     """The sections of a message. Raises SyntaxInvalid."""
-    made = Sections()
+    made = Sections(is_data=True)
     at, bare, body, end = 0, -1, -1, len(data)
     pieces: list[bytes] = []
-    made.is_data = True
     while at < end:
         start = at
         section, at = decode(data, at)
@@ -215,7 +210,7 @@ def _take(made: Sections, code: int, value: Any) -> None:
 
 def section(code: int, value: Any) -> bytes:
     """One section as bytes."""
-    return bytes((0, 0x53, code)) + encode(value)
+    return bytes((0, SMALL_ULONG, code)) + encode(value)
 
 
 def data_head(size: int) -> bytes:
@@ -236,7 +231,7 @@ class KeptProperties(Properties):
 
     @classmethod
     def of(cls, properties: Properties, sections: bytes) -> KeptProperties:
-        """The same properties with these sections, `Kept` and packed."""
+        """The same properties with these sections, `KeptSections` and packed."""
         made = cls(*[getattr(properties, name) for name in FIELDS])
         made.sections = sections
         made.encoded = properties.encoded
@@ -244,9 +239,9 @@ class KeptProperties(Properties):
         return made
 
     def with_headers(self, headers: Any) -> KeptProperties:
-        """See the base."""
+        """A copy with other headers and the same sections."""
         return self.of(super().with_headers(headers), self.sections)
 
     def replace(self, **changes: object) -> KeptProperties:
-        """See the base."""
+        """A copy with some properties changed and the same sections."""
         return self.of(super().replace(**changes), self.sections)

@@ -8,25 +8,15 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Mapping
-from typing import Any, NamedTuple, TypeAlias
+from functools import partial
+from typing import Any, NamedTuple, TypeAlias, TypeVar
 from uuid import UUID
 
 from ...errors import SyntaxInvalid
 from ..fields import MAX_DEPTH
 from ..lettered import Byte, Float, Long, Short, UnsignedByte, UnsignedInt, UnsignedShort
 
-__all__ = [
-    "Array",
-    "Char",
-    "Decimals",
-    "Described",
-    "Symbol",
-    "Timestamp",
-    "UnsignedLong",
-    "decode",
-    "encode",
-]
-
+T = TypeVar("T")
 EMPTY_ITEMS = 1000
 """Items of an array that take no bytes, such as `true`: more of them are refused."""
 
@@ -77,18 +67,35 @@ class Described(NamedTuple):
 Value: TypeAlias = Any
 """None, bool, int, float, str, bytes, UUID, list, Mapping, or one of the classes here."""
 
+_NUMBERS: dict[type, tuple[int, str]] = {
+    UnsignedByte: (0x50, "B"),
+    Byte: (0x51, "b"),
+    UnsignedShort: (0x60, "H"),
+    Short: (0x61, "h"),
+    UnsignedInt: (0x70, "I"),
+    Float: (0x72, "f"),
+    UnsignedLong: (0x80, "Q"),
+    Long: (0x81, "q"),
+    float: (0x82, "d"),
+    Timestamp: (0x83, "q"),
+}
+"""By type the constructor of a number in its full width, and its layout for `struct`."""
+
 
 # -- out
 
 
 def encode(value: Value) -> bytes:
     """A value with its constructor. Raises TypeError for what has no type here."""
-    make = _ENCODERS.get(type(value))
-    if make is None:
-        make = next((each for kind, each in _OTHERS if isinstance(value, kind)), None)
-        if make is None:
-            raise TypeError(f"AMQP 1.0 has no type for {type(value).__name__}")
+    make = _ENCODERS.get(type(value)) or _of_base_class(_ENCODERS, value)
     return make(value)
+
+
+def _of_base_class(table: dict[type, T], value: Value) -> T:
+    for kind, found in table.items():
+        if isinstance(value, kind):
+            return found
+    raise TypeError(f"AMQP 1.0 has no type for {type(value).__name__}")
 
 
 def _packed(code: int, layout: str) -> Callable[[Any], bytes]:
@@ -96,11 +103,9 @@ def _packed(code: int, layout: str) -> Callable[[Any], bytes]:
     return lambda value: pack(code, value)
 
 
-def _short_or(
-    small: int, pack: Callable[[Any], bytes], zero: bytes = b""
-) -> Callable[[int], bytes]:
+def _short_or(zero: bytes, small: int, pack: Callable[[Any], bytes]) -> Callable[[int], bytes]:
     def encode_number(value: int) -> bytes:
-        if not value and zero:
+        if not value:
             return zero
         return bytes((small, value)) if 0 <= value < 256 else pack(value)
 
@@ -151,8 +156,7 @@ def _array(value: Array) -> bytes:
     """Items without their constructors, behind the widest one of their type."""
     if not value:
         return struct.pack(">BIIB", 0xF0, 5, 0, 0x40)
-    kind = type(value[0])
-    code, make = _ITEMS.get(kind) or _ITEMS[next(k for k in _ITEMS if issubclass(kind, k))]
+    code, make = _ITEMS.get(type(value[0])) or _of_base_class(_ITEMS, value[0])
     items = b"".join(map(make, value))
     return struct.pack(">BIIB", 0xF0, len(items) + 5, len(value), code) + items
 
@@ -167,56 +171,34 @@ def _wide_many(count: int, values: list[Any]) -> bytes:
 
 
 _ENCODERS: dict[type, Callable[[Any], bytes]] = {
+    **{kind: _packed(code, layout) for kind, (code, layout) in _NUMBERS.items()},
+    UnsignedInt: _short_or(b"\x43", 0x52, _packed(0x70, "I")),
+    UnsignedLong: _short_or(b"\x44", 0x53, _packed(0x80, "Q")),
+    Long: _long,
     type(None): lambda _: b"\x40",
     bool: lambda value: b"\x41" if value else b"\x42",
     int: _plain_int,
-    float: _packed(0x82, "d"),
     str: lambda value: _sized(0xA1, value.encode()),
     bytes: lambda value: _sized(0xA0, value),
     Symbol: lambda value: _sized(0xA3, value.encode("ascii")),
-    UnsignedByte: _packed(0x50, "B"),
-    UnsignedShort: _packed(0x60, "H"),
-    UnsignedInt: _short_or(0x52, _packed(0x70, "I"), b"\x43"),
-    UnsignedLong: _short_or(0x53, _packed(0x80, "Q"), b"\x44"),
-    Byte: _packed(0x51, "b"),
-    Short: _packed(0x61, "h"),
-    Long: _long,
-    Float: _packed(0x72, "f"),
-    Timestamp: _packed(0x83, "q"),
     Char: lambda value: b"\x73" + value.encode("utf-32-be"),
     Decimals: lambda value: bytes(({4: 0x74, 8: 0x84, 16: 0x94}[len(value)],)) + value,
     UUID: lambda value: b"\x98" + value.bytes,
     list: _list,
     tuple: _list,
     dict: _map,
+    Mapping: _map,
     Array: _array,
     Described: lambda value: b"\x00" + encode(value.descriptor) + encode(value.value),
 }
-_OTHERS: tuple[tuple[type, Callable[[Any], bytes]], ...] = (
-    (bool, _ENCODERS[bool]),
-    (int, _plain_int),
-    (float, _ENCODERS[float]),
-    (str, _ENCODERS[str]),
-    (bytes, _ENCODERS[bytes]),
-    (Mapping, _map),
-    (list, _list),
-)
-"""For classes that derive from these, in the order in which to ask."""
+"""By type how a value is written. Three kinds of numbers have shorter forms when they are small."""
 _ITEMS: dict[type, tuple[int, Callable[[Any], bytes]]] = {
     Symbol: (0xB3, lambda value: _wide(value.encode("ascii"))),
     str: (0xB1, lambda value: _wide(value.encode())),
     bytes: (0xB0, _wide),
     UUID: (0x98, lambda value: value.bytes),
-    Timestamp: (0x83, struct.Struct(">q").pack),
-    UnsignedLong: (0x80, struct.Struct(">Q").pack),
-    UnsignedInt: (0x70, struct.Struct(">I").pack),
-    UnsignedShort: (0x60, struct.Struct(">H").pack),
-    UnsignedByte: (0x50, struct.Struct(">B").pack),
-    Short: (0x61, struct.Struct(">h").pack),
-    Byte: (0x51, struct.Struct(">b").pack),
+    **{kind: (code, struct.Struct(f">{layout}").pack) for kind, (code, layout) in _NUMBERS.items()},
     bool: (0x56, lambda value: bytes((value,))),
-    Float: (0x72, struct.Struct(">f").pack),
-    float: (0x82, struct.Struct(">d").pack),
     int: (0x81, struct.Struct(">q").pack),
     dict: (
         0xD1,
@@ -285,7 +267,7 @@ def _size(data: bytes, at: int, wide: bool) -> tuple[int, int]:
     return data[at], at + 1
 
 
-def _items(data: bytes, at: int, wide: bool, depth: int) -> tuple[list[Any], int]:
+def _read_list(wide: bool, data: bytes, at: int, depth: int) -> tuple[list[Any], int]:
     if depth >= MAX_DEPTH:
         raise SyntaxInvalid(f"values within values, more than {MAX_DEPTH} of them")
     size, at = _size(data, at, wide)
@@ -306,47 +288,37 @@ def _items(data: bytes, at: int, wide: bool, depth: int) -> tuple[list[Any], int
     return items, end
 
 
-def _read_list(wide: bool) -> _Reader:
-    return lambda data, at, depth: _items(data, at, wide, depth)
+def _read_map(wide: bool, data: bytes, at: int, depth: int) -> tuple[dict[Any, Any], int]:
+    items, end = _read_list(wide, data, at, depth)
+    if len(items) % 2:
+        raise SyntaxInvalid(f"the map at byte {at} has a key without a value")
+    try:
+        return dict(zip(items[::2], items[1::2], strict=True)), end
+    except TypeError:
+        raise SyntaxInvalid(f"the map at byte {at} has a key that is no simple value") from None
 
 
-def _read_map(wide: bool) -> _Reader:
-    def read(data: bytes, at: int, depth: int) -> tuple[dict[Any, Any], int]:
-        items, end = _items(data, at, wide, depth)
-        if len(items) % 2:
-            raise SyntaxInvalid(f"the map at byte {at} has a key without a value")
-        try:
-            return dict(zip(items[::2], items[1::2], strict=True)), end
-        except TypeError:
-            raise SyntaxInvalid(f"the map at byte {at} has a key that is no simple value") from None
-
-    return read
-
-
-def _read_array(wide: bool) -> _Reader:
-    def read(data: bytes, at: int, depth: int) -> tuple[Array, int]:
-        size, at = _size(data, at, wide)
-        end = at + size
-        if end > len(data) or depth >= MAX_DEPTH:
-            raise IndexError
-        count, at = _size(data, at, wide)
-        descriptor = None
-        is_described = not data[at]
-        if is_described:
-            descriptor, at = decode(data, at + 1, depth + 1)
-        item = _DECODERS[data[at]]
-        at += 1
-        if count > max(end - at, EMPTY_ITEMS):
-            raise SyntaxInvalid(f"an array of {count} items in {end - at} bytes")
-        items = Array()
-        for _ in range(count):
-            value, at = item(data, at, depth + 1)
-            items.append(Described(descriptor, value) if is_described else value)
-        if at != end:
-            raise SyntaxInvalid(f"{count} items end at byte {at}, not at byte {end} as they say")
-        return items, end
-
-    return read
+def _read_array(wide: bool, data: bytes, at: int, depth: int) -> tuple[Array, int]:
+    size, at = _size(data, at, wide)
+    end = at + size
+    if end > len(data) or depth >= MAX_DEPTH:
+        raise IndexError
+    count, at = _size(data, at, wide)
+    descriptor = None
+    is_described = not data[at]
+    if is_described:
+        descriptor, at = decode(data, at + 1, depth + 1)
+    item = _DECODERS[data[at]]
+    at += 1
+    if count > max(end - at, EMPTY_ITEMS):
+        raise SyntaxInvalid(f"an array of {count} items in {end - at} bytes")
+    items = Array()
+    for _ in range(count):
+        value, at = item(data, at, depth + 1)
+        items.append(Described(descriptor, value) if is_described else value)
+    if at != end:
+        raise SyntaxInvalid(f"{count} items end at byte {at}, not at byte {end} as they say")
+    return items, end
 
 
 def _symbol(data: bytes) -> Symbol:
@@ -354,30 +326,21 @@ def _symbol(data: bytes) -> Symbol:
 
 
 _DECODERS: dict[int, _Reader] = {
+    **{code: _number(layout, kind) for kind, (code, layout) in _NUMBERS.items()},
     0x40: _always(None),
     0x41: _always(True),
     0x42: _always(False),
     0x43: _always(UnsignedInt(0)),
     0x44: _always(UnsignedLong(0)),
     0x45: lambda _data, at, _depth: ([], at),
-    0x50: _number("B", UnsignedByte),
-    0x51: _number("b", Byte),
     0x52: _number("B", UnsignedInt),
     0x53: _number("B", UnsignedLong),
     0x54: _number("b", int),
     0x55: _number("b", Long),
     0x56: _number("B", bool),
-    0x60: _number("H", UnsignedShort),
-    0x61: _number("h", Short),
-    0x70: _number("I", UnsignedInt),
     0x71: _number("i", int),
-    0x72: _number("f", Float),
     0x73: _fixed(4, lambda data: Char(data, "utf-32-be")),
     0x74: _fixed(4, Decimals),
-    0x80: _number("Q", UnsignedLong),
-    0x81: _number("q", Long),
-    0x82: _number("d", float),
-    0x83: _number("q", Timestamp),
     0x84: _fixed(8, Decimals),
     0x94: _fixed(16, Decimals),
     0x98: _fixed(16, lambda data: UUID(bytes=data)),
@@ -387,11 +350,11 @@ _DECODERS: dict[int, _Reader] = {
     0xB0: _variable(wide=True, kind=bytes),
     0xB1: _variable(wide=True, kind=bytes.decode),
     0xB3: _variable(wide=True, kind=_symbol),
-    0xC0: _read_list(wide=False),
-    0xC1: _read_map(wide=False),
-    0xD0: _read_list(wide=True),
-    0xD1: _read_map(wide=True),
-    0xE0: _read_array(wide=False),
-    0xF0: _read_array(wide=True),
+    0xC0: partial(_read_list, False),
+    0xC1: partial(_read_map, False),
+    0xD0: partial(_read_list, True),
+    0xD1: partial(_read_map, True),
+    0xE0: partial(_read_array, False),
+    0xF0: partial(_read_array, True),
 }
 """By constructor what is read behind it."""

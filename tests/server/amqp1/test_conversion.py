@@ -12,7 +12,12 @@ import pytest
 
 from minibroker import Broker, ManualClock, Properties
 from minibroker.errors import SyntaxInvalid
-from minibroker.server.amqp1.conversion import carried, from_field, to_field, to_properties
+from minibroker.server.amqp1.conversion import (
+    carried_properties,
+    from_field,
+    to_field,
+    to_properties,
+)
 from minibroker.wire.amqp1.frames import frame
 from minibroker.wire.amqp1.records import Header, MessageProperties, Rejected, Transfer
 from minibroker.wire.amqp1.sections import (
@@ -240,7 +245,7 @@ def test_properties_that_are_only_carried_are_the_same_when_somebody_asks(seed: 
     for _ in range(100):
         head = dice.choice(headers) + some_properties(dice).encoded()
         data = head + section(DATA, b"body")
-        found = carried(data, plain_body(data)) if plain_body(data) else None
+        found = carried_properties(data, plain_body(data)) if plain_body(data) else None
         if found is not None:
             taken += 1
             expected = to_properties(read(data))
@@ -259,6 +264,6 @@ def test_no_bytes_are_carried_that_would_be_refused() -> None:
             data[dice.randrange(len(data))] = dice.randrange(256)
         start = plain_body(bytes(data))
         with suppress(SyntaxInvalid):
-            found = carried(bytes(data), start) if start else None
+            found = carried_properties(bytes(data), start) if start else None
             if found is not None:
                 assert found.as_dict() == to_properties(read(bytes(data))).as_dict()

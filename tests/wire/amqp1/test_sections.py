@@ -13,7 +13,7 @@ from minibroker.wire.amqp1.sections import (
     FOOTER,
     SEQUENCE,
     VALUE,
-    Kept,
+    KeptSections,
     read,
     section,
 )
@@ -32,6 +32,11 @@ BODIES = {
 }
 
 
+def bare(kept: KeptSections, body: bytes) -> bytes:
+    """The bare message and its footer, put together again."""
+    return kept.before + (b"" if kept.holds_body else body) + kept.after
+
+
 @pytest.mark.parametrize("name", BODIES)
 def test_the_bare_message_and_its_footer_stay_as_they_came(name: str) -> None:
     encoded, body, is_data = BODIES[name]
@@ -39,13 +44,13 @@ def test_the_bare_message_and_its_footer_stay_as_they_came(name: str) -> None:
     assert (message.body, message.is_data) == (body, is_data)
     assert (message.header.ttl, message.properties.subject) == (5, "s")
     assert (message.annotations, message.application) == ({"x-opt-a": 1}, {"k": "v"})
-    kept = Kept.unpacked(message.kept.packed())
+    kept = KeptSections.unpacked(message.kept.packed())
     assert kept == message.kept
-    assert kept.bare(message.body) == BARE + encoded + END
+    assert bare(kept, message.body) == BARE + encoded + END
 
 
 def test_a_body_is_enough() -> None:
-    assert read(section(DATA, b"b")).kept.bare(b"b") == section(DATA, b"b")
+    assert bare(read(section(DATA, b"b")).kept, b"b") == section(DATA, b"b")
 
 
 @pytest.mark.parametrize(
