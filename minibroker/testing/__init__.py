@@ -11,12 +11,12 @@ from ..common.lazily import asked_for
 
 if TYPE_CHECKING:
     from .broker import TestBroker
-    from .case import AsyncBrokerTestCase, BrokerTestCase
     from .consumers import Consumers
-    from .patience import set_patience
-    from .process import move_program
+    from .patches.program_time import move_program
     from .questions import TestVHost
     from .settling import NotSettled
+    from .unittest_cases import AsyncBrokerTestCase, BrokerTestCase
+    from .waiting.deadline import set_patience
 
 __all__ = [
     "AsyncBrokerTestCase",
@@ -30,14 +30,14 @@ __all__ = [
 ]
 
 _HOMES = {
-    "AsyncBrokerTestCase": "case",
-    "BrokerTestCase": "case",
+    "AsyncBrokerTestCase": "unittest_cases",
+    "BrokerTestCase": "unittest_cases",
     "Consumers": "consumers",
     "NotSettled": "settling",
     "TestBroker": "broker",
     "TestVHost": "questions",
-    "move_program": "process",
-    "set_patience": "patience",
+    "move_program": "patches.program_time",
+    "set_patience": "waiting.deadline",
 }
 """Where each name is; imported when it is wanted, so that the plugin costs nothing unused."""
 

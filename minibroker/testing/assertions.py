@@ -6,25 +6,19 @@ import difflib
 import time
 import warnings
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from ..wire.properties import FIELDS
-from .matching import (
-    ANYTHING,
-    difference,
-    differs,
-    left_out_content_type,
-    listed,
-    matches,
-    wanted,
-)
-from .patience import Deadline
+from .matching import ANYTHING, difference, differs, matches
 from .seen import DeadMessage, PublishedMessage, QueuedMessage, SeenMessage
+from .texts import listed
+from .waiting.deadline import Deadline
 from .watching.recorder import WAYS
 
 T = TypeVar("T")
+PROPERTIES = frozenset(FIELDS) - {"headers"} | {"mandatory"}
 PAUSE = 0.005
 """Seconds between two looks, where an assertion may yet come true."""
 NEAREST = 3
@@ -53,7 +47,7 @@ class Assertions(ABC):
 
     __slots__ = ()
 
-    # -- what it goes by
+    # -- where the answers come from
 
     @abstractmethod
     def _all_published(self) -> list[PublishedMessage]:
@@ -66,6 +60,10 @@ class Assertions(ABC):
     @abstractmethod
     def _state(self, queue: str) -> QueueState:
         """What is in a queue. Raises AssertionError for one that there is not."""
+
+    @abstractmethod
+    def _summary(self) -> str:
+        """What went on, for the report of a test that failed; empty if nothing did."""
 
     def _gap(self) -> str:
         """What of all that happened is not known any more, in a sentence; empty for nothing."""
@@ -87,19 +85,11 @@ class Assertions(ABC):
         published: see `assert_dead_lettered`. Raises TypeError for a property that there is not.
         Warns when some may be missing because they are forgotten.
         """
-        found = self._published_as(exchange, routing_key, body, headers, properties)
+        found = self._published_as(description(exchange, routing_key, body, headers, properties))
         _warn_of(self._gap())
         return found
 
-    def _published_as(
-        self,
-        exchange: object,
-        routing_key: object,
-        body: object,
-        headers: Mapping[str, object] | None,
-        properties: Mapping[str, object],
-    ) -> list[PublishedMessage]:
-        asked = _asked(exchange, routing_key, body, headers, properties)
+    def _published_as(self, asked: Mapping[str, object]) -> list[PublishedMessage]:
         return [each for each in self._all_published() if not _missed(asked, each)]
 
     def assert_published(
@@ -129,7 +119,7 @@ class Assertions(ABC):
         if times == 0:
             self.assert_not_published(exchange, routing_key, body, headers, **properties)
             return None
-        asked = _asked(exchange, routing_key, body, headers, properties)
+        asked = description(exchange, routing_key, body, headers, properties)
         everything = self._all_published()
         found = [each for each in everything if not _missed(asked, each)]
         gap = self._gap()
@@ -141,7 +131,7 @@ class Assertions(ABC):
             lines = [f"{_count(len(found))} published{said}, {than}:", *listed(found)]
         else:
             lines = [f"no message was published{said}"]
-            lines += _instead(asked, everything, "published")
+            lines += _published_instead(asked, everything)
         raise AssertionError("\n".join([*lines, gap] if gap else lines))
 
     def assert_not_published(
@@ -157,8 +147,8 @@ class Assertions(ABC):
         Raises AssertionError that shows those that were.
         """
         __tracebackhide__ = True
-        found = self._published_as(exchange, routing_key, body, headers, properties)
-        asked = _asked(exchange, routing_key, body, headers, properties)
+        asked = description(exchange, routing_key, body, headers, properties)
+        found = self._published_as(asked)
         if not found and (gap := self._gap()):
             raise AssertionError(f"nobody knows whether one was published{wanted(asked)}\n{gap}")
         if found:
@@ -220,7 +210,7 @@ class Assertions(ABC):
             if isinstance(bodies, str | bytes):
                 wrong.append(f"     one body where a list is wanted: bodies=[{bodies!r}]")
             elif isinstance(bodies, list | tuple):
-                wrong += left_out_content_type(bodies, there)
+                wrong += _left_out_content_type(bodies, there)
         if not wrong:
             return
         lines = [f"queue {name!r} is not as expected", *wrong]
@@ -296,7 +286,7 @@ class Assertions(ABC):
         everything = self._all_given_up()
         lines += ["given up were:", *listed(everything)] if everything else ["none was given up"]
         if not found:
-            lines += left_out_content_type([body], everything)
+            lines += _left_out_content_type([body], everything)
         raise AssertionError("\n".join([*lines, gap] if gap else lines))
 
 
@@ -331,20 +321,17 @@ def _count(number: int) -> str:
     return "1 message was" if number == 1 else f"{number} messages were"
 
 
-PROPERTIES = frozenset(FIELDS) - {"headers"} | {"mandatory"}
-
-
-def _asked(
+def description(
     exchange: object,
     routing_key: object,
     body: object,
     headers: Mapping[str, object] | None,
     properties: Mapping[str, object],
 ) -> dict[str, object]:
+    """What a message is expected to have, by name. Raises TypeError for what no message has."""
     for name in properties:
         if name not in PROPERTIES:
-            near = difflib.get_close_matches(name, [*PROPERTIES, "exchange", "routing_key"], 1)
-            hint = f"; did you mean {near[0]!r}?" if near else ""
+            hint = _did_you_mean(name, [*PROPERTIES, "exchange", "routing_key"])
             raise TypeError(f"a message has no property {name!r}{hint}")
     asked = {"exchange": exchange, "routing_key": routing_key, "body": body}
     if headers is not None:
@@ -392,9 +379,9 @@ def _bodies_match(expected: object, there: Sequence[QueuedMessage]) -> bool:
 
 
 def _bodies_difference(expected: object, there: Sequence[QueuedMessage]) -> list[str]:
-    if not isinstance(expected, list | tuple):
-        return difference(expected, [message.body for message in there])
     bodies = [message.body for message in there]
+    if not isinstance(expected, list | tuple):
+        return difference(expected, bodies)
     shown = [
         bodies[at] if at < len(there) and _body_matches(each, there[at]) else each
         for at, each in enumerate(expected)
@@ -402,14 +389,12 @@ def _bodies_difference(expected: object, there: Sequence[QueuedMessage]) -> list
     return difference(shown, bodies)
 
 
-def _instead(
-    asked: Mapping[str, object], everything: Sequence[SeenMessage], what: str
-) -> list[str]:
-    """What there was instead, and of those that are nearest where they differ."""
+def _published_instead(asked: Mapping[str, object], everything: Sequence[SeenMessage]) -> list[str]:
+    """What was published instead, and where the most similar messages differ."""
     if not everything:
-        return [f"none was {what}"]
+        return ["none was published"]
     nearest = sorted(everything, key=lambda message: len(_missed(asked, message)))[:NEAREST]
-    lines = [f"{what} were {len(everything)}:"]
+    lines = [f"published were {len(everything)}:"]
     for number, message in enumerate(everything, 1):
         if len(lines) > 60:
             lines.append("  ...")
@@ -423,4 +408,34 @@ def _instead(
                     continue
                 lines.append(f"     {name} is another one:")
                 lines += difference(asked[name], there, "       ")
-    return lines + left_out_content_type([asked["body"]], nearest)
+    return lines + _left_out_content_type([asked["body"]], nearest)
+
+
+def _left_out_content_type(expected: Sequence[object], there: Sequence[SeenMessage]) -> list[str]:
+    """That bodies are bytes because nothing says what they are, where values are expected."""
+    wants_values = any(
+        each is not ANYTHING and not callable(each) and not isinstance(each, str | bytes)
+        for each in expected
+    )
+    if not wants_values or all(each.properties.content_type is not None for each in there):
+        return []
+    text = "a message without content_type has bytes as its body: publish it with"
+    return [f"     {text} content_type='application/json', or expect bytes"]
+
+
+def wanted(fields: Mapping[str, object]) -> str:
+    """What was expected, for a sentence: " with routing_key='a' and body={...}"."""
+    asked = [f"{name}={value!r}" for name, value in fields.items() if value is not ANYTHING]
+    return f" with {' and '.join(asked)}" if asked else ""
+
+
+def no_queue(name: str, known: Iterable[str], these: str = "the queues are") -> str:
+    """That there is no queue of this name, and which ones `these` are."""
+    names = sorted(known)
+    hint = _did_you_mean(name, names)
+    return f"there is no queue {name!r}{hint}\n{these}: {', '.join(map(repr, names)) or 'none'}"
+
+
+def _did_you_mean(name: str, known: Iterable[str]) -> str:
+    near = difflib.get_close_matches(name, known, 1)
+    return f"; did you mean {near[0]!r}?" if near else ""

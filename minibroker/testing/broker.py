@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Collection, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from itertools import count
 from typing import TYPE_CHECKING
 
@@ -13,20 +13,24 @@ from ..clock import Clock, ManualClock
 from ..common.urls import read_url
 from ..errors import AccessRefused, ConnectionForced
 from ..model.profile import DEFAULT, Profile
-from .clock_waits import ClockWaits
+from ..model.users import GUEST
+from ..server.settings import ServerSettings
 from .faults import Faults
 from .faults.channel import FaultyChannel, FaultyOutbox
 from .faults.clients import RefusingUsers
 from .faults.fault import TEXT
 from .faults.killing import kill, let_go_of_ports, restart
+from .faults.sockets import FaultySocket
 from .faults.trigger import UnusedFault, told
 from .hearing import hear_all, keep_beating
+from .lint.rabbitmq_plugins import missing_plugin
 from .matching import a_list
-from .process import close_loops, notice, redirected
+from .patches.addresses import redirected
+from .patches.pika_connections import close_loops, track_connections
 from .questions import Questions, TestVHost
 from .settling import Settler
 from .snapshots import Snapshot, apply, take
-from .stock import missing_plugin
+from .waiting.clock import ClockWaits
 from .watching import Recorder
 from .watching.recorder import set_back
 
@@ -42,11 +46,8 @@ if TYPE_CHECKING:
     from ..model.connection import Connection
     from ..model.vhost import VHost
     from ..server import HostedServer, Server
-    from ..server.settings import ServerSettings
     from ..storage.segments import FileSystem
-    from .faults.sockets import FaultySocket
 
-GUEST = "guest"
 AMQP_PORT = 5672
 """Where a URL without a port leads."""
 FOREVER = 10**9
@@ -102,6 +103,7 @@ class TestBroker(Broker, Questions):
         if profile is None:
             profile = DEFAULT if state is None else state.profile
         self._numbers = count(1)
+        self._waits: ClockWaits | None = None
         self.data = data
         self.strict = strict
         self.plugins = frozenset(a_list("plugins", plugins))
@@ -118,18 +120,14 @@ class TestBroker(Broker, Questions):
             data=data,
             fsync="never",
         )
-        self.settler = Settler(self, self._lock)
-        self.settler.extra.append(self.faults.late.reasons)
-        if isinstance(self.clock, ManualClock):
-            self._waits = ClockWaits(self, self.settler)
-            self.clock.before.append(self._waits.begin)
-            self.clock.pauses.append(self._waits.follow)
-            self.clock.followers.append(self._waits.look_back)
+        self.settler = Settler(self)
+        if isinstance(clock, ManualClock):
+            self._waits = ClockWaits(self)
         if state is not None:
             apply(self, state)
 
     def _prepare(self) -> None:
-        self.recorder = self.host.watcher = Recorder(self.clock.now)
+        self.recorder = self.host.watcher = Recorder(self.clock.now, self._lock)
         self.life = threading.RLock()
         """Held by whoever kills it, or starts it again."""
         self.kept_ports: list[socket.socket] = []
@@ -175,9 +173,7 @@ class TestBroker(Broker, Questions):
             )
 
     def new_socket(self, server: Server) -> FaultySocket:
-        """See `Broker`."""
-        from .faults.sockets import FaultySocket  # noqa: PLC0415 -- a server, if wanted
-
+        """The socket of a new client: one that faults can cut."""
         return FaultySocket(server, self.faults.clients)
 
     # -- its virtual hosts
@@ -212,7 +208,8 @@ class TestBroker(Broker, Questions):
     ) -> HostedServer:
         """As `Broker.listen`; by a `ManualClock` no client is late where no settings are given."""
         if settings is None and isinstance(self.clock, ManualClock):
-            settings = _settings()
+            # A leap of half an hour must not make a client late that is just connecting.
+            settings = ServerSettings(heartbeat=0, handshake_timeout=FOREVER, close_timeout=FOREVER)
         server = super().listen(
             host, port, unix=unix, tls=tls, settings=settings, management=management, mqtt=mqtt
         )
@@ -223,7 +220,7 @@ class TestBroker(Broker, Questions):
     @property
     def server(self) -> HostedServer:
         """The server behind `url`, on a free port of 127.0.0.1; it begins with the first look."""
-        notice()
+        track_connections()
         with self._lock:
             if not self.hosted:
                 self.listen()
@@ -375,11 +372,8 @@ class TestBroker(Broker, Questions):
 
         Warns of faults that never happened; raises AssertionError for them where it is strict.
         """
-        if isinstance(self.clock, ManualClock):
-            with suppress(ValueError):  # it is closed already
-                self.clock.before.remove(self._waits.begin)
-                self.clock.pauses.remove(self._waits.follow)
-                self.clock.followers.remove(self._waits.look_back)
+        if self._waits is not None:
+            self._waits.close()
         for server in self.hosted:
             server.close(PATIENCE)
         close_loops(PATIENCE)
@@ -405,10 +399,3 @@ class TestBroker(Broker, Questions):
         if kind is not None:
             self.faults.take_silent()  # it did not get that far
         super().__exit__(kind, error, traceback)
-
-
-def _settings() -> ServerSettings:
-    """A clock that is moved by half an hour must not make a client late that is just connecting."""
-    from ..server.settings import ServerSettings  # noqa: PLC0415 -- a server, if wanted
-
-    return ServerSettings(heartbeat=0, handshake_timeout=FOREVER, close_timeout=FOREVER)

@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from heapq import heappop, heappush
 from importlib import import_module
 from itertools import count
@@ -16,8 +16,11 @@ from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
 from ..clock import ManualClock
-from .patience import Deadline
-from .settling import NotSettled, unread_by
+from .patches.program_time import EPOCH, as_datetime
+from .settling import NotSettled
+from .texts import section
+from .waiting.deadline import Deadline
+from .waiting.sockets import unread_by
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -31,8 +34,9 @@ bootsteps: Any = import_module("celery.bootsteps")
 requests: Any = import_module("celery.worker.request")
 state: Any = import_module("celery.worker.state")
 strategy: Any = import_module("celery.worker.strategy")
-EPOCH = datetime.fromtimestamp(0, UTC)
 MILLISECOND = timedelta(milliseconds=1)
+PAUSE = 0.001
+"""Seconds between two looks at the tasks that run."""
 LOOK = 0.01
 """Seconds after which a worker looks for what is due. Its loop would otherwise sleep for up to a
 second, also when it is to end, and cannot be woken by another thread."""
@@ -64,28 +68,23 @@ def follow_clock(app: Any, broker: TestBroker, timeout: float | None = None) -> 
         raise ValueError(
             f"follow_clock needs a broker with a ManualClock, which a test moves, not {clock!r}"
         )
-    waiting = WaitingTasks(lambda: _wait(app, broker, waiting, timeout))
-    follower = type("Follower", (Follower,), {"clock": clock, "waiting": waiting})
+    waiting = WaitingTasks(lambda: _wait_for_tasks(app, broker, waiting.has, timeout))
+    step = type("ClockStep", (ClockStep,), {"clock": clock, "waiting": waiting})
 
     def now() -> datetime:
-        moment: datetime = _moment(clock).astimezone(app.timezone)
-        return moment
+        return as_datetime(clock.now()).astimezone(app.timezone)
 
     with ExitStack() as stack:
         stack.enter_context(patch.object(app, "now", now))
         stack.enter_context(patch.object(requests.Request, "maybe_expire", _expiring(app, clock)))
         stack.enter_context(patch.object(strategy, "to_timestamp", _never_zero))
         steps: set[type] = app.steps["consumer"]
-        steps.add(follower)
-        stack.callback(steps.discard, follower)
+        steps.add(step)
+        stack.callback(steps.discard, step)
         clock.attach(waiting)
         stack.callback(clock.detach, waiting)
-        stack.enter_context(broker.settler.knowing(waiting.has, lambda: running(app)))
+        stack.enter_context(broker.settler.knowing(waiting.has, lambda: _running_tasks(app)))
         yield
-
-
-def _moment(clock: ManualClock) -> datetime:
-    return EPOCH + clock.now() * MILLISECOND
 
 
 def _never_zero(*moment: Any, real: Any = strategy.to_timestamp) -> float:
@@ -105,7 +104,7 @@ def _expiring(app: Any, clock: ManualClock) -> Any:
         if request.app is not app:
             expired: bool | None = real(request)
             return expired
-        if not request.expires or _moment(clock) <= request.expires:
+        if not request.expires or as_datetime(clock.now()) <= request.expires:
             return None
         state.revoked.add(request.id)
         return True
@@ -113,12 +112,7 @@ def _expiring(app: Any, clock: ManualClock) -> Any:
     return maybe_expire
 
 
-def _wait(app: Any, broker: TestBroker, waiting: WaitingTasks, timeout: float | None) -> None:
-    if not broker.settler.looking:  # it waits by itself
-        wait_for_tasks(app, broker, waiting.has, timeout)
-
-
-class Follower(bootsteps.StartStopStep):  # type: ignore[misc]  # Celery has no type hints
+class ClockStep(bootsteps.StartStopStep):  # type: ignore[misc]  # Celery has no type hints
     """A step of a worker's start: from here on the test's clock says when a task's time has come.
 
     Celery makes it before the worker is connected, and so before its timer is asked for anything.
@@ -169,7 +163,7 @@ class Follower(bootsteps.StartStopStep):  # type: ignore[misc]  # Celery has no 
 
 @dataclass(slots=True, eq=False)
 class Task:
-    """One that is not to begin yet."""
+    """A task whose time has not come yet."""
 
     id: str
     begin: Callable[[], object]
@@ -196,7 +190,7 @@ class WaitingTasks:
             heappush(self._tasks, (due, next(self._numbers), task))
 
     def next_deadline(self) -> int | None:
-        """See `Driver`."""
+        """When the next task is due, once those that were begun have ended."""
         self._pause()
         with self._lock:
             while self._tasks and self._tasks[0][2].canceled():
@@ -204,7 +198,7 @@ class WaitingTasks:
             return self._tasks[0][0] if self._tasks else None
 
     def run_due(self, now: int) -> None:
-        """See `Driver`."""
+        """Begin the tasks that are due."""
         with self._lock:
             due = []
             while self._tasks and self._tasks[0][0] <= now:
@@ -217,14 +211,10 @@ class WaitingTasks:
         """Whether a delivery is that of a task that waits."""
         with self._lock:
             ids = {task.id for _, _, task in self._tasks if not task.canceled()}
-        return bool(ids) and (entry.message.headers or {}).get("id") in ids
+        return bool(ids) and entry.message.headers.get("id") in ids
 
 
-PAUSE = 0.001
-"""Seconds after which is looked again."""
-
-
-def running(app: Any) -> list[str]:
+def _running_tasks(app: Any) -> list[str]:
     """Tasks that workers of this process have begun, or are about to."""
     return [
         f"task {request.name}[{request.id}] runs in a worker"
@@ -233,28 +223,28 @@ def running(app: Any) -> list[str]:
     ]
 
 
-def wait_for_tasks(
+def _wait_for_tasks(
     app: Any, broker: TestBroker, waits: Callable[[Entry], bool], timeout: float | None
 ) -> None:
-    """Return when no task is under way but those of which `waits` says that they may be.
+    """Return when no task is under way but those that wait for their time.
 
     Raises NotSettled after `timeout` seconds, with what they are.
     """
+    if broker.settler.looking:  # it waits by itself
+        return
     deadline = Deadline(timeout)
-    while reasons := [*_delivered(broker, waits), *running(app), *unread_by(broker.hosted)]:
+    while reasons := _unacked_tasks(broker, waits) + _running_tasks(app) + unread_by(broker.hosted):
         if not deadline.left:
-            first = (
-                f"the clock waits for tasks, and after {deadline.seconds} seconds there are still:"
-            )
-            raise NotSettled("\n  ".join((first, *reasons)))
+            still = f"after {deadline.seconds} seconds there are still"
+            raise NotSettled("\n".join(section(f"the clock waits for tasks, and {still}", reasons)))
         time.sleep(PAUSE)
 
 
-def _delivered(broker: TestBroker, waits: Callable[[Entry], bool]) -> list[str]:
-    with broker.vhosts["/"].guard:  # one for all
+def _unacked_tasks(broker: TestBroker, waits: Callable[[Entry], bool]) -> list[str]:
+    with broker.host.guard:
         return [
-            f"task {(entry.message.headers or {})['task']!r} is unacked"
+            f"task {entry.message.headers['task']!r} is unacked"
             for vhost in broker.vhosts.values()
             for entry in vhost.handed_out()
-            if "task" in (entry.message.headers or {}) and not waits(entry)
+            if "task" in entry.message.headers and not waits(entry)
         ]

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any, Protocol, Self
 
 from ..errors import ConnectionForced
 from .matching import a_list
-from .patience import Deadline
 from .threads import where_all_stand
+from .waiting.deadline import Deadline
 
 if TYPE_CHECKING:
     from ..model.vhost import VHost
@@ -31,7 +31,7 @@ CLIENTS = frozenset({
 class Clients(Protocol):
     """The connections of a broker, or of one virtual host, as a test sees them."""
 
-    def there(self) -> AbstractSet[Hashable]:
+    def connections(self) -> AbstractSet[Hashable]:
         """Those that are open."""
         ...
 
@@ -54,13 +54,13 @@ class OwnClients:
     def __init__(self, vhost: VHost) -> None:
         self._vhost = vhost
 
-    def there(self) -> AbstractSet[Hashable]:
-        """See `Clients`, as for all of these."""
+    def connections(self) -> AbstractSet[Hashable]:
+        """The connections that are open."""
         with self._vhost.guard:
             return set(self._vhost.connections)
 
     def consume(self, connections: AbstractSet[Hashable]) -> bool:
-        """See above."""
+        """Whether one of these has a consumer."""
         with self._vhost.guard:
             return any(
                 channel.consumers
@@ -70,13 +70,13 @@ class OwnClients:
             )
 
     def unconsumed(self, queues: Collection[str]) -> list[str]:
-        """See above."""
+        """Which of these queues nobody consumes."""
         with self._vhost.guard:
             there = self._vhost.queues
             return [name for name in queues if name not in there or not there[name].consumers]
 
     def end(self, connections: AbstractSet[Hashable]) -> None:
-        """See above."""
+        """Close these with 320."""
         with self._vhost.guard:
             for connection in list(self._vhost.connections):
                 if connection in connections:
@@ -88,7 +88,7 @@ class Consumers:
 
     def __init__(self, clients: Clients) -> None:
         self._clients = clients
-        self._running: list[Running] = []
+        self._running: list[ConsumerThread] = []
 
     def __call__(
         self,
@@ -96,7 +96,7 @@ class Consumers:
         *arguments: Any,
         stop: Callable[[], object] | None = None,
         consumes: Collection[str] | bool = True,
-    ) -> Running:
+    ) -> ConsumerThread:
         """Call `run(*arguments)` in a thread, and return when it consumes.
 
         Args:
@@ -111,13 +111,13 @@ class Consumers:
         and what it raises meanwhile.
         """
         queues = () if isinstance(consumes, bool) else a_list("consumes", consumes)
-        started = Running(self._clients, run, arguments, stop)
+        started = ConsumerThread(self._clients, run, arguments, stop)
         self._running.append(started)
         if consumes:
             self._await(started, queues)
         return started
 
-    def _await(self, started: Running, queues: Collection[str]) -> None:
+    def _await(self, started: ConsumerThread, queues: Collection[str]) -> None:
         deadline = Deadline(None)
         while not started.consumes() or self._clients.unconsumed(queues):
             if not started.is_alive():
@@ -150,7 +150,7 @@ class Consumers:
             raise BaseExceptionGroup("consumers of the test have failed", errors)
 
 
-class Running:
+class ConsumerThread:
     """One consumer, in its thread. Thread-safe."""
 
     def __init__(
@@ -164,7 +164,7 @@ class Running:
         self.error: BaseException | None = None
         """What it raised, until `stop` has raised it."""
         self._clients = clients
-        self._before = clients.there()
+        self._before = clients.connections()
         self._connections: AbstractSet[Hashable] | None = None
         """Its own, when they are known; until then all that came since it began."""
         self._stop = stop
@@ -192,11 +192,11 @@ class Running:
 
     def consumes(self) -> bool:
         """Whether it has a consumer by now."""
-        return self._clients.consume(self._clients.there() - self._before)
+        return self._clients.consume(self._clients.connections() - self._before)
 
     def keep_connections(self) -> None:
         """Those that came so far are its own, and those that come from now on are not."""
-        self._connections = self._clients.there() - self._before
+        self._connections = self._clients.connections() - self._before
 
     def is_alive(self) -> bool:
         """Whether it is still at work."""
@@ -239,7 +239,7 @@ class Running:
         loop, task = self._loop, self._task
         if loop is None or task is None:
             mine = self._connections
-            self._clients.end(self._clients.there() - self._before if mine is None else mine)
+            self._clients.end(self._clients.connections() - self._before if mine is None else mine)
         elif not loop.is_closed() and not task.cancelling():
             loop.call_soon_threadsafe(task.cancel)
 

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeAlias
 
@@ -19,10 +19,8 @@ from .broker import TestBroker
 from .faults.trigger import told
 from .lint import describe
 from .matching import a_list
-from .plugin import HAS_PASSED
-from .process import move_program
+from .patches.program_time import move_program
 from .questions import Questions
-from .reports import summary
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -64,7 +62,6 @@ def fresh_broker(
             topology(made)
             made.recorder.clear()
         yield made
-        _judge(request, made, made)
 
 
 def _state(topology: Topology, config: pytest.Config, settings: dict[str, Any]) -> Snapshot:
@@ -111,37 +108,31 @@ def _profile(config: pytest.Config) -> str:
     return name
 
 
-@contextmanager
-def client_connection(broker: TestBroker) -> Iterator[Connection]:
+def client_connection(broker: TestBroker) -> Connection:
     """A connection of the client, in process."""
     from minibroker_client import Connection  # noqa: PLC0415 -- most tests use another client
 
-    with Connection(broker) as connection:
-        yield connection
+    return Connection(broker)
 
 
-@contextmanager
-def shared_broker(request: pytest.FixtureRequest) -> Iterator[TestBroker]:
+def shared_broker(request: pytest.FixtureRequest) -> TestBroker:
     """The broker of all tests of a run. Each process of pytest-xdist has one of its own."""
-    with TestBroker(**_settings(request.config)) as made:
-        yield made
+    return TestBroker(**_settings(request.config))
 
 
-@contextmanager
-def fresh_vhost(request: pytest.FixtureRequest, broker: TestBroker) -> Iterator[TestVHost]:
+def fresh_vhost(_: pytest.FixtureRequest, broker: TestBroker) -> AbstractContextManager[TestVHost]:
     """A virtual host of the shared broker, for one test."""
-    with broker.fresh_vhost() as vhost:
-        yield vhost
-        _judge(request, broker, vhost)
+    return broker.fresh_vhost()
 
 
-def _judge(request: pytest.FixtureRequest, broker: TestBroker, asked: Questions) -> None:
-    """Fail a test that has passed for what is wrong all the same, where it or the run asks for it.
+def judge(request: pytest.FixtureRequest, asked: Questions, has_passed: bool) -> None:
+    """Fail a test that has passed, for findings of the lint and for faults that never happened.
 
-    One that has failed already left things behind because of that: it is not told twice.
+    A test that has failed already is left alone: its failure explains what it left behind.
     """
+    broker, _ = asked._place()
     silent = broker.faults.take_silent()
-    if not request.node.stash.get(HAS_PASSED, False):
+    if not has_passed:
         return
     wrong = [_lint(request, asked)]
     if broker.strict:
@@ -167,8 +158,3 @@ def _lint(request: pytest.FixtureRequest, asked: Questions) -> str:
         [*a_list("also", given.get("also", ())), *config.getini("minibroker_lint_also")],
     )
     return describe(findings)
-
-
-def account(asked: object) -> str:
-    """What a broker saw, for the report of a test that failed; nothing for what is no broker."""
-    return summary(asked) if isinstance(asked, Questions) else ""

@@ -1,21 +1,19 @@
-"""Whether something is what a test expects, and how a failed assertion says that it is not.
+"""Whether a value is what a test expects, and how it differs.
 
 Anything that compares equal will do: plain values, `unittest.mock.ANY`, `pytest.approx`,
-dirty-equals. A function is called with the value, and says.
+dirty-equals. A function is called with the value, and accepts it by returning true.
 """
 
 from __future__ import annotations
 
 import difflib
 import pprint
-from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeVar
-
-if TYPE_CHECKING:
-    from ..model.queues import Entry
-    from .seen import SeenMessage
+from collections.abc import Iterable, Mapping
+from typing import Final, TypeVar
 
 Many = TypeVar("Many", bound=Iterable[str])
+WIDTH = 88
+"""Of the lines in which a value is shown."""
 
 
 class Anything:
@@ -37,14 +35,16 @@ def matches(expected: object, actual: object) -> bool:
         return True
     # Part by part, as == would take True for 1 in there.
     if isinstance(expected, Mapping) and isinstance(actual, Mapping):
-        return _same_mapping(expected, actual)
+        return expected.keys() == actual.keys() and all(
+            matches(wanted, actual[name]) for name, wanted in expected.items()
+        )
     if isinstance(expected, list | tuple) and isinstance(actual, list | tuple):
         return len(expected) == len(actual) and all(
             matches(wanted, got) for wanted, got in zip(expected, actual, strict=True)
         )
     if _equal(expected, actual):
         return True
-    return _is_question(expected) and bool(expected(actual))  # type: ignore[operator]  # callable
+    return _is_predicate(expected) and bool(expected(actual))  # type: ignore[operator]  # callable
 
 
 def _equal(expected: object, actual: object) -> bool:
@@ -54,14 +54,8 @@ def _equal(expected: object, actual: object) -> bool:
     return bool(expected == actual)
 
 
-def _same_mapping(expected: Mapping[Any, Any], actual: Mapping[Any, Any]) -> bool:
-    return expected.keys() == actual.keys() and all(
-        matches(wanted, actual[name]) for name, wanted in expected.items()
-    )
-
-
-def _is_question(expected: object) -> bool:
-    """Whether this is a function to ask: a class, as dirty-equals has them, compares."""
+def _is_predicate(expected: object) -> bool:
+    """Whether this is a function to call. A class is not: those of dirty-equals compare."""
     return callable(expected) and not isinstance(expected, type)
 
 
@@ -81,36 +75,9 @@ def a_list(name: str, given: Many) -> Many:
     return given
 
 
-MOST = 20
-"""How many things are listed."""
-WIDTH = 88
-
-
-def wanted(fields: Mapping[str, object]) -> str:
-    """What was expected, for a sentence: " with routing_key='a' and body={...}"."""
-    asked = [f"{name}={value!r}" for name, value in fields.items() if value is not ANYTHING]
-    return f" with {' and '.join(asked)}" if asked else ""
-
-
-def no_queue(name: str, known: Iterable[str], these: str = "the queues are") -> str:
-    """That there is no queue of this name, and which ones `these` are."""
-    names = sorted(known)
-    near = difflib.get_close_matches(name, names, 1)
-    hint = f"; did you mean {near[0]!r}?" if near else ""
-    return f"there is no queue {name!r}{hint}\n{these}: {', '.join(map(repr, names)) or 'none'}"
-
-
-def listed(things: Sequence[object], indent: str = "  ") -> list[str]:
-    """Things in numbered lines, at most 20."""
-    lines = [f"{indent}{number}. {thing}" for number, thing in enumerate(things[:MOST], 1)]
-    if len(things) > MOST:
-        lines.append(f"{indent}... and {len(things) - MOST} more")
-    return lines
-
-
 def difference(expected: object, actual: object, indent: str = "     ") -> list[str]:
     """The lines by which two values differ: `-` was expected, `+` was there, `?` points at it."""
-    if callable(expected) and not isinstance(expected, type):
+    if _is_predicate(expected):
         return [f"{indent}{expected!r} did not accept {actual!r}"]
     left, right = _lines(_aligned(expected, actual)), _lines(actual)
     if left == right:
@@ -138,26 +105,3 @@ def _aligned(expected: object, actual: object) -> object:
 
 def _lines(value: object) -> list[str]:
     return pprint.pformat(value, width=WIDTH, sort_dicts=True).splitlines()
-
-
-def left_out_content_type(expected: Sequence[object], there: Sequence[SeenMessage]) -> list[str]:
-    """That bodies are bytes because nothing says what they are, where values are expected."""
-    wants_values = any(
-        each is not ANYTHING and not callable(each) and not isinstance(each, str | bytes)
-        for each in expected
-    )
-    if not wants_values or all(each.properties.content_type is not None for each in there):
-        return []
-    text = "a message without content_type has bytes as its body: publish it with"
-    return [f"     {text} content_type='application/json', or expect bytes"]
-
-
-def left_out_follow_clock(held: Iterable[Entry]) -> list[str]:
-    """That workers of Celery hold tasks until a time that only the clock of the system brings."""
-    headers = [entry.message.headers for entry in held]
-    times = sorted(str(each["eta"]) for each in headers if each.get("eta") and "task" in each)
-    if not times:
-        return []
-    tasks = "a task" if len(times) == 1 else f"{len(times)} tasks"
-    text = f"a worker of Celery holds {tasks} until {times[0]}, by its own clock: only within"
-    return [f"{text} minibroker.testing.celery.follow_clock(app, broker) the broker's clock counts"]

@@ -25,34 +25,6 @@ FIXTURES = ("broker", "broker_vhost")
 """Those that a report is about."""
 HAS_PASSED = pytest.StashKey[bool]()
 """Of a test: how it went, for what looks at it at its end."""
-INI = (
-    (
-        "minibroker_strict",
-        "bool",
-        "as --minibroker-strict",
-    ),
-    (
-        "minibroker_plugins",
-        "args",
-        "the plugins that your RabbitMQ has, such as rabbitmq_delayed_message_exchange",
-    ),
-    (
-        "minibroker_patience",
-        "string",
-        "seconds that each wait of the test kit may last where its call says nothing: 5",
-    ),
-    (
-        "minibroker_lint_ignore",
-        "args",
-        "what the lint ignores in every test, as unread-queue or unread-queue:audit*",
-    ),
-    (
-        "minibroker_lint_also",
-        "args",
-        "rules that the lint asks in every test, though they are asked on request only",
-    ),
-)
-"""Settings of pytest's configuration."""
 MARKERS = (
     (
         "broker(profile=..., clock='system' or 'shared', memory_limit=..., blocked_timeout=..., "
@@ -92,8 +64,26 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "that need more than a real broker can do are skipped",
     )
 
-    for name, kind, about in INI:
-        parser.addini(name, about, type=kind)  # type: ignore[arg-type]  # one of the literals
+    parser.addini("minibroker_strict", "as --minibroker-strict", "bool")
+    parser.addini(
+        "minibroker_plugins",
+        "the plugins that your RabbitMQ has, such as rabbitmq_delayed_message_exchange",
+        "args",
+    )
+    parser.addini(
+        "minibroker_patience",
+        "seconds that each wait of the test kit may last where its call says nothing: 5",
+    )
+    parser.addini(
+        "minibroker_lint_ignore",
+        "what the lint ignores in every test, as unread-queue or unread-queue:audit*",
+        "args",
+    )
+    parser.addini(
+        "minibroker_lint_also",
+        "rules that the lint asks in every test, though they are asked on request only",
+        "args",
+    )
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -101,7 +91,7 @@ def pytest_configure(config: pytest.Config) -> None:
     for line in MARKERS:
         config.addinivalue_line("markers", line)
     if patience := config.getini("minibroker_patience"):
-        from .patience import set_patience  # noqa: PLC0415 -- see above
+        from .waiting.deadline import set_patience  # noqa: PLC0415 -- see above
 
         try:
             set_patience(float(patience))
@@ -141,6 +131,12 @@ def _makers(config: pytest.Config) -> Any:
     return fixtures
 
 
+def _judge(request: pytest.FixtureRequest, used: Any) -> None:
+    """Look for mistakes at the end of a test; a real broker does not tell enough for that."""
+    if not request.config.getoption(REAL):
+        _makers(request.config).judge(request, used, request.node.stash.get(HAS_PASSED, False))
+
+
 @pytest.fixture
 def broker_clock(request: pytest.FixtureRequest) -> ManualClock | RealClock:
     """The clock of `broker`: it stands still until the test moves it with `advance("30m")`."""
@@ -167,6 +163,7 @@ def broker(
     """A broker in memory that only this test has; see `minibroker.testing.TestBroker`."""
     with _makers(request.config).fresh_broker(request, broker_clock, broker_topology) as made:
         yield made
+        _judge(request, made)
 
 
 @pytest.fixture
@@ -198,6 +195,7 @@ def broker_vhost(
     """A virtual host of `broker_server` that only this test has: `broker_vhost.url`."""
     with _makers(request.config).fresh_vhost(request, broker_server) as made:
         yield made
+        _judge(request, made)
 
 
 @pytest.fixture
@@ -231,8 +229,10 @@ def pytest_runtest_makereport(item: pytest.Item, call: Any) -> Any:
         item.stash[HAS_PASSED] = report.passed
     used: dict[str, Any] = getattr(item, "funcargs", {})
     if report.failed and call.when == "call" and any(name in used for name in FIXTURES):
-        account = _makers(item.config).account
+        from .assertions import Assertions  # noqa: PLC0415 -- see above
+
         for name in FIXTURES:
-            if name in used and (text := account(used[name])):
+            # A project may have a fixture of its own with that name.
+            if isinstance(asked := used.get(name), Assertions) and (text := asked._summary()):
                 report.sections.append((f"what {name} saw", text))
     return report

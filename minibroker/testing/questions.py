@@ -10,18 +10,17 @@ from urllib.parse import quote
 from ..model.exchanges import DelayedExchange
 from ..model.explaining import explain
 from ..wire.properties import PLAIN
-from .assertions import Assertions, QueueState
+from .assertions import Assertions, QueueState, description, no_queue
 from .consumers import Consumers, OwnClients
 from .lint import lint
-from .matching import ANYTHING, a_list, matches, no_queue
-from .reports import Journey, journeys
+from .matching import ANYTHING, a_list, matches
+from .reports import Journey, journeys, summary
 from .seen import (
     DeadMessage,
     PublishedMessage,
     QueuedMessage,
     original_of,
     ready_entries,
-    unacked_entries,
 )
 
 if TYPE_CHECKING:
@@ -51,24 +50,27 @@ class Questions(Assertions):
         broker, name = self._place()
         return broker.vhosts[name], broker.recorder
 
-    # -- what the assertions go by
+    # -- where the answers come from
 
-    def _heard(self) -> tuple[VHost, Recorder]:
-        """As `_scope`, when servers have read what clients had sent: a publish has no answer that
-        a client would wait for before it asks.
+    def _current(self) -> tuple[VHost, Recorder]:
+        """As `_scope`, after the servers have read what clients sent: a publish has no answer, so
+        it may still lie in a socket when the test asks.
         """
         self._place()[0].settler.hear()
         return self._scope()
 
     def _all_published(self) -> list[PublishedMessage]:
-        vhost, recorder = self._heard()
+        vhost, recorder = self._current()
         with vhost.guard:
-            return [each for each in recorder.publications if each.vhost == vhost.name]
+            return recorder.publications(vhost.name)
 
     def _all_given_up(self) -> list[DeadMessage]:
-        vhost, recorder = self._heard()
+        vhost, recorder = self._current()
         with vhost.guard:
-            return [each for each in recorder.dead_letters if each.vhost == vhost.name]
+            return recorder.dead_letters(vhost.name)
+
+    def _summary(self) -> str:
+        return summary(self._place()[0], self._current()[0])
 
     def _gap(self) -> str:
         vhost, recorder = self._scope()
@@ -76,7 +78,7 @@ class Questions(Assertions):
 
     def _state(self, queue: str) -> QueueState:
         __tracebackhide__ = True
-        vhost, recorder = self._heard()
+        vhost, recorder = self._current()
         with vhost.guard:
             found = self._looked_at(queue)
             there = [_queued(entry, recorder) for entry in ready_entries(found)]
@@ -85,13 +87,13 @@ class Questions(Assertions):
     def unacked(self, queue: str) -> list[QueuedMessage]:
         """What consumers of a queue hold and have not acked."""
         __tracebackhide__ = True
-        vhost, recorder = self._heard()
+        vhost, recorder = self._current()
         with vhost.guard:
-            entries = unacked_entries(vhost, self._looked_at(queue))
-            return [_queued(entry, recorder) for entry in entries]
+            found = self._looked_at(queue)
+            return [_queued(each, recorder) for each in vhost.handed_out() if each.queue is found]
 
     def _looked_at(self, name: str) -> BaseQueue:
-        """A queue that the test asks about: what is in there is no surprise to it."""
+        """A queue that the test asks about; from now on the lint does not call it unread."""
         __tracebackhide__ = True
         vhost, recorder = self._scope()
         queue = vhost.queues.get(name)
@@ -188,7 +190,7 @@ class Questions(Assertions):
         broker.tell_of(silent)
 
     def _purge(self) -> None:
-        vhost, recorder = self._heard()
+        vhost, recorder = self._current()
         with vhost.guard, recorder.aside():
             for exchange in vhost.exchanges.values():
                 if isinstance(exchange, DelayedExchange):
@@ -204,7 +206,7 @@ class Questions(Assertions):
         Each has `code`, `text` and `to`, the channel or connection that was closed. What a test
         asked for is no finding of the lint any more.
         """
-        vhost, recorder = self._heard()
+        vhost, recorder = self._current()
         with vhost.guard:
             found = [each for each in recorder.errors.of(vhost.name) if matches(code, each.code)]
             for each in found:
@@ -234,7 +236,7 @@ class Questions(Assertions):
         for some queues; `also` codes of rules that are asked only then. Raises ValueError for a
         code that there is not. What clients have sent is read before.
         """
-        vhost, recorder = self._heard()
+        vhost, recorder = self._current()
         with vhost.guard:
             return lint(vhost, recorder, ignore, also, self._place()[0].plugins)
 
@@ -246,7 +248,7 @@ class Questions(Assertions):
         """
         vhost, recorder = self._scope()
         asked = {"message_id": message_id, **properties}
-        found = self._published_as(ANYTHING, ANYTHING, ANYTHING, None, asked)
+        found = self._published_as(description(ANYTHING, ANYTHING, ANYTHING, None, asked))
         with vhost.guard:
             return journeys(recorder, vhost.name, found, asked)
 

@@ -8,19 +8,18 @@ from typing import TYPE_CHECKING
 from ..clock import Clock, ManualClock
 from ..model.exchanges import DelayedExchange
 from ..model.explaining.hints import suggestion
+from ..model.naming import exchange_name
 from ..model.queues import Queue
-from .lint.finding import counted
-from .matching import ANYTHING, left_out_follow_clock, listed
-from .seen import requeued_text
+from .matching import ANYTHING
 from .settling import in_flight
-from .watching.trail import shown_time
+from .texts import LATEST, counted, latest_published, listed, requeued_text, section, shown_time
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from ..model.queues import BaseQueue
     from ..model.vhost import VHost
-    from .questions import Questions
+    from .broker import TestBroker
     from .seen import PublishedMessage
     from .watching import Recorder, Step, Trail
 
@@ -51,7 +50,7 @@ class Journey:
         lines: list[str] = []
         for trail in self.trails:
             message = trail.message
-            where = f"exchange {message.exchange!r}" if message.exchange else "the default exchange"
+            where = exchange_name(message.exchange)
             named = message.properties.message_id
             name = "message" if named is None else f"message {named!r}"
             lines.append(f"{name} to {where}, routing key {message.routing_key!r}")
@@ -89,8 +88,7 @@ def journeys(
 
 def _known(recorder: Recorder, vhost: str, message_id: object) -> str:
     """Which messages there are, and what may be forgotten."""
-    publications = [each for each in recorder.publications if each.vhost == vhost]
-    ids = {each.message.properties.message_id for each in publications}
+    ids = {each.message_id for each in recorder.publications(vhost)}
     names = sorted(name for name in ids if name is not None)
     near = suggestion(message_id, names) if isinstance(message_id, str) else ""
     more = f" and {len(names) - NAMES} more" if len(names) > NAMES else ""
@@ -99,62 +97,38 @@ def _known(recorder: Recorder, vhost: str, message_id: object) -> str:
     return f"{known}\n{gap}" if gap else known
 
 
-LATEST = 10
-"""How many of the messages that were published are shown."""
-
-
-def summary(asked: Questions) -> str:
+def summary(broker: TestBroker, vhost: VHost) -> str:
     """Queues, the latest publishes, what was given up and what is in flight; empty for nothing."""
-    broker, _ = asked._place()
-    vhost, recorder = asked._scope()
-    lines: list[str] = []
-    published = asked._all_published()
-    if published:
-        lines.append(f"published, {len(published)}:")
-        if len(published) > LATEST:
-            lines.append(f"  ... {len(published) - LATEST} before these:")
-        with vhost.guard:
-            lines += [
-                f"  {each} -> {_where(each)}{requeued_text(recorder.requeued(each.message))}"
-                for each in published[-LATEST:]
-            ]
-    dead = asked._all_given_up()
-    if dead:
-        lines += [f"given up, {len(dead)}:", *listed(dead)]
+    recorder, faults = broker.recorder, broker.faults
     with vhost.guard:
+        lines = latest_published(
+            recorder.publications(vhost.name), lambda each: _route(each, recorder)
+        )
+        if dead := recorder.dead_letters(vhost.name):
+            lines += [f"given up, {len(dead)}:", *listed(dead)]
         errors = recorder.errors.of(vhost.name)
-        if errors:
-            lines.append(f"errors that clients got, {len(errors)}:")
-            lines += [f"  {each}" for each in errors[-LATEST:]]
-        queues = sorted(vhost.queues.values(), key=lambda queue: queue.name)
-        lines += ["queues:"] if queues else []
-        lines += [
-            f"  {queue.name!r}: {queue.message_count} ready, {queue.unacked} unacked, "
-            f"{counted(len(queue.consumers), 'consumer')}{_expiry(queue)}"
-            for queue in queues
-        ]
-        held = list(in_flight(vhost))
-        parked = broker.settler.parked
-        waiting = [each for each in vhost.handed_out() if not any(parks(each) for parks in parked)]
-    if held:
-        lines += ["in flight:", *(f"  {each}" for each in held), *left_out_follow_clock(waiting)]
-    clock: Clock = broker.clock
-    if isinstance(clock, ManualClock) and _waits_for_time(vhost):
-        now = shown_time(clock.now())
-        lines.append(f"the clock stands at {now} until `broker.clock.advance` moves it")
-    happened = broker.faults.happened
-    if happened:
-        lines += ["faults of the test:", *(f"  {each}" for each in happened[-LATEST:])]
-    if awaited := broker.faults.not_happened:
-        lines += ["faults that have not happened:", *(f"  {each}" for each in awaited)]
-    if gap := asked._gap():
-        lines.append(gap)
+        lines += section(f"errors that clients got, {len(errors)}", errors[-LATEST:])
+        lines += section("queues", (_state(vhost.queues[name]) for name in sorted(vhost.queues)))
+        if held := section("in flight", in_flight(vhost)):
+            lines += [*held, *broker.settler.celery_hint([vhost])]
+        clock: Clock = broker.clock
+        if isinstance(clock, ManualClock) and _waits_for_time(vhost):
+            now = shown_time(clock.now())
+            lines.append(f"the clock stands at {now} until `broker.clock.advance` moves it")
+        lines += section("faults of the test", faults.happened[-LATEST:])
+        lines += section("faults that have not happened", faults.not_happened)
+        if gap := recorder.gap(vhost.name):
+            lines.append(gap)
     return "\n".join(lines)
 
 
-def _expiry(queue: BaseQueue) -> str:
+def _state(queue: BaseQueue) -> str:
     when = _deadline(queue)
-    return "" if when is None else f"; the next message expires at {shown_time(when)}"
+    expiry = "" if when is None else f"; the next message expires at {shown_time(when)}"
+    return (
+        f"{queue.name!r}: {queue.message_count} ready, {queue.unacked} unacked, "
+        f"{counted(len(queue.consumers), 'consumer')}{expiry}"
+    )
 
 
 def _deadline(queue: BaseQueue) -> int | None:
@@ -171,9 +145,9 @@ def _waits_for_time(vhost: VHost) -> bool:
     )
 
 
-def _where(message: PublishedMessage) -> str:
-    if message.unroutable:
-        return "no queue"
+def _route(message: PublishedMessage, recorder: Recorder) -> str:
+    """A message, where it went, and how often it came back."""
     taken = ", ".join(map(repr, message.queues))
-    where = [taken, *dict.fromkeys(message.refusals.values())]
-    return "; ".join(each for each in where if each) or "held by an exchange for later"
+    where = "; ".join(filter(None, [taken, *dict.fromkeys(message.refusals.values())]))
+    nowhere = "no queue" if message.unroutable else "held by an exchange for later"
+    return f"{message} -> {where or nowhere}{requeued_text(recorder.requeued(message.message))}"

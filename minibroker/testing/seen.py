@@ -3,20 +3,19 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from ..model.naming import exchange_name
 from ..model.queues import Queue
 from ..model.queues.stream import Stream
+from .texts import requeued_text, shown
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
+    from collections.abc import Mapping
 
     from ..model.message import Message
     from ..model.queues import BaseQueue, Entry
-    from ..model.vhost import VHost
     from ..wire.properties import Properties
-    from .real.control import FetchedEntry
 
 UNSAFE = {"application/x-python-serialize"}
 """Decoding these runs code that the sender chose: their bodies stay bytes."""
@@ -134,14 +133,22 @@ class PublishedMessage(SeenMessage):
         return not self.queues and not self.refusals and not self.held
 
 
+class EntryState(Protocol):
+    """What is known of a message's place in a queue: of our own broker, or of a real one."""
+
+    redelivered: bool
+
+    @property
+    def expires(self) -> int | None:
+        """In milliseconds since the epoch; None for never."""
+
+
 class QueuedMessage(SeenMessage):
     """A message in a queue, where it stays."""
 
     __slots__ = ("entry", "requeued")
 
-    def __init__(
-        self, message: Message, entry: Entry | FetchedEntry, requeued: int | None = None
-    ) -> None:
+    def __init__(self, message: Message, entry: EntryState, requeued: int | None = None) -> None:
         super().__init__(message)
         self.entry = entry
         self.requeued = requeued
@@ -207,23 +214,6 @@ class DeadMessage(SeenMessage):
         return f"dead-lettered by {by} to no queue{refused}"
 
 
-def requeued_text(times: int) -> str:
-    """How often a message came back, for the end of its line; nothing for never."""
-    return f" (requeued {times} {'time' if times == 1 else 'times'})" if times else ""
-
-
-def samples(bodies: Sequence[object]) -> str:
-    """The first three of them, for the end of a line."""
-    few = ", ".join(shown(each, 60) for each in bodies[:3])
-    return f": {few}" + (", ..." if len(bodies) > 3 else "")
-
-
-def shown(value: object, most: int = 200) -> str:
-    """A value for a line of text, cut where it is long."""
-    text = repr(value)
-    return text if len(text) <= most else f"{text[:most]}... ({len(text)} characters)"
-
-
 def ready_entries(queue: BaseQueue) -> list[Entry]:
     """What is ready, in the order in which it goes out; of a stream everything that it has."""
     if isinstance(queue, Queue):
@@ -232,11 +222,6 @@ def ready_entries(queue: BaseQueue) -> list[Entry]:
         offsets = queue.offsets
         return [offsets.at(offset) for offset in range(offsets.first, offsets.next)]
     return []
-
-
-def unacked_entries(vhost: VHost, queue: BaseQueue) -> Iterator[Entry]:
-    """What was handed out and is not settled."""
-    return (entry for entry in vhost.handed_out() if entry.queue is queue)
 
 
 def original_of(entry: Entry) -> Message:

@@ -9,18 +9,18 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
+from itertools import filterfalse
 from typing import TYPE_CHECKING
 
 from ..clock import ManualClock
 from ..model.naming import name_of_channel, name_of_connection, name_of_consumer
 from ..model.queues import Entry
-from .hearing import QUIET, hear, outsiders, readable
-from .matching import left_out_follow_clock
-from .patience import Deadline
-from .seen import SeenMessage, requeued_text, samples
+from .seen import SeenMessage
+from .texts import LATEST, requeued_text, samples, section, shown_time
 from .threads import is_alone, rest
-from .watching.trail import shown_time
+from .waiting.deadline import Deadline
+from .waiting.sockets import QUIET, hear, outsiders, unread_by
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator
@@ -28,19 +28,14 @@ if TYPE_CHECKING:
     from ..model.channel import Channel
     from ..model.connection import Connection
     from ..model.vhost import VHost
-    from ..server import HostedServer, Server
     from .broker import TestBroker
 
 LOOK = 0.02
-"""Seconds after which is looked again, if nobody tells that something changed."""
+"""Seconds until the next look, unless something changes before."""
 SOON = 0.001
 """The same when it is only a matter of bytes that a server is about to read."""
-LATEST = 10
-"""How many of the faults that have happened are named."""
 BUSY = 0.05
 """Seconds that a question waits for busy threads; half of it each time that was in vain."""
-ANSWER = 2.0
-"""Seconds that a server has to say what it has not read."""
 
 
 class NotSettled(AssertionError, TimeoutError):
@@ -48,41 +43,38 @@ class NotSettled(AssertionError, TimeoutError):
 
 
 def not_settled(deadline: Deadline, reasons: Iterable[str], more: Iterable[str]) -> NotSettled:
-    """That it was not, for these reasons; `more` are lines behind them."""
+    """The error for a wait that ended for these reasons; `more` are lines below them."""
     head = f"not settled within {deadline.seconds} seconds:"
     return NotSettled("\n".join((head, *(f"  {reason}" for reason in reasons), *more)))
 
 
 class Settler:
-    """Waits for one broker. Thread-safe.
+    """Waits for one broker. Thread-safe."""
 
-    `extra` gives further reasons not to be settled, such as confirms that are being delayed;
-    `parked` says of unacked deliveries that nobody is at work with them.
-    """
-
-    def __init__(self, broker: TestBroker, lock: threading.RLock) -> None:
+    def __init__(self, broker: TestBroker) -> None:
         self.broker = broker
-        self.extra: list[Callable[[], list[str]]] = []
-        self.parked: list[Callable[[Entry], bool]] = []
+        self._extra: list[Callable[[], list[str]]] = [broker.faults.late.reasons]
+        self._parked: list[Callable[[Entry], bool]] = []
         self._outside: dict[object, bool] = {}
         self._patience = BUSY
         self.looking = False
         """Whether the clock is asked what is due only to know whether all is settled."""
-        self._changed = threading.Condition(lock)
-        broker.recorder.on_change = self._tell
+        self._changed = broker.recorder.activity
 
     @contextmanager
     def knowing(
         self, parked: Callable[[Entry], bool], extra: Callable[[], list[str]]
     ) -> Iterator[None]:
-        """Ask these, too, for as long as the context lasts: see the class."""
-        self.parked.append(parked)
-        self.extra.append(extra)
+        """While the context lasts, the unacked deliveries that `parked` accepts are not waited for,
+        and `extra` gives further reasons not to be settled.
+        """
+        self._parked.append(parked)
+        self._extra.append(extra)
         try:
             yield
         finally:
-            self.parked.remove(parked)
-            self.extra.remove(extra)
+            self._parked.remove(parked)
+            self._extra.remove(extra)
 
     def hear(self) -> bool:
         """Return when the broker has what clients were told to send; whether nobody is at work.
@@ -116,10 +108,6 @@ class Settler:
             return False
         return True
 
-    def _tell(self) -> None:
-        with self._changed:  # an alarm may be told of without the lock
-            self._changed.notify_all()
-
     def settle(
         self,
         vhosts: Callable[[], list[VHost]],
@@ -133,7 +121,7 @@ class Settler:
         while not self._is_settled(vhosts(), consumed):
             left = deadline.left
             if not left:
-                self._give_up(vhosts(), deadline, consumed, loop_that_stands())
+                self._give_up(vhosts(), deadline, consumed, blocked_loop_hint())
             if drive is not None:
                 drive()
             else:
@@ -172,11 +160,11 @@ class Settler:
             finally:
                 self.looking = False
         before = self.broker.recorder.changes
-        if self.reasons(vhosts, consumed) or unread_by(self.broker.hosted):
+        if self._reasons(vhosts, consumed) or unread_by(self.broker.hosted):
             return False
-        return not self.reasons(vhosts, consumed) and self.broker.recorder.changes == before
+        return not self._reasons(vhosts, consumed) and self.broker.recorder.changes == before
 
-    def reasons(self, vhosts: list[VHost], consumed: Collection[str] = ()) -> list[str]:
+    def _reasons(self, vhosts: list[VHost], consumed: Collection[str]) -> list[str]:
         """What is in flight in these virtual hosts, as far as the model knows, and which of these
         queues have no consumer.
         """
@@ -185,59 +173,71 @@ class Settler:
             queues = [queue for vhost in vhosts for queue in vhost.queues.values()]
             busy = {queue.name for queue in queues if queue.consumers} if consumed else ()
         held += [f"nobody consumes queue {name!r}" for name in consumed if name not in busy]
-        for more in self.extra:
+        for more in self._extra:
             held += more()
         return held
 
     def held(self) -> dict[Channel, Entry]:
         """The channels with deliveries that somebody may be at work with, and one of each."""
-        found: dict[Channel, Entry] = {}
         with self._changed:
-            for vhost in self.broker.vhosts.values():
-                for connection in vhost.connections:
-                    for channel in connection.channels:
-                        for entry in channel.unacked.values():
-                            if not self._is_parked(entry):
-                                found[channel] = entry
-                                break
-        return found
+            return {
+                channel: entry
+                for vhost in self.broker.vhosts.values()
+                for connection in vhost.connections
+                for channel in connection.channels
+                if (entry := next(filterfalse(self._is_parked, channel.unacked.values()), None))
+            }
 
     def holders(self, channels: Iterable[Channel]) -> list[str]:
         """Who they are, and what they hold, each in a sentence."""
         with self._changed:
             return [each for channel in channels for each in _held_by(channel, self._is_parked)]
 
+    def celery_hint(self, vhosts: list[VHost]) -> list[str]:
+        """A line if Celery's workers hold tasks until a time that the test's clock never brings.
+
+        Called under the broker's lock.
+        """
+        held = (entry for vhost in vhosts for entry in vhost.handed_out())
+        headers = [entry.message.headers for entry in held if not self._is_parked(entry)]
+        times = sorted(str(each["eta"]) for each in headers if each.get("eta") and "task" in each)
+        if not times:
+            return []
+        tasks = "a task" if len(times) == 1 else f"{len(times)} tasks"
+        hint = (
+            f"a worker of Celery holds {tasks} until {times[0]}, by its own clock: only within "
+            "minibroker.testing.celery.follow_clock(app, broker) the broker's clock counts"
+        )
+        return [hint]
+
     def _is_parked(self, entry: Entry) -> bool:
-        return any(parks(entry) for parks in self.parked)
+        return any(parks(entry) for parks in self._parked)
 
     def _give_up(
         self, vhosts: list[VHost], deadline: Deadline, consumed: Collection[str], hint: str = ""
     ) -> None:
         __tracebackhide__ = True
-        reasons = [*self.reasons(vhosts, consumed), *unread_by(self.broker.hosted)]
+        reasons = [*self._reasons(vhosts, consumed), *unread_by(self.broker.hosted)]
         reasons = reasons or [
             "messages go round without end, or something new happens all the time"
         ]
         lines: list[str] = []
         due = self.broker.next_deadline()
         if due is not None:
-            lines.append(f"next thing that falls due: {shown_time(due)}; ")
-            lines[-1] += f"the clock stands at {shown_time(self.broker.clock.now())}"
+            now = shown_time(self.broker.clock.now())
+            lines.append(f"next thing that falls due: {shown_time(due)}; the clock stands at {now}")
         with self._changed:
-            held = [entry for vhost in vhosts for entry in vhost.handed_out()]
-            lines += left_out_follow_clock(each for each in held if not self._is_parked(each))
+            lines += self.celery_hint(vhosts)
             message, times = self.broker.recorder.most_requeued([vhost.name for vhost in vhosts])
         if message is not None and times > 1:
             lines.append(f"given back most often: {SeenMessage(message)}{requeued_text(times)}")
-        happened = self.broker.faults.happened
-        if happened:
-            lines += ["faults of the test:", *(f"  {each}" for each in happened[-LATEST:])]
+        lines += section("faults of the test", self.broker.faults.happened[-LATEST:])
         if hint:
             lines.append(hint)
         raise not_settled(deadline, reasons, lines)
 
 
-def loop_that_stands(called: str = "settle()", instead: str = "settle_async()") -> str:
+def blocked_loop_hint(called: str = "settle()", instead: str = "settle_async()") -> str:
     """What to say when the thread that has waited has an event loop."""
     try:
         asyncio.get_running_loop()
@@ -281,37 +281,4 @@ def _held_by(channel: Channel, parked: Callable[[Entry], bool]) -> Iterator[str]
         who = name_of_channel(channel) if consumer is None else name_of_consumer(consumer)
         held = samples([each.message.body for each in entries])
         behind = f", {queue.message_count} more are ready" if queue.message_count else ""
-        yield (f"{who} holds {len(entries)} unacked of queue {queue.name!r}{held}{behind}")
-
-
-def unread_by(servers: Iterable[HostedServer]) -> list[str]:
-    """What is on its way through the sockets of these servers, each in a sentence."""
-    found: list[str] = []
-    for server in servers:
-        with suppress(RuntimeError):  # it is closed
-            try:
-                found += server.ask(_unread, ANSWER)
-            except TimeoutError:
-                found.append(f"the server on {server.url} does not answer: it may wait for a lock")
-    return found
-
-
-def _unread(server: Server) -> list[str]:
-    """What is on its way through sockets."""
-    found: list[str] = []
-    sockets = {}
-    for each in server.connections:
-        if getattr(each, "half_open", False):
-            continue  # by a fault: nothing comes through it any more
-        made = each.transport.get_extra_info("socket")
-        if made is not None and made.fileno() >= 0:
-            sockets[made.fileno()] = each
-        if each.marked:
-            found.append(f"the server is about to write to {each.name}")
-        waiting = each.transport.get_write_buffer_size()
-        if waiting:
-            found.append(f"{each.name} does not take {waiting} bytes that are written to it")
-        if not each.protocol.reading:
-            found.append(f"{each.name} sent more than the broker takes now")
-    found += [f"{sockets[number].name} sent something" for number in readable(list(sockets))]
-    return found
+        yield f"{who} holds {len(entries)} unacked of queue {queue.name!r}{held}{behind}"

@@ -84,7 +84,7 @@ def is_alone() -> bool:
 
 
 def _sleeping(pause: float) -> bool:
-    """On Linux."""
+    """Whether all other threads sleep for the whole of a pause. On Linux."""
     own = threading.get_native_id()
     others = [each.native_id for each in threading.enumerate() if each.native_id != own]
     before = _used(others)
@@ -120,7 +120,7 @@ def _is_awake(thread: int | None) -> bool:
 
 
 def _quiet(pause: float) -> bool:
-    """Elsewhere."""
+    """Whether all other threads use next to no processor during a pause. On other systems."""
     before = time.process_time_ns() - time.thread_time_ns()
     time.sleep(max(pause, MOMENT))
     return time.process_time_ns() - time.thread_time_ns() - before < 50_000
@@ -129,7 +129,7 @@ def _quiet(pause: float) -> bool:
 _at_rest = _sleeping if sys.platform == "linux" and Path(TASKS).exists() else _quiet
 
 
-Place: TypeAlias = tuple[int, ...]
+Place: TypeAlias = tuple[int, tuple[tuple[int, int], ...]]
 """Which thread or task, and where in the program it stands."""
 
 WAITS = frozenset({"threading", "queue", "asyncio.locks", "asyncio.queues"})
@@ -152,17 +152,16 @@ def occupied() -> set[Place]:
     for thread, frame in where_all_stand().items():
         if thread == own:
             continue
-        stack = list(_callers(frame))
+        stack = list(callers(frame))
         loop = next(filter(None, map(_loop_of, stack)), None)
         stacks = {thread: stack} if loop is None else _tasks(loop)
         for number, frames in stacks.items():
             if _is_at_work(frames):
-                place = ((id(each.f_code), each.f_lasti) for each in frames)
-                found.add((number, *(part for pair in place for part in pair)))
+                found.add((number, tuple((id(each.f_code), each.f_lasti) for each in frames)))
     return found
 
 
-def is_to_begin() -> bool:
+def has_unstarted_task() -> bool:
     """Whether a task of this thread's running event loop has not had its first turn yet."""
     coroutines = [task.get_coro() for task in asyncio.all_tasks()]
     return any(
@@ -171,7 +170,8 @@ def is_to_begin() -> bool:
     )
 
 
-def _callers(frame: FrameType | None) -> Iterator[FrameType]:
+def callers(frame: FrameType | None) -> Iterator[FrameType]:
+    """A call and those that led to it, innermost first."""
     while frame is not None:
         yield frame
         frame = frame.f_back

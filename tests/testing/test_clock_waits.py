@@ -17,7 +17,9 @@ import pytest
 
 from minibroker import ManualClock
 from minibroker.common.advice import UsageWarning
-from minibroker.testing import TestBroker, clock_waits, patience
+from minibroker.testing import TestBroker
+from minibroker.testing.waiting import clock as clock_waits
+from minibroker.testing.waiting import deadline
 
 
 def back(queue: str) -> dict[str, str]:
@@ -329,7 +331,7 @@ def test_who_only_holds_a_delivery_is_not_waited_for(broker: TestBroker) -> None
 def test_who_is_at_work_for_too_long_is_named_and_waited_for_once(
     broker: TestBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(patience, "_patience", [0.05])
+    monkeypatch.setattr(deadline, "_patience", [0.05])
     done = threading.Event()
 
     def hang(*_: object) -> None:

@@ -12,8 +12,8 @@ import pytest
 
 from minibroker import Broker
 from minibroker.testing import TestBroker
-from minibroker.testing.patience import PATIENCE, set_patience
 from minibroker.testing.real import RealBroker, RealServer
+from minibroker.testing.waiting.deadline import PATIENCE, set_patience
 from minibroker_client import Connection, Consumer, Queue
 
 ORDERS, DONE = Queue("orders"), Queue("done")

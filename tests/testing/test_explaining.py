@@ -161,7 +161,7 @@ def test_an_explanation_has_the_queues_that_a_publish_then_reaches_and_changes_n
         told = explain(vhost, exchange, key, properties=properties)
         assert state(broker) == before
         channel.publish(exchange, key, b"", properties)
-        (published,) = broker.recorder.publications
+        (published,) = broker.recorder.publications("/")
         event("queues" if told.queues else "held" if told.held else "unroutable")
         assert told.queues == published.queues, str(told)
         assert told.unroutable == published.unroutable, str(told)

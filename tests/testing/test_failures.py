@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from unittest.mock import ANY
 
-from minibroker.testing.matching import ANYTHING, difference, listed, no_queue, wanted
+from minibroker.testing.assertions import no_queue, wanted
+from minibroker.testing.matching import ANYTHING, difference
+from minibroker.testing.texts import listed
 
 
 def refuse(value: object) -> bool:

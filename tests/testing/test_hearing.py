@@ -11,7 +11,7 @@ import pytest
 
 from minibroker.server import Server
 from minibroker.testing import TestBroker
-from minibroker.testing.hearing import has_unread, hear
+from minibroker.testing.waiting.sockets import has_unread, hear
 
 
 def test_what_was_sent_without_an_answer_is_there_afterwards(broker: TestBroker) -> None:

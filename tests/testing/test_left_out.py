@@ -6,7 +6,6 @@ import pytest
 
 from minibroker import Properties
 from minibroker.testing import NotSettled
-from minibroker.testing.reports import summary
 
 JSON = Properties(content_type="application/json")
 NEEDS = "content_type='application/json', or expect bytes"
@@ -57,13 +56,13 @@ def test_one_text_is_no_list_of_them(broker, channel):
 
 def test_a_message_says_how_often_it_was_given_back(broker, channel):
     channel.publish("", "q", b"7")
-    assert "requeued" not in summary(broker)
+    assert "requeued" not in broker._summary()
     for _ in range(3):
         channel.reject(channel.get("q").entry.tag, requeue=True)
     (there,) = broker.messages("q")
     assert there.requeued == 3
     assert str(there).endswith("b'7' (requeued 3 times)")
-    assert "b'7' -> 'q' (requeued 3 times)" in summary(broker)
+    assert "b'7' -> 'q' (requeued 3 times)" in broker._summary()
     channel.get("q")
     assert "given back most often: default exchange, routing key 'q': b'7' (requeued 3 times)" in (
         failed(broker.settle, 0)
@@ -75,8 +74,8 @@ def test_a_task_of_celery_waits_for_its_own_clock_without_follow_clock(broker, c
     channel.publish("", "q", b"", Properties(headers={"task": "mail", "eta": eta, "id": "1"}))
     channel.consume("q", tag="celery")
     text = f"a worker of Celery holds a task until {eta}, by its own clock: only within"
-    assert text in summary(broker)
+    assert text in broker._summary()
     with pytest.raises(NotSettled, match=r"follow_clock\(app, broker\)"):
         broker.settle(0)
     with broker.settler.knowing(lambda _: True, list):
-        assert "follow_clock" not in summary(broker)
+        assert "follow_clock" not in broker._summary()

@@ -12,8 +12,9 @@ import pika
 import pytest
 
 from minibroker.common.real_time import new_event_loop
-from minibroker.testing import NotSettled, TestBroker, patience
-from minibroker.testing.patience import Deadline, is_debugged, set_patience
+from minibroker.testing import NotSettled, TestBroker
+from minibroker.testing.waiting import deadline as patience
+from minibroker.testing.waiting.deadline import Deadline, is_debugged, set_patience
 
 
 @pytest.fixture(autouse=True)

@@ -12,7 +12,8 @@ from pathlib import Path
 import pytest
 
 from minibroker import ManualClock
-from minibroker.testing import move_program, process
+from minibroker.testing import move_program
+from minibroker.testing.patches import program_time
 
 PROGRAM = """
 import threading
@@ -22,15 +23,15 @@ from datetime import UTC, datetime
 import pika
 import pytest
 
-from minibroker.testing import process
+from minibroker.testing.patches import program_time
 
-real = process.find_spec
+real = program_time.find_spec
 
 
 @pytest.fixture(params=["time_machine", "freezegun"], autouse=True)
 def library(request, monkeypatch):
     there = {request.param: real(request.param)}
-    monkeypatch.setattr(process, "find_spec", there.get)
+    monkeypatch.setattr(program_time, "find_spec", there.get)
 
 
 @pytest.mark.broker(clock="shared")
@@ -75,7 +76,9 @@ def test_with_either_library_the_program_has_the_time_of_the_broker(tmp_path: Pa
 def test_what_is_missing_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     real: Callable[[str], ModuleSpec | None] = importlib.util.find_spec
     missing = {"time_machine", "freezegun"}
-    monkeypatch.setattr(process, "find_spec", lambda name: None if name in missing else real(name))
+    monkeypatch.setattr(
+        program_time, "find_spec", lambda name: None if name in missing else real(name)
+    )
     with (
         pytest.raises(ImportError, match="neither time-machine nor freezegun .* pip install"),
         move_program(ManualClock()),

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from minibroker import Properties
-from minibroker.testing.reports import summary
 
 FULL = {"x-max-length": 0, "x-overflow": "reject-publish"}
 LIMITS = {
@@ -32,7 +31,7 @@ def test_a_full_queue_does_not_have_what_it_refused(broker, channel, arguments, 
             channel.tx_commit()
     seen = broker.assert_published(routing_key="orders", times=1)
     assert (seen.queues, seen.refused, seen.unroutable) == ((), ("orders",), False)
-    assert IS_FULL in summary(broker)
+    assert IS_FULL in broker._summary()
 
 
 @pytest.mark.parametrize(("action", "how"), [("nack", "refused"), ("drop_message", "lost")])
@@ -50,7 +49,7 @@ def test_what_a_fault_refuses_is_in_no_queue(broker, channel, action, how, in_tr
         channel.tx_commit()
     seen = broker.assert_published(routing_key="orders", times=1)
     assert (seen.queues, seen.refused, seen.unroutable) == ((), ("orders",), False)
-    assert f"-> {how} {BY_FAULT}" in summary(broker)
+    assert f"-> {how} {BY_FAULT}" in broker._summary()
 
 
 def test_of_several_queues_those_that_took_it_have_it(broker, channel):
@@ -61,7 +60,7 @@ def test_of_several_queues_those_that_took_it_have_it(broker, channel):
     channel.publish("amq.fanout", "", b"7")
     (seen,) = broker.published()
     assert (seen.queues, seen.refused) == (("audit",), ("orders",))
-    assert "-> 'audit'; refused by queue 'orders', which is full" in summary(broker)
+    assert "-> 'audit'; refused by queue 'orders', which is full" in broker._summary()
 
 
 def test_what_a_delayed_exchange_lets_go_may_be_refused_then(broker, channel):
@@ -69,7 +68,7 @@ def test_what_a_delayed_exchange_lets_go_may_be_refused_then(broker, channel):
     channel.declare_queue("orders", arguments=FULL)
     channel.bind_queue("orders", "later")
     channel.publish("later", "", b"7", Properties(headers={"x-delay": 1000}))
-    assert "held by an exchange for later" in summary(broker)
+    assert "held by an exchange for later" in broker._summary()
     broker.clock.advance("1s")
     (seen,) = broker.published()
     assert (seen.queues, seen.refused) == ((), ("orders",))

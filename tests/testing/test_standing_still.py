@@ -21,8 +21,9 @@ import pytest
 
 import minibroker.testing
 from minibroker.common import turns
-from minibroker.testing import TestBroker, process
+from minibroker.testing import TestBroker
 from minibroker.testing.control import Endpoint
+from minibroker.testing.patches import addresses, pika_connections
 from minibroker.testing.threads import where_all_stand
 
 KIT = str(Path(minibroker.testing.__file__).parent)
@@ -69,13 +70,13 @@ def look_up() -> None:
 
 
 def lead_elsewhere() -> None:
-    with process.redirected("rabbitmq.invalid", 5672, 1):
+    with addresses.redirected("rabbitmq.invalid", 5672, 1):
         assert socket.getaddrinfo("rabbitmq.invalid", 5672)[0][4] == ("127.0.0.1", 1)
 
 
 def close_loops() -> None:
-    process._made.append(SimpleNamespace())
-    process.close_loops()
+    pika_connections._made.append(SimpleNamespace())
+    pika_connections.close_loops()
 
 
 @pytest.mark.parametrize("call", [look_up, lead_elsewhere, close_loops, where_all_stand])
@@ -107,7 +108,7 @@ def test_an_endpoint_that_is_closed_before_its_thread_has_begun_ends(monkeypatch
 
 
 def test_who_holds_the_brokers_lock_waits_for_its_server_no_longer_than_told(monkeypatch) -> None:
-    monkeypatch.setattr("minibroker.testing.settling.ANSWER", 0.01)
+    monkeypatch.setattr("minibroker.testing.waiting.sockets.ANSWER", 0.01)
     monkeypatch.setattr("minibroker.testing.faults.killing.ANSWER", 0.01)
     with TestBroker() as broker:
         server = broker.server

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from minibroker import Properties
 from minibroker.testing.broker import TestBroker
-from minibroker.testing.seen import original_of, ready_entries, unacked_entries
+from minibroker.testing.seen import original_of, ready_entries
 
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel
@@ -75,7 +75,7 @@ def test_unacked_are_those_of_one_queue_on_any_channel(
         assert taker.get("a") is not None
     vhost = broker.vhosts["/"]
     queue = vhost.queues["a"]
-    held = [entry.message.body for entry in unacked_entries(vhost, queue)]
+    held = [message.raw for message in broker.unacked("a")]
     assert sorted(held) == [b"A", b"a"]
     assert ready_entries(queue) == []
     assert broker.unacked("b") == []
@@ -90,7 +90,7 @@ def test_the_message_of_a_delivery_is_known_as_it_was_published(
     channel.qos(1)
     channel.consume("s")
     channel.publish("", "s", b"1")
-    (delivery,) = unacked_entries(broker.vhosts["/"], broker.vhosts["/"].queues["s"])
+    (delivery,) = broker.vhosts["/"].handed_out()
     assert delivery.message.headers == {"x-stream-offset": 0}
     assert original_of(delivery).headers == {}
     channel.publish("", "s", b"2")

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 from minibroker import Properties
 from minibroker.clock import SystemClock
 from minibroker.testing import TestBroker
-from minibroker.testing.reports import summary
 
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel
@@ -29,7 +28,7 @@ the clock stands at 2026-01-01 00:00:00.000 until `broker.clock.advance` moves i
 
 
 def test_of_a_broker_in_which_nothing_happened_there_is_nothing_to_say(broker: TestBroker) -> None:
-    assert summary(broker) == ""
+    assert broker._summary() == ""
 
 
 def test_what_was_published_given_up_and_left_is_on_a_few_lines(
@@ -44,13 +43,13 @@ def test_what_was_published_given_up_and_left_is_on_a_few_lines(
     channel.reject(2, requeue=False)
     channel.publish("", "jbos", b"lost")
     channel.publish("later", "", b"late", Properties(headers={"x-delay": 1000}))
-    assert summary(broker) == WHOLE
+    assert broker._summary() == WHOLE
 
 
 def test_what_waits_for_a_clock_that_stands_is_told(broker: TestBroker, channel: Channel) -> None:
     channel.declare_queue("codes", arguments={"x-message-ttl": 1500})
     channel.publish("", "codes", b"1234")
-    assert summary(broker).splitlines()[-2:] == [
+    assert broker._summary().splitlines()[-2:] == [
         "  'codes': 1 ready, 0 unacked, 0 consumers; "
         "the next message expires at 2026-01-01 00:00:01.500",
         "the clock stands at 2026-01-01 00:00:00.000 until `broker.clock.advance` moves it",
@@ -61,14 +60,14 @@ def test_a_clock_that_goes_by_itself_is_not_mentioned() -> None:
     with TestBroker(clock=SystemClock()) as broker, broker.connect() as connection:
         connection.channel().declare_queue("codes", arguments={"x-message-ttl": 60_000})
         connection.channel().publish("", "codes", b"1234")
-        assert "the clock" not in summary(broker)
+        assert "the clock" not in broker._summary()
 
 
 def test_of_many_messages_the_latest_are_shown(broker: TestBroker, channel: Channel) -> None:
     channel.declare_queue("q")
     for number in range(12):
         channel.publish("", "q", b"%d" % number)
-    lines = summary(broker).splitlines()
+    lines = broker._summary().splitlines()
     assert lines[:3] == [
         "published, 12:",
         "  ... 2 before these:",
@@ -80,8 +79,9 @@ def test_of_many_messages_the_latest_are_shown(broker: TestBroker, channel: Chan
 def test_faults_of_the_test_are_shown(broker: TestBroker, channel: Channel) -> None:
     broker.faults.after(publish=1).drop_message()
     channel.publish("", "q", b"1")
-    assert "\nfaults of the test:\n  2026-01-01 00:00:00.000  drop_message() at publish" in summary(
-        broker
+    assert (
+        "\nfaults of the test:\n  2026-01-01 00:00:00.000  drop_message() at publish"
+        in broker._summary()
     )
 
 
@@ -89,9 +89,9 @@ def test_what_is_forgotten_is_said(broker: TestBroker, channel: Channel) -> None
     broker.recorder.limit = 1
     for _ in range(2):
         channel.publish("", "q", b"1")
-    assert summary(broker).endswith(f"\n{broker.recorder.gap('/')}")
+    assert broker._summary().endswith(f"\n{broker.recorder.gap('/')}")
 
 
 def test_a_virtual_host_shows_its_own(broker: TestBroker, channel: Channel) -> None:
     channel.publish("", "q", b"1")
-    assert summary(broker.at("other")) == ""
+    assert broker.at("other")._summary() == ""

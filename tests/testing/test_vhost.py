@@ -14,7 +14,7 @@ def test_a_virtual_host_is_deleted_with_its_connections_and_what_was_seen_of_it(
         vhost.close()
         assert connection.closed
         assert "shop" not in broker.vhosts
-        assert broker.recorder.publications == []
+        assert broker.recorder.publications("/") == []
         vhost.close()  # again does nothing
 
 

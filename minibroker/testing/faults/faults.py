@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from ...common.advice import line_of_caller
 from ..matching import ANYTHING, matches
 from ..seen import original_of
-from ..watching.trail import shown_time
+from ..texts import shown_time
 from .case import KINDS, Case, Kind
 from .clients import ChosenConnections, Clients
 from .fault import Fault

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from ...clock import parse_duration
 from ...model.gate import DISK, MEMORY
 from ...model.naming import name_of_channel
-from ..watching.trail import shown_time
+from ..texts import shown_time
 
 if TYPE_CHECKING:
     from ...clock import Duration

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
 
 from ...model.queues import BaseQueue
@@ -42,8 +42,8 @@ class Case:
         """The case of a virtual host."""
         return cls(
             vhost,
-            [each for each in recorder.publications if each.vhost == vhost.name],
-            [each for each in recorder.dead_letters if each.vhost == vhost.name],
+            recorder.publications(vhost.name),
+            recorder.dead_letters(vhost.name),
             recorder,
             plugins,
         )
@@ -76,12 +76,6 @@ class Rule:
     check: Check
     optional: bool = False
     """Whether it runs only where it is asked for, as many tests do so on purpose."""
-
-
-def counted(things: Sequence[object] | int, one: str, many: str = "") -> str:
-    """How many there are, in words: "1 message", "3 messages"."""
-    number = things if isinstance(things, int) else len(things)
-    return f"{number} {one if number == 1 else many or f'{one}s'}"
 
 
 def is_passing(queue: BaseQueue) -> bool:

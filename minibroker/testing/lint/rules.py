@@ -17,9 +17,10 @@ from ...model.naming import (
     queue_names,
 )
 from ..seen import DeadMessage, PublishedMessage, original_of, ready_entries
-from ..stock import missing_plugin
+from ..texts import counted
 from ..watching import SentError
-from .finding import Case, Check, Rule, counted, is_passing
+from .finding import Case, Check, Rule, is_passing
+from .rabbitmq_plugins import missing_plugin
 
 Findings = Iterator[tuple[str, str]]
 FEW = 3

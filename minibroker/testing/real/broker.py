@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Any, NoReturn, Self
 
 from minibroker_client.exceptions import ChannelException, NotFound, ResourceLocked
 
-from ..assertions import Assertions, QueueState
+from ..assertions import Assertions, QueueState, no_queue
 from ..broker import TestBroker
 from ..consumers import Consumers
-from ..matching import ANYTHING, matches, no_queue
-from ..patience import Deadline
-from ..process import close_loops, notice
+from ..matching import ANYTHING, matches
+from ..patches.pika_connections import close_loops, track_connections
 from ..seen import DeadMessage, PublishedMessage, QueuedMessage
+from ..waiting.deadline import Deadline
 from .settling import RealClients, settle, settle_async, summary
 from .sightings import given_up
 from .skipping import RealClock, skip
@@ -55,7 +55,7 @@ class RealBroker(Assertions):
     @property
     def url(self) -> str:
         """The AMQP URL of its proxy, on a free port of 127.0.0.1, for the user guest."""
-        notice()
+        track_connections()
         return self._front.url
 
     def begin_with(self, topology: Callable[[RealBroker], object]) -> None:
@@ -235,8 +235,7 @@ class RealBroker(Assertions):
 
     # -- the end
 
-    def account(self) -> str:
-        """What went on, on a few lines, for a test that failed; empty for nothing."""
+    def _summary(self) -> str:
         return summary(self._front)
 
     def close(self) -> None:

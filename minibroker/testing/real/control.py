@@ -30,8 +30,8 @@ from ...wire.amqp.spec import (
     QueueDelete,
     QueuePurge,
 )
-from ..patience import Deadline
 from ..seen import PublishedMessage, QueuedMessage
+from ..waiting.deadline import Deadline
 from .skipping import skip
 
 if TYPE_CHECKING:

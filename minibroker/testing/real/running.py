@@ -116,8 +116,3 @@ def _broker(config: pytest.Config) -> Iterator[RealBroker]:
             yield made
     except (OSError, MiniBrokerClientError) as error:
         raise pytest.fail.Exception(f"{OPTION}: {error}", pytrace=False) from None
-
-
-def account(asked: object) -> str:
-    """What a broker saw, for the report of a test that failed; nothing for what is no broker."""
-    return asked.account() if isinstance(asked, RealBroker) else ""

@@ -17,7 +17,7 @@ from ...recording import ProxySettings
 from ...recording.events import Event
 from ...recording.proxy import Upstream
 from ...server.hosting import run_to_end
-from ..process import wait_until_sent
+from ..patches.pika_connections import wait_until_sent
 from .control import Control
 from .proxy import GUEST, CreatedObjects, RealProxy
 from .sightings import ProxyRecord

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 
 from minibroker_client.exceptions import ChannelException
 
-from ..patience import Deadline
-from ..settling import loop_that_stands, not_settled
+from ..settling import blocked_loop_hint, not_settled
+from ..waiting.deadline import Deadline
 
 if TYPE_CHECKING:
     from .server import ClientProxy
@@ -33,7 +33,7 @@ def settle(
     deadline = Deadline(timeout)
     while found := reasons(front, consumed):
         if not deadline.left:
-            raise not_settled(deadline, found, filter(None, [loop_that_stands()]))
+            raise not_settled(deadline, found, filter(None, [blocked_loop_hint()]))
         if drive is not None:
             drive()
         else:
@@ -93,7 +93,7 @@ class RealClients:
     def __init__(self, front: ClientProxy) -> None:
         self._front = front
 
-    def there(self) -> AbstractSet[Hashable]:
+    def connections(self) -> AbstractSet[Hashable]:
         """Those that are open."""
         return self._front.connections()
 

@@ -30,7 +30,8 @@ from ...recording.events import (
     Transacted,
 )
 from ...wire.properties import PLAIN
-from ..seen import DeadMessage, QueuedMessage, samples
+from ..seen import DeadMessage, QueuedMessage
+from ..texts import samples
 from .control import FetchedEntry, SentMessage
 
 ADDED = ("x-death", "x-first-death-", "x-last-death-")

@@ -16,7 +16,7 @@ from weakref import WeakSet
 from ... import errors
 from ...errors import AMQPError
 from ...model.naming import name_of_channel
-from .trail import shown_time
+from ..texts import shown_time
 
 if TYPE_CHECKING:
     from collections.abc import Callable

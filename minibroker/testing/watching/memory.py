@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections import Counter, OrderedDict
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, TypeAlias
@@ -33,16 +34,16 @@ class Memory:
     take the same time however much there is. Not thread-safe.
     """
 
-    def __init__(self, now: Callable[[], int], limit: int = LIMIT) -> None:
+    def __init__(self, now: Callable[[], int], lock: threading.RLock) -> None:
         self.now = now
-        self.limit = limit
+        self.limit = LIMIT
         self.most_bytes = MOST_BYTES
         self.changes = 0
         """Grows with everything that happens."""
         self.told = 0
         """Grows with everything that clients are told."""
-        self.on_change: Callable[[], None] | None = None
-        """Called with everything that happens."""
+        self.activity = threading.Condition(lock)
+        """On the broker's lock; notified of everything that happens."""
         self._aside = False
         self.errors = ErrorsSent(now)
         self.clear()
@@ -64,8 +65,8 @@ class Memory:
     def forget(self, vhost: str) -> None:
         """Forget what happened in a virtual host, which is gone."""
         self.errors.forget(vhost)
-        for message in [each for each, trail in self.trails.items() if trail.vhost == vhost]:
-            self._drop(self.trails.pop(message))
+        for trail in self._trails_of(vhost):
+            self._drop(self.trails.pop(trail.message))
         for place in [each for each in self.read if each[0] == vhost]:
             del self.read[place]
         self.looked_at = {each for each in self.looked_at if each[0] != vhost}
@@ -73,17 +74,17 @@ class Memory:
 
     # -- what is known
 
-    @property
-    def publications(self) -> list[PublishedMessage]:
-        """What was published, oldest first."""
-        trails = self.trails.values()
-        return [trail.published for trail in trails if trail.published is not None]
+    def publications(self, vhost: str) -> list[PublishedMessage]:
+        """What was published in a virtual host, oldest first."""
+        return [trail.published for trail in self._trails_of(vhost) if trail.published is not None]
 
-    @property
-    def dead_letters(self) -> list[DeadMessage]:
-        """What queues gave up, oldest first."""
-        deaths = [death for trail in self.trails.values() for death in trail.deaths]
+    def dead_letters(self, vhost: str) -> list[DeadMessage]:
+        """What the queues of a virtual host gave up, oldest first."""
+        deaths = [death for trail in self._trails_of(vhost) for death in trail.deaths]
         return sorted(deaths, key=lambda death: death.number)
+
+    def _trails_of(self, *vhosts: str) -> list[Trail]:
+        return [trail for trail in self.trails.values() if trail.vhost in vhosts]
 
     def requeued(self, message: Message) -> int:
         """How often a message was given back to a queue."""
@@ -92,8 +93,7 @@ class Memory:
 
     def most_requeued(self, vhosts: Collection[str]) -> tuple[Message | None, int]:
         """The message of these virtual hosts that was given back most often, and how often."""
-        trails = [trail for trail in self.trails.values() if trail.vhost in vhosts]
-        counts = [(trail.message, trail.count("requeued")) for trail in trails]
+        counts = [(trail.message, trail.count("requeued")) for trail in self._trails_of(*vhosts)]
         return max(counts, key=lambda each: each[1], default=(None, 0))
 
     def gap(self, vhost: str) -> str:
@@ -174,8 +174,8 @@ class Memory:
     def changed(self) -> None:
         """Something happened."""
         self.changes += 1
-        if self.on_change is not None:
-            self.on_change()
+        with self.activity:  # an alarm may be told of without the lock
+            self.activity.notify_all()
 
     @contextmanager
     def aside(self) -> Iterator[None]:

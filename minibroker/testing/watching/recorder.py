@@ -6,6 +6,7 @@ too.
 
 from __future__ import annotations
 
+import threading
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
@@ -52,8 +53,8 @@ GONE = "no queue: it is gone"
 class Recorder(Memory):
     """See the module. Not thread-safe: the broker's lock is held around every call."""
 
-    def __init__(self, now: Callable[[], int]) -> None:
-        super().__init__(now)
+    def __init__(self, now: Callable[[], int], lock: threading.RLock) -> None:
+        super().__init__(now, lock)
         self.getter: Channel | None = None
         """The channel that gets the head of a queue just now."""
         self._cause = self._by = ""

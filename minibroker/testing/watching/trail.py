@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections import Counter
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
 from typing import TYPE_CHECKING
+
+from ..texts import shown_time
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -103,9 +104,3 @@ class Trail:
         text = f"... and then {counts} ..."
         gap = Step(last.time, "left out", text, last.queue, last.number)
         return [*self.steps[:ENDS], gap, *self.steps[ENDS:]]
-
-
-def shown_time(time: int) -> str:
-    """Date and time to the millisecond, in UTC."""
-    moment = datetime.fromtimestamp(time // 1000, UTC)
-    return f"{moment:%Y-%m-%d %H:%M:%S}.{time % 1000:03d}"

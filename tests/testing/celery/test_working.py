@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from minibroker.testing import patience
 from minibroker.testing.celery import follow_clock
 from minibroker.testing.settling import NotSettled
 
@@ -46,7 +45,7 @@ def test_the_clock_says_for_which_task_it_waits_in_vain(
     started, gate = threading.Event(), threading.Event()
     # However long it takes until the task runs: its time begins then.
     monkeypatch.setattr(
-        patience, "monotonic", lambda: time.monotonic() if started.is_set() else 0.0
+        deadline, "monotonic", lambda: time.monotonic() if started.is_set() else 0.0
     )
 
     def stuck() -> None:

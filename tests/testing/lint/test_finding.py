@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from minibroker.testing.lint.finding import Case, Finding, counted, is_passing
+from minibroker.testing.lint.finding import Case, Finding, is_passing
+from minibroker.testing.texts import counted
 
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel

@@ -42,7 +42,7 @@ def test_what_was_there_before_is_left_alone(there: Broker, server: RealServer) 
             raw.call(ExchangeDeclare("events", "fanout"))
             raw.call(ExchangeDeclare("amq.topic", "topic", durable=True))
             raw.call(QueueDeclare("own"))
-            assert "  queue 'orders'\n  exchange 'events'" in broker.account()
+            assert "  queue 'orders'\n  exchange 'events'" in broker._summary()
         assert names(there) == (["orders"], ["events"])
 
 
@@ -65,5 +65,5 @@ def test_another_virtual_host_is_left_alone(there: Broker, server: RealServer) -
         url = broker.url.replace("%2F", "other")
         with Connection(url) as connection:
             connection.channel().raw.call(QueueDeclare("q"))
-        assert broker.account() == ""
+        assert broker._summary() == ""
     assert list(there.vhosts["other"].queues) == ["q"]

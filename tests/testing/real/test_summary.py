@@ -11,14 +11,14 @@ from .conftest import Connect
 def test_it_tells_what_was_published_and_what_is_there(
     broker: RealBroker, connect: Connect
 ) -> None:
-    assert broker.account() == ""
+    assert broker._summary() == ""
     raw = connect().channel().raw
     raw.call(QueueDeclare("q"))
     raw.call(QueueDeclare("mine", exclusive=True))
     for number in range(12):
         raw.publish("", "q", b"%d" % number, raw.properties({}))
     raw.get("q")
-    lines = broker.account().splitlines()
+    lines = broker._summary().splitlines()
     assert lines[:3] == [
         "published, 12:",
         "  ... 2 before these:",

@@ -202,10 +202,10 @@ def test_who_watches_a_test_hears_of_no_publishing_in_a_fork(
     publish(broker, b"1", b"2")
     with TestBroker() as made:
         apply(made, take(broker))
-        assert made.recorder.publications == []
+        assert made.recorder.publications("/") == []
         assert made.recorder.trails == {}
         made.clock.advance("1s")
-        assert [each.reason for each in made.recorder.dead_letters] == ["expired", "expired"]
+        assert [each.reason for each in made.recorder.dead_letters("/")] == ["expired", "expired"]
         made._check()
 
 

@@ -25,11 +25,11 @@ def queue(channel: Channel) -> None:
 
 
 def texts(recorder: Recorder, index: int = 0) -> list[str]:
-    return [step.text for step in recorder.trails[recorder.publications[index].message].steps]
+    return [step.text for step in recorder.trails[recorder.publications("/")[index].message].steps]
 
 
 def whats(recorder: Recorder, index: int = 0) -> list[str]:
-    return [step.what for step in recorder.trails[recorder.publications[index].message].steps]
+    return [step.what for step in recorder.trails[recorder.publications("/")[index].message].steps]
 
 
 def delivery(channel: Channel) -> Entry:
@@ -54,7 +54,7 @@ def test_a_message_that_queues_take_is_told_with_their_names(
     for name in ("q", "r"):
         channel.bind_queue(name, "amq.fanout", "")
     channel.publish("amq.fanout", "k", b"1")
-    (told,) = recorder.publications
+    (told,) = recorder.publications("/")
     assert (told.time, told.vhost, told.message.body) == (clock.now(), "/", b"1")
     assert sorted(told.queues) == ["q", "r"]
     assert (told.held, told.mandatory, told.unroutable) == (False, False, False)
@@ -64,7 +64,7 @@ def test_a_message_that_queues_take_is_told_with_their_names(
 
 def test_a_message_that_no_queue_takes_is_unroutable(channel: Channel, recorder: Recorder) -> None:
     channel.publish("amq.direct", "nowhere", b"1", mandatory=True)
-    (told,) = recorder.publications
+    (told,) = recorder.publications("/")
     assert (told.queues, told.unroutable, told.mandatory) == ((), True, True)
     assert texts(recorder)[0] == (
         "published to exchange 'amq.direct' with routing key 'nowhere' by channel 1 of "
@@ -89,7 +89,7 @@ def test_a_message_that_an_exchange_holds_is_not_unroutable(
     channel: Channel, recorder: Recorder, clock: ManualClock, later: str
 ) -> None:
     channel.publish(later, "k", b"1", delayed(30))
-    (told,) = recorder.publications
+    (told,) = recorder.publications("/")
     assert (told.queues, told.held, told.unroutable) == ((), True, False)
     assert texts(recorder)[0].endswith("; an exchange holds it for 1800000 ms")
     clock.advance("29m59s")
@@ -121,7 +121,7 @@ def test_a_message_that_no_queue_takes_when_an_exchange_lets_go_of_it_is_unrouta
 ) -> None:
     channel.publish(later, "other", b"1", delayed(30))
     clock.advance("30m")
-    (told,) = recorder.publications
+    (told,) = recorder.publications("/")
     assert told.unroutable
     assert texts(recorder)[1:] == ["let go by exchange 'later'; goes to no queue: it is gone"]
 
@@ -131,7 +131,7 @@ def test_what_an_exchange_held_that_is_deleted_is_gone(
 ) -> None:
     channel.publish(later, "k", b"1", delayed(30))
     channel.delete_exchange(later)
-    (told,) = recorder.publications
+    (told,) = recorder.publications("/")
     assert told.unroutable
     assert texts(recorder)[1:] == ["gone with exchange 'later', which held it and was deleted"]
 
@@ -144,9 +144,9 @@ def test_what_is_published_in_a_transaction_is_told_when_it_is_committed(
 ) -> None:
     channel.tx_select()
     channel.publish("", "q", b"1")
-    assert recorder.publications == []
+    assert recorder.publications("/") == []
     channel.tx_commit()
-    assert [each.queues for each in recorder.publications] == [("q",)]
+    assert [each.queues for each in recorder.publications("/")] == [("q",)]
     assert whats(recorder) == ["published", "entered"]
 
 
@@ -155,7 +155,7 @@ def test_what_is_rolled_back_was_never_published(channel: Channel, recorder: Rec
     channel.publish("", "q", b"1")
     channel.tx_rollback()
     channel.tx_commit()
-    assert recorder.publications == []
+    assert recorder.publications("/") == []
     assert recorder.trails == {}
 
 
@@ -166,7 +166,7 @@ def test_a_message_whose_queue_went_before_the_commit_is_unroutable(
     channel.publish("", "q", b"1")
     channel.delete_queue("q")
     channel.tx_commit()
-    assert [each.unroutable for each in recorder.publications] == [True]
+    assert [each.unroutable for each in recorder.publications("/")] == [True]
 
 
 def test_a_message_that_an_exchange_holds_after_a_commit_is_not_unroutable(
@@ -175,7 +175,7 @@ def test_a_message_that_an_exchange_holds_after_a_commit_is_not_unroutable(
     channel.tx_select()
     channel.publish(later, "k", b"1", delayed(30))
     channel.tx_commit()
-    (told,) = recorder.publications
+    (told,) = recorder.publications("/")
     assert (told.queues, told.held, told.unroutable) == ((), True, False)
     clock.advance("30m")
     assert channel.declare_queue("q").message_count == 1
@@ -188,7 +188,7 @@ def test_a_message_whose_holding_exchange_went_before_the_commit_is_unroutable(
     channel.publish(later, "k", b"1", delayed(30))
     channel.delete_exchange(later)
     channel.tx_commit()
-    assert [each.unroutable for each in recorder.publications] == [True]
+    assert [each.unroutable for each in recorder.publications("/")] == [True]
 
 
 def test_an_ack_in_a_transaction_is_told_when_it_is_committed(

@@ -7,7 +7,6 @@ import pytest
 
 from minibroker.errors import AMQPError
 from minibroker.testing import TestBroker
-from minibroker.testing.reports import summary
 
 CLIENT = "Pika Python Client Library"
 
@@ -38,7 +37,7 @@ def test_what_a_call_in_process_is_refused_is_known(broker, channel):
     assert error.text == "NOT_FOUND - no queue 'nothing' in vhost '/'"
     assert str(error).endswith(f"404 {error.text}, to channel 1 of connection 1")
     assert broker.errors(406) == []
-    assert f"404 {error.text}" in summary(broker)
+    assert f"404 {error.text}" in broker._summary()
 
 
 def test_what_a_server_sends_is_known_once(broker, remote):
@@ -87,8 +86,8 @@ def test_a_consumer_that_does_not_ack_in_time_is_told_and_found(broker, channel)
     channel.publish("", "q", b"7")
     channel.consume("q")
     broker.clock.advance("1h")
-    assert "406 PRECONDITION_FAILED - delivery acknowledgement on channel 1 timed" in summary(
-        broker
+    assert (
+        "406 PRECONDITION_FAILED - delivery acknowledgement on channel 1 timed" in broker._summary()
     )
     assert findings(broker) == ["unhandled-error"]
     assert broker.errors(406), "the test knows of it"

@@ -26,7 +26,7 @@ def publish(channel: Channel, count: int, body: bytes = b"") -> None:
 
 
 def bodies(recorder: Recorder) -> list[bytes]:
-    return [each.message.body for each in recorder.publications]
+    return [each.message.body for each in recorder.publications("/")]
 
 
 def requeue(channel: Channel) -> None:
@@ -35,11 +35,11 @@ def requeue(channel: Channel) -> None:
     channel.reject(got.entry.tag)
 
 
-def test_whoever_waits_for_changes_is_called_with_each(
-    channel: Channel, recorder: Recorder
+def test_whoever_waits_for_changes_is_told_of_each(
+    channel: Channel, recorder: Recorder, monkeypatch
 ) -> None:
     seen: list[int] = []
-    recorder.on_change = lambda: seen.append(recorder.changes)
+    monkeypatch.setattr(recorder.activity, "notify_all", lambda: seen.append(recorder.changes))
     before = recorder.changes
     channel.publish("", "q", b"1")
     assert seen == [before + 1, before + 2]
@@ -61,13 +61,13 @@ def test_a_death_is_forgotten_with_its_message(channel: Channel, recorder: Recor
     channel.declare_queue("short", arguments={"x-max-length": 1})
     for number in range(5):
         channel.publish("", "short", b"%d" % number)
-    assert [each.message.body for each in recorder.dead_letters] == [b"2", b"3"]
+    assert [each.message.body for each in recorder.dead_letters("/")] == [b"2", b"3"]
 
 
 def test_large_messages_are_forgotten_earlier(channel: Channel, recorder: Recorder) -> None:
     recorder.most_bytes = 1_000_000
     publish(channel, 20, bytes(100_000))
-    assert len(recorder.publications) == 9
+    assert len(recorder.publications("/")) == 9
     assert recorder.size < recorder.most_bytes
     channel.publish("", "q", bytes(2_000_000))
     assert bodies(recorder) == [bytes(2_000_000)]  # the last one always stays
@@ -162,8 +162,8 @@ def test_what_happened_in_one_virtual_host_is_forgotten_alone(
         assert got is not None
         each.reject(got.entry.tag, requeue=False)
     recorder.forget("other")
-    assert [each.vhost for each in recorder.publications] == ["/"]
-    assert [each.vhost for each in recorder.dead_letters] == ["/"]
+    assert [each.vhost for each in recorder.publications("/")] == ["/"]
+    assert [each.vhost for each in recorder.dead_letters("/")] == ["/"]
     assert list(recorder.read) == [("/", "q")]
     assert {each.vhost for each in recorder.trails.values()} == {"/"}
 
@@ -172,7 +172,7 @@ def test_all_is_forgotten_at_once(channel: Channel, recorder: Recorder) -> None:
     publish(channel, 1)
     requeue(channel)
     recorder.clear()
-    assert (recorder.publications, recorder.dead_letters, recorder.size) == ([], [], 0)
+    assert (recorder.publications("/"), recorder.dead_letters("/"), recorder.size) == ([], [], 0)
     assert not recorder.trails
     assert not recorder.read
 

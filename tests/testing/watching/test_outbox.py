@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def texts(recorder: Recorder, index: int = 0) -> list[str]:
-    return [step.text for step in recorder.trails[recorder.publications[index].message].steps]
+    return [step.text for step in recorder.trails[recorder.publications("/")[index].message].steps]
 
 
 def test_every_connection_has_an_outbox_that_is_watched(broker: TestBroker) -> None:

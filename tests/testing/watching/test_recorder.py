@@ -27,7 +27,7 @@ def dead(channel: Channel) -> None:
 
 
 def trail(recorder: Recorder, index: int = 0) -> Trail:
-    return recorder.trails[recorder.publications[index].message]
+    return recorder.trails[recorder.publications("/")[index].message]
 
 
 def texts(recorder: Recorder, index: int = 0) -> list[str]:
@@ -35,7 +35,7 @@ def texts(recorder: Recorder, index: int = 0) -> list[str]:
 
 
 def only_death(recorder: Recorder) -> DeadMessage:
-    (death,) = recorder.dead_letters
+    (death,) = recorder.dead_letters("/")
     return death
 
 
@@ -58,7 +58,7 @@ def test_a_message_that_expires_is_told_with_the_time_and_where_it_came_to(
     death = only_death(recorder)
     assert (death.time - published, death.vhost, death.queue) == (1_800_000, "/", "q")
     assert (death.reason, death.wanted, death.to) == ("expired", "", ("dead",))
-    assert death.message is recorder.publications[0].message
+    assert death.message is recorder.publications("/")[0].message
     assert death.letter is not None
     assert death.letter.routing_key == "dead"
     assert texts(recorder)[2:] == [
@@ -130,7 +130,7 @@ def test_a_message_dies_of_too_many_tries_in_a_quorum_queue(
     channel.declare_queue("q", durable=True, arguments=arguments)
     channel.publish("", "q", b"1")
     reject(channel, "q", requeue=True)
-    assert recorder.dead_letters == []
+    assert recorder.dead_letters("/") == []
     reject(channel, "q", requeue=True)
     death = only_death(recorder)
     assert (death.reason, death.to) == ("delivery_limit", ("dead",))
@@ -205,7 +205,7 @@ def test_a_full_queue_that_refuses_is_told_with_the_time(
     channel.declare_queue("q", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
     for body in (b"1", b"2"):
         channel.publish("", "q", body)
-    assert recorder.dead_letters == []
+    assert recorder.dead_letters("/") == []
     refused = trail(recorder, 1).steps[-1]
     assert (refused.time, refused.what, refused.queue) == (clock.now(), "refused", "q")
     assert refused.text == "refused by queue 'q', which is full"
@@ -241,7 +241,7 @@ def test_what_is_purged_or_deleted_with_its_queue_is_no_death(
     channel.declare_queue("q", arguments=TO_DEAD)
     channel.publish("", "q", b"1")
     assert getattr(channel, way)("q") == 1
-    assert recorder.dead_letters == []
+    assert recorder.dead_letters("/") == []
     assert texts(recorder)[-1] == text
 
 

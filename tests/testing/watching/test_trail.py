@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from minibroker.model.message import Message
+from minibroker.testing.texts import shown_time
 from minibroker.testing.watching import Step, Trail
-from minibroker.testing.watching.trail import shown_time
 from minibroker.wire.properties import PLAIN
 
 MIDNIGHT = 1_704_067_200_000

@@ -8,20 +8,20 @@ thread that moves the clock, is not waited for.
 from __future__ import annotations
 
 import warnings
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from ..common.advice import line_of_caller, tell
-from ..common.real_time import monotonic
-from .hearing import unread_by_clients
-from .patience import Deadline
-from .settling import loop_that_stands
-from .threads import Place, is_to_begin, occupied, rest
+from ...common.advice import line_of_caller, tell
+from ...common.real_time import monotonic
+from ..settling import blocked_loop_hint
+from ..threads import Place, has_unstarted_task, occupied, rest
+from .deadline import Deadline
+from .sockets import unread_by_clients
 
 if TYPE_CHECKING:
-    from ..model.channel import Channel
-    from ..model.queues import Entry
-    from .broker import TestBroker
-    from .settling import Settler
+    from ...model.channel import Channel
+    from ...model.queues import Entry
+    from ..broker import TestBroker
 
 BUSY = 0.25
 """Seconds in one `advance` for threads that are busy though nobody holds a delivery."""
@@ -34,11 +34,11 @@ ADVANCE = 6
 
 
 class ClockWaits:
-    """What a `ManualClock` calls before it moves, and after each of its steps."""
+    """Lets the `ManualClock` of a broker wait before it moves, and after each of its steps."""
 
-    def __init__(self, broker: TestBroker, settler: Settler) -> None:
+    def __init__(self, broker: TestBroker) -> None:
         self._broker = broker
-        self._settler = settler
+        self._settler = broker.settler
         self._told: int | None = None
         """How much clients had been told when all of them had acted on it."""
         self._busy = BUSY
@@ -50,8 +50,19 @@ class ClockWaits:
         """Channels that are not waited for until they have settled this delivery."""
         self._looked: int | None = None
         """How much clients had been told when it was last asked who cannot hear it."""
+        broker.clock.before.append(self._begin)
+        broker.clock.pauses.append(self._follow)
+        broker.clock.followers.append(self._look_back)
 
-    def begin(self) -> None:
+    def close(self) -> None:
+        """The clock does not wait any more. Twice does nothing."""
+        clock = self._broker.clock
+        with suppress(ValueError):
+            clock.before.remove(self._begin)
+            clock.pauses.remove(self._follow)
+            clock.followers.remove(self._look_back)
+
+    def _begin(self) -> None:
         """The clock is about to be moved: clients may have sent something, or be at work."""
         if self._settler.is_held():
             return
@@ -63,7 +74,7 @@ class ClockWaits:
         if resting and not self._is_worked_at(held, Deadline(GRACE)) and not self._is_driven():
             self._told = self._broker.recorder.told
 
-    def follow(self) -> bool:
+    def _follow(self) -> bool:
         """Return when clients have acted on what they were told; whether there was anything."""
         if self._told == self._broker.recorder.told or self._settler.is_held():
             return False
@@ -71,17 +82,17 @@ class ClockWaits:
         self._told = self._broker.recorder.told
         return True
 
-    def look_back(self, _: int) -> None:
+    def _look_back(self, _: int) -> None:
         """The time has moved on: tell of consumers whose event loop stands still meanwhile."""
         told = self._broker.recorder.told
         if self._looked == told:
             return
         self._looked = told
-        hint = loop_that_stands("advance()", "advance_async()")
+        hint = blocked_loop_hint("advance()", "advance_async()")
         if not hint:
             return
         unread = unread_by_clients(self._broker.hosted)
-        begins = is_to_begin()  # with what was read
+        begins = has_unstarted_task()  # with what was read
         held = [each for each in self._held() if begins or each.connection in unread]
         if held:
             lines = [hint, "the clock went on without:", *self._settler.holders(held)]

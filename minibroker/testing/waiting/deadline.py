@@ -3,14 +3,9 @@
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING
 
-from ..common.real_time import monotonic
-from .threads import where_all_stand
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from types import FrameType
+from ...common.real_time import monotonic
+from ..threads import callers, where_all_stand
 
 PATIENCE = 5.0
 """Seconds that each wait may last where its call says nothing."""
@@ -77,14 +72,8 @@ def is_debugged() -> bool:
     return any(
         _package(frame.f_globals.get("__name__")) in DEBUGGERS
         for thread in where_all_stand().values()
-        for frame in _stack(thread)
+        for frame in callers(thread)
     )
-
-
-def _stack(frame: FrameType | None) -> Iterator[FrameType]:
-    while frame is not None:
-        yield frame
-        frame = frame.f_back
 
 
 def _package(module: str | None) -> str:

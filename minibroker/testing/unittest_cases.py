@@ -13,10 +13,12 @@ from .broker import TestBroker
 from .consumers import Consumers
 
 
-class WithBroker(unittest.TestCase):
-    """A test case with a broker, which is made by the first look at it.
+class BrokerTestCase(unittest.TestCase):
+    """A `unittest.TestCase` with `self.broker`, `self.broker_url`, `self.broker_clock` and
+    `self.broker_consumer`.
 
-    `broker_settings` are arguments of `TestBroker`, for all tests of the class.
+    The broker is made when it is first used. `broker_settings` are arguments of `TestBroker`, for
+    all tests of the class.
     """
 
     broker_settings: ClassVar[Mapping[str, Any]] = {}
@@ -27,13 +29,9 @@ class WithBroker(unittest.TestCase):
     def broker(self) -> TestBroker:
         """The broker of this test, in memory; see `TestBroker`."""
         if self._broker is None:
-            self._broker = made = TestBroker(**self.broker_settings)
-            self.addCleanup(self._close_broker, made)
+            self._broker = self.enterContext(TestBroker(**self.broker_settings))
+            self.addCleanup(setattr, self, "_broker", None)
         return self._broker
-
-    def _close_broker(self, made: TestBroker) -> None:
-        self._broker = None
-        made.close()
 
     @property
     def broker_url(self) -> str:
@@ -66,11 +64,5 @@ class WithBroker(unittest.TestCase):
         return self._consumers
 
 
-class BrokerTestCase(WithBroker):
-    """A `unittest.TestCase` with `self.broker`, `self.broker_url`, `self.broker_clock` and
-    `self.broker_consumer`.
-    """
-
-
-class AsyncBrokerTestCase(WithBroker, unittest.IsolatedAsyncioTestCase):
+class AsyncBrokerTestCase(BrokerTestCase, unittest.IsolatedAsyncioTestCase):
     """A `BrokerTestCase` whose tests are coroutines."""
