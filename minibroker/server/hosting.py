@@ -5,25 +5,30 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+import ssl
 import threading
 import time
+from collections.abc import Callable, Coroutine, Generator
 from concurrent.futures import Future, wait
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Protocol, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from ..common import real_time
 from .listener import Server
+from .settings import ServerSettings
 
 if TYPE_CHECKING:
-    import ssl
-    from collections.abc import Callable, Coroutine, Generator
-
     from ..broker.broker import Broker
-    from .settings import ServerSettings
+    from ..management import HostedApp
 
 RETRY = 0.05
 """Seconds after which a loop that failed goes on."""
+T = TypeVar("T")
+ALIVE = 0.5
+"""Seconds after which a thread that asks looks whether there is anybody to answer."""
+PATIENCE = 5.0
+"""Seconds that clients have to answer when a server ends."""
 logger = logging.getLogger("minibroker.server")
 
 
@@ -83,13 +88,6 @@ def run_to_end(
         loop.close()
 
 
-T = TypeVar("T")
-ALIVE = 0.5
-"""Seconds after which a thread that asks looks whether there is anybody to answer."""
-PATIENCE = 5.0
-"""Seconds that clients have to answer when a server ends."""
-
-
 @dataclass(slots=True)
 class Address:
     """Where to listen: a host and a port, or the path of a Unix socket; with TLS or without."""
@@ -122,18 +120,6 @@ class Address:
             )
 
 
-class Management(Protocol):
-    """What answers over HTTP beside a server."""
-
-    @property
-    def url(self) -> str:
-        """Where it is reached."""
-        ...
-
-    def close(self) -> None:
-        """End it. Twice does nothing."""
-
-
 class HostedServer:
     """A server with a thread and an event loop of its own. Thread-safe; `with` closes it."""
 
@@ -146,12 +132,10 @@ class HostedServer:
     ) -> None:
         """Returns when it listens. Raises OSError, and ImportError for a loop that is not there."""
         self._loop = new_event_loop(uvloop)
-        self._server: Server | None = None
         self._stop = asyncio.Event()
-        self._ready = threading.Event()
-        self._error: BaseException | None = None
+        self._started: Future[Server] = Future()
         self._patience = PATIENCE
-        self.management: Management | None = None
+        self.management: HostedApp | None = None
         """The HTTP API that was asked for with it, and ends with it."""
         self._thread = threading.Thread(
             target=self._run,
@@ -160,10 +144,9 @@ class HostedServer:
             daemon=True,
         )
         self._thread.start()
-        self._ready.wait()
-        if self._error is not None:
+        if self._started.exception() is not None:
             self._thread.join()
-            raise self._error
+        self._server: Server | None = self._started.result()
 
     @property
     def urls(self) -> list[str]:
@@ -244,7 +227,8 @@ class HostedServer:
         try:
             run_to_end(self._loop, self._main(broker, address, settings), broker.host.failed)
         finally:
-            self._ready.set()
+            if not self._started.done():
+                self._started.set_exception(RuntimeError("the loop of the server has failed"))
 
     async def _main(
         self, broker: Broker, address: Address, settings: ServerSettings | None
@@ -253,10 +237,9 @@ class HostedServer:
             server = Server(broker, settings)
             await address.listen(server)
         except BaseException as error:  # noqa: BLE001 -- it is raised in the thread that waits
-            self._error = error
+            self._started.set_exception(error)
             return
-        self._server = server
-        self._ready.set()
+        self._started.set_result(server)
         await self._stop.wait()
         await server.close(self._patience)
 
@@ -282,16 +265,13 @@ class Serving:
         self._server: Server | None = None
 
     def __await__(self) -> Generator[None, None, Server]:
-        return self._start().__await__()
+        return self.__aenter__().__await__()
 
-    async def _start(self) -> Server:
+    async def __aenter__(self) -> Server:
         server = self._server = Server(self._broker, self._settings)
         await self._address.listen(server)
         self._broker.on_close(server.close_soon)
         return server
-
-    async def __aenter__(self) -> Server:
-        return await self._start()
 
     async def __aexit__(self, *_: object) -> None:
         assert self._server is not None

@@ -10,13 +10,10 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from ..errors import AccessRefused, CommandInvalid, SyntaxInvalid
+from ..model.users import Users
 from ..wire.amqp import decode_table
-
-if TYPE_CHECKING:
-    from ..model.users import Users
 
 
 class LoginRefused(AccessRefused):
@@ -75,7 +72,7 @@ def authenticate(
     `anonymous` is the user that everybody is who does not say more; empty: nobody may do that.
     """
     try:
-        name = _named(mechanism, response, users, peer, anonymous)
+        name = _verified_user(mechanism, response, users, peer, anonymous)
     except (LoginRefused, CommandInvalid):
         users.attempts[peer.protocol, False] += 1
         raise
@@ -84,13 +81,15 @@ def authenticate(
     return name
 
 
-def _named(mechanism: str, response: bytes, users: Users, peer: Peer, anonymous: str) -> str:
+def _verified_user(
+    mechanism: str, response: bytes, users: Users, peer: Peer, anonymous: str
+) -> str:
     if mechanism == "ANONYMOUS" and anonymous:
         name = anonymous
         if not users.knows(name):
             raise LoginRefused(mechanism, name, "there is no such user for anonymous clients")
     elif mechanism == "EXTERNAL" and peer.certificate:
-        name = _certified(peer.certificate) or ""
+        name = _common_name(peer.certificate) or ""
         if not name or not users.knows(name):
             raise LoginRefused(mechanism, name, "no user has the name in the certificate")
     elif (read := _READERS.get(mechanism)) is not None:
@@ -118,7 +117,7 @@ def _why_not(users: Users, name: str) -> str:
     return "wrong password"
 
 
-def _plain(response: bytes) -> tuple[str, bytes] | None:
+def _read_plain(response: bytes) -> tuple[str, bytes] | None:
     parts = response.split(b"\x00")
     if len(parts) != 3 or parts[0]:
         return None
@@ -128,7 +127,7 @@ def _plain(response: bytes) -> tuple[str, bytes] | None:
         return None
 
 
-def _amqplain(response: bytes) -> tuple[str, bytes] | None:
+def _read_amqplain(response: bytes) -> tuple[str, bytes] | None:
     """A field table without its length in front, with LOGIN and PASSWORD."""
     try:
         table, _ = decode_table(struct.pack(">I", len(response)) + response)
@@ -142,7 +141,7 @@ def _amqplain(response: bytes) -> tuple[str, bytes] | None:
     return name, password
 
 
-def _certified(certificate: Mapping[str, object]) -> str | None:
+def _common_name(certificate: Mapping[str, object]) -> str | None:
     """The common name of a certificate's subject; None without one, or with several."""
     subject = certificate.get("subject")
     if not isinstance(subject, tuple):
@@ -157,6 +156,6 @@ def _certified(certificate: Mapping[str, object]) -> str | None:
 
 
 _READERS: dict[str, Callable[[bytes], tuple[str, bytes] | None]] = {
-    "PLAIN": _plain,
-    "AMQPLAIN": _amqplain,
+    "PLAIN": _read_plain,
+    "AMQPLAIN": _read_amqplain,
 }

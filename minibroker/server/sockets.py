@@ -11,19 +11,17 @@ import ipaddress
 import logging
 import os
 import socket
+import ssl
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ..common.descriptors import ensure_some_are_left
 from ..common.failures import Outage
 from ..common.unix_sockets import AF_UNIX, unix_socket
-
-if TYPE_CHECKING:
-    import ssl
-    from collections.abc import Callable, Iterable
 
 BACKLOG = 4096
 """Connections that wait to be accepted."""
@@ -33,6 +31,12 @@ _SHARING: int = getattr(socket, "SO_EXCLUSIVEADDRUSE", socket.SO_REUSEADDR)
 """Lets a port be used again at once. On Windows `SO_REUSEADDR` would let anybody take one that is
 in use, and the other one keeps it."""
 MISSING = {errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT, errno.EPROTONOSUPPORT}
+"""Errors that say that the machine does not have an address family."""
+AT_ONCE = 100
+"""Clients that are taken in one turn of the loop, at the most."""
+RETRY = 0.5
+"""Seconds until it is tried again after there was no room."""
+logger = logging.getLogger("minibroker.server")
 
 
 @dataclass(slots=True)
@@ -61,13 +65,13 @@ def listening(host: str, port: int) -> list[socket.socket]:
 
     Port 0 takes a free one. An address family that the machine does not have is left out.
     """
-    for attempt in range(ATTEMPTS):
+    for _ in range(0 if port else ATTEMPTS - 1):
         try:
             return _listen_everywhere(host, port)
         except OSError as error:
-            if port or error.errno != errno.EADDRINUSE or attempt == ATTEMPTS - 1:
+            if error.errno != errno.EADDRINUSE:
                 raise
-    raise AssertionError("unreachable")  # pragma: no cover -- the last attempt raises
+    return _listen_everywhere(host, port)
 
 
 def _listen_everywhere(host: str, port: int) -> list[socket.socket]:
@@ -189,13 +193,6 @@ def is_loopback(peer: object) -> bool:
         return False
     mapped = getattr(address, "ipv4_mapped", None)
     return (mapped or address).is_loopback
-
-
-AT_ONCE = 100
-"""Clients that are taken in one turn of the loop, at the most."""
-RETRY = 0.5
-"""Seconds until it is tried again after there was no room."""
-logger = logging.getLogger("minibroker.server")
 
 
 class Shortage(Outage):

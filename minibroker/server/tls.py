@@ -96,17 +96,12 @@ class _Handshake(ssl.SSLObject):
         except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
             raise
         except ssl.SSLError as error:
-            reason = _reason(error)
+            reason = (error.reason or str(error)).replace("_", " ").lower()
+            if isinstance(error, ssl.SSLCertVerificationError):
+                reason += f": {error.verify_message}"
             extra = {"fields": {"event": "handshake failed", "reason": reason}}
             logger.warning("TLS handshake failed reason=%r", reason, extra=extra)
             raise
-
-
-def _reason(error: ssl.SSLError) -> str:
-    said = (error.reason or str(error)).replace("_", " ").lower()
-    if isinstance(error, ssl.SSLCertVerificationError):
-        return f"{said}: {error.verify_message}"
-    return said
 
 
 def _load(context: ssl.SSLContext, certificate: str, key: str | None) -> None:
