@@ -8,15 +8,11 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Any, TypeAlias
 
-__all__ = [
-    "CONNACK", "CONNECT", "DISCONNECT", "MQTT5", "PINGREQ", "PINGRESP", "PUBACK", "PUBCOMP",
-    "PUBLISH", "PUBREC", "PUBREL", "SUBACK", "SUBSCRIBE", "UNSUBACK", "UNSUBSCRIBE",
-    "MQTTError", "PropertyValues", "Reader", "Reason", "number", "packet", "properties", "publish",
-    "split", "text",
-]  # fmt: skip
+from ..errors import FrameInvalid
 
 CONNECT, CONNACK, PUBLISH, PUBACK, PUBREC, PUBREL, PUBCOMP = range(1, 8)
 SUBSCRIBE, SUBACK, UNSUBSCRIBE, UNSUBACK, PINGREQ, PINGRESP, DISCONNECT = range(8, 15)
@@ -24,6 +20,8 @@ MQTT5 = 5
 """The version as CONNECT has it; 4 is 3.1.1, and 3 is 3.1."""
 LONGEST = 4
 """Bytes of the longest length."""
+LARGEST = (1 << 28) - 1
+"""Bytes of the largest packet, which that length can say."""
 
 PropertyValues: TypeAlias = Mapping[str, Any]
 
@@ -56,7 +54,7 @@ class Reason(IntEnum):
     SHARED_SUBSCRIPTIONS_NOT_SUPPORTED = 0x9E
 
 
-class MQTTError(Exception):
+class MQTTError(FrameInvalid):
     """What ends a connection: a reason code, and words for the log."""
 
     def __init__(self, reason: Reason, words: str) -> None:
@@ -88,15 +86,13 @@ def split(data: bytes, at: int, most: int) -> tuple[int, int] | None:
     raise _malformed("the length of a packet has more than four bytes")
 
 
+@dataclass(slots=True)
 class Reader:
     """Reads the fields of one packet in order. Raises MQTTError for what is not there."""
 
-    __slots__ = ("at", "data", "end")
-
-    def __init__(self, data: bytes, at: int, end: int) -> None:
-        self.data = data
-        self.at = at
-        self.end = end
+    data: bytes
+    at: int
+    end: int
 
     def _take(self, size: int) -> int:
         at = self.at
@@ -168,7 +164,7 @@ class Reader:
             if code not in _PROPERTIES:
                 raise _malformed(f"there is no property {code}")
             name, kind = _PROPERTIES[code]
-            value = _READ[kind](self)
+            value = getattr(self, kind)()
             if name in _REPEATED:
                 values.setdefault(name, []).append(value)
             elif name in values:
@@ -177,6 +173,64 @@ class Reader:
                 values[name] = value
         self.end = whole
         return values
+
+
+@dataclass(slots=True)
+class Publish:
+    """A message, as PUBLISH has it, or the will of a CONNECT."""
+
+    topic: str
+    body: bytes
+    qos: int
+    retain: bool
+    identifier: int = 0
+    """What it is acked by; 0 with QoS 0."""
+    properties: dict[str, Any] = field(default_factory=dict)
+    dup: bool = False
+    """Whether it may have come before."""
+
+
+def read_publish(reader: Reader, flags: int, is_5: bool) -> Publish:
+    """What a PUBLISH says. Raises MQTTError."""
+    topic, qos = reader.text(), flags >> 1 & 3
+    identifier = reader.number() if qos else 0
+    values = reader.properties() if is_5 else {}
+    return Publish(topic, reader.rest(), qos, bool(flags & 1), identifier, values, bool(flags & 8))
+
+
+@dataclass(slots=True)
+class Connect:
+    """What CONNECT says."""
+
+    version: int
+    clean: bool
+    keep_alive: int
+    properties: PropertyValues
+    client_id: str
+    will: Publish | None = None
+    user: str | None = None
+    password: bytes | None = None
+
+
+def read_connect(reader: Reader) -> Connect:
+    """What a CONNECT says. Raises MQTTError; behind an unknown version nothing is read."""
+    name, version = reader.text(), reader.byte()
+    if (name, version) not in {("MQIsdp", 3), ("MQTT", 4), ("MQTT", MQTT5)}:
+        raise MQTTError(Reason.UNSUPPORTED_VERSION, f"it speaks {name!r} {version}")
+    flags, keep_alive = reader.byte(), reader.number()
+    if flags & 1:
+        raise _malformed("a reserved flag is set")
+    values = reader.properties() if version == MQTT5 else {}
+    said = Connect(version, bool(flags & 2), keep_alive, values, reader.text())
+    if flags & 4:
+        values = reader.properties() if version == MQTT5 else {}
+        topic, body = reader.text(), reader.binary()
+        said.will = Publish(topic, body, flags >> 3 & 3, bool(flags & 32), properties=values)
+    if flags & 128:
+        said.user = reader.text()
+    if flags & 64:
+        said.password = reader.binary()
+    return said
 
 
 def _short(value: int) -> bytes:
@@ -233,10 +287,6 @@ def publish(
     return b"".join((head, number(len(topic)), topic, known, more, body))
 
 
-_READ: dict[str, Callable[[Reader], Any]] = {
-    "byte": Reader.byte, "number": Reader.number, "long": Reader.long, "short": Reader.short,
-    "binary": Reader.binary, "text": Reader.text, "pair": Reader.pair,
-}  # fmt: skip
 _WRITE: dict[str, Callable[[Any], bytes]] = {
     "byte": lambda value: bytes((value,)), "number": number, "long": struct.Struct(">I").pack,
     "short": _short, "binary": _binary, "text": text,
@@ -256,6 +306,6 @@ _PROPERTIES = {
     39: ("maximum_packet_size", "long"), 40: ("wildcards_available", "byte"),
     41: ("subscription_ids_available", "byte"), 42: ("shared_available", "byte"),
 }  # fmt: skip
-"""What MQTT 5 can say beside the fields of a packet (section 2.2.2.2)."""
+"""By code the name of a property, and the method of `Reader` for it (MQTT 5, 2.2.2.2)."""
 _CODES = {name: (bytes((code,)), kind) for code, (name, kind) in _PROPERTIES.items()}
 _REPEATED = {"user", "subscription_id"}

@@ -1,7 +1,7 @@
 """The server's side of MQTT 3.1, 3.1.1 and 5, without sockets: bytes in, bytes out.
 
 `connection` reads packets and answers them; `session` is what a client subscribed to and has not
-acked, on the model's queues; `messages` turns topics and properties into AMQP's and back;
+acked, on the model's queues; `conversion` turns topics and properties into AMQP's and back;
 `retained` keeps the last message of each topic, `shared` what the clients of a virtual host share.
 As RabbitMQ 4's plugin has it (its `rabbit_mqtt_processor` and `mc_mqtt`).
 """

@@ -6,47 +6,26 @@ answered where the specification leaves it open, and for who may do what.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from ...errors import (
-    AccessRefused,
-    AMQPError,
-    ConnectionForced,
-    FrameInvalid,
-    NotAllowed,
-    PreconditionFailed,
-)
+from ...errors import AccessRefused, AMQPError, ConnectionForced, NotAllowed, PreconditionFailed
 from ...wire import mqtt
-from ...wire.mqtt import MQTT5, MQTTError, Reader, Reason
+from ...wire.mqtt import MQTT5, Connect, MQTTError, PropertyValues, Publish, Reader, Reason
 from ..connection import CLOSED, GREETING, OPEN, OPENING, ServerConnection
 from ..sasl import LoginRefused, authenticate
-from .messages import is_valid_filter
-from .session import Publish, Session, Subscription
+from .conversion import is_valid_filter
+from .session import LONGEST_SESSION, QUEUES, Session, Subscription
 from .shared import shared_by
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-
-    from ...wire.mqtt import PropertyValues
-    from .shared import Shared
-
-__all__ = ["MQTTConnection"]
 
 VERSIONS = {3: "MQTT 3-1-0", 4: "MQTT 3-1-1", MQTT5: "MQTT 5-0"}
 """What is spoken, and how RabbitMQ shows it."""
-NAMES = {3: "MQIsdp"}
-"""What clients call the protocol where that is not MQTT."""
-STRANGER = 65_536
-"""Bytes of a packet before the login, and how many more than a message a packet may have."""
-LARGEST = 268_435_455
-LONGEST_SESSION = 86_400
-"""Seconds that a session lasts without its client at most: RabbitMQ's default."""
+OVERHEAD = 65_536
+"""Bytes that a packet may have beside a message's body; before the login, all that it may have."""
 ALIASES = 16
 """Topics for which a client may use numbers."""
 LONGEST_NAME = 255
-USER = 0x80
 SHARED = "$share/"
 _OLD_CODES = {
     Reason.UNSUPPORTED_VERSION: 1, Reason.CLIENT_ID_NOT_VALID: 2,
@@ -62,95 +41,38 @@ _REASONS: dict[type[AMQPError], Reason] = {
 
 
 def _reason_of(error: AMQPError) -> Reason:
+    if isinstance(error, MQTTError):
+        return error.reason
     return _REASONS.get(type(error), Reason.UNSPECIFIED)
 
 
-class _Ended(FrameInvalid):
-    """What MQTT calls a reason, where the connection fails for it."""
-
-    def __init__(self, reason: Reason, words: str) -> None:
-        super().__init__(words)
-        self.reason = reason
-
-
-@dataclass(slots=True)
-class _Connect:
-    """What CONNECT says."""
-
-    version: int
-    clean: bool
-    keep_alive: int
-    values: PropertyValues
-    client_id: str
-    will: Publish | None = None
-    user: str | None = None
-    password: bytes | None = None
-    is_nameless: bool = False
-    """Whether the broker makes its client identifier."""
-
-
-def _read_connect(reader: Reader) -> _Connect:
-    """Raises MQTTError; without a version that is spoken, nothing behind it is read."""
-    name, version = reader.text(), reader.byte()
-    if version not in VERSIONS or name != NAMES.get(version, "MQTT"):
-        raise MQTTError(Reason.UNSUPPORTED_VERSION, f"it speaks {name!r} {version}")
-    flags, keep_alive = reader.byte(), reader.number()
-    if flags & 1:
-        raise MQTTError(Reason.MALFORMED_PACKET, "a reserved flag is set")
-    is_5 = version == MQTT5
-    values = reader.properties() if is_5 else {}
-    said = _Connect(version, bool(flags & 2), keep_alive, values, reader.text())
-    said.is_nameless = not said.client_id
-    if flags & 4:
-        more = reader.properties() if is_5 else {}
-        topic, body = reader.text(), reader.binary()
-        said.will = Publish(topic, body, flags >> 3 & 3, bool(flags & 32), values=more)
-    if flags & USER:
-        said.user = reader.text()
-    if flags & 64:
-        said.password = reader.binary()
-    return said
-
-
-@dataclass(slots=True)
-class _Part:
-    """The beginning of a packet whose end has not come."""
-
-    pieces: list[bytes] = field(default_factory=list)
-    missing: int = 0
-
-
 class MQTTConnection(ServerConnection):
-    """See the module. Thread-safe as far as the broker's lock goes."""
+    """Packets in, packets out. Guarded by the broker's lock."""
 
     def begin(self) -> None:
-        """See the base."""
+        """Set up what only this protocol has."""
         self.version = 0
         self.session: Session | None = None
-        self._shared: Shared | None = None
-        self._part = _Part()
-        self._largest = STRANGER
+        self._pieces: list[bytes] = []
+        """The beginning of a packet whose end has not come."""
+        self._missing = 0
+        """Bytes that it lacks at least."""
+        self._largest = OVERHEAD
         self._will: Publish | None = None
         self._aliases: dict[int, str] = {}
-        self._twice: set[int] = set()
-        """Packet identifiers of QoS 2 that the client has not released."""
 
     # -- in
 
     def consume(self, data: bytes) -> None:
         """Handle bytes, from where the last ones ended."""
-        part = self._part
-        if part.pieces:
-            part.pieces.append(data)
-            part.missing -= len(data)
-            if part.missing > 0:
+        if self._pieces:
+            self._pieces.append(data)
+            self._missing -= len(data)
+            if self._missing > 0:
                 return
-            data = b"".join(part.pieces)
-            part.pieces, part.missing = [], 0
+            data, self._pieces = b"".join(self._pieces), []
         try:
             self._read(data)
-        except MQTTError as error:
-            self._fail(error)
         except AMQPError as error:
             self.fail(error)
 
@@ -159,8 +81,8 @@ class MQTTConnection(ServerConnection):
         while at < len(data) and self.state is not CLOSED:
             place = mqtt.split(data, at, self._largest)
             if place is None or place[1] > len(data):
-                self._part.pieces = [data[at:]]
-                self._part.missing = 1 if place is None else place[1] - len(data)
+                self._pieces = [data[at:]]
+                self._missing = 1 if place is None else place[1] - len(data)
                 return
             kind = data[at] >> 4
             if self.full or (kind == mqtt.PUBLISH and self.gate.holds):
@@ -176,15 +98,16 @@ class MQTTConnection(ServerConnection):
 
     def clear(self) -> None:
         """Nothing that came is wanted any more."""
-        self._part = _Part()
+        self._pieces = []
 
     def connect(self, reader: Reader, _: int) -> None:
         """CONNECT: log in, and go on with the session or begin a new one."""
         self.state = OPENING
         try:
-            said = _read_connect(reader)
+            said = mqtt.read_connect(reader)
             self.version, self.protocol = said.version, VERSIONS[said.version]
-            present, expiry = self._open(said, self._log_in(said))
+            is_nameless = not said.client_id
+            present = self._open(said, self._log_in(said))
         except MQTTError as error:
             self._refuse(error.reason, str(error))
         except LoginRefused as error:
@@ -193,11 +116,11 @@ class MQTTConnection(ServerConnection):
         except AMQPError as error:
             self._refuse(_reason_of(error), error.log_text)
         else:
-            self._accept(said, present, expiry)
+            self._accept(said, present, is_nameless)
 
-    def _log_in(self, said: _Connect) -> str:
-        """Raises what is wrong with it; the virtual host."""
-        if "authentication_method" in said.values:
+    def _log_in(self, said: Connect) -> str:
+        """Log in, and return the name of the virtual host. Raises AMQPError."""
+        if "authentication_method" in said.properties:
             raise MQTTError(Reason.BAD_AUTHENTICATION_METHOD, "there is no such authentication")
         mechanism, name, password = "PLAIN", said.user, said.password
         if name is None and password is None:
@@ -213,54 +136,46 @@ class MQTTConnection(ServerConnection):
             raise MQTTError(Reason.BAD_USER_NAME_OR_PASSWORD, words)
         return vhost
 
-    def _open(self, said: _Connect, vhost: str) -> tuple[bool, int]:
-        """Whether there was a session, and how long it lasts."""
-        if said.is_nameless:
+    def _open(self, said: Connect, vhost: str) -> bool:
+        """Begin the session. Returns whether it goes on from an earlier connection."""
+        if not said.client_id:
             if not said.clean and said.version < MQTT5:
                 raise MQTTError(Reason.CLIENT_ID_NOT_VALID, "a session that lasts needs a name")
             said.client_id = self.broker.host.unique()
         client_id = said.client_id
-        if len(Session.queues[0].format(client_id).encode()) > LONGEST_NAME:
+        if len(QUEUES[0].format(client_id).encode()) > LONGEST_NAME:
             raise MQTTError(Reason.CLIENT_ID_NOT_VALID, "the client identifier is too long")
         if said.will is not None and said.will.qos > 1 and said.version == MQTT5:
             raise MQTTError(Reason.QOS_NOT_SUPPORTED, "a will of QoS 2")
-        expiry = 0 if said.clean else LONGEST_SESSION
-        if said.version == MQTT5:
-            expiry = min(said.values.get("session_expiry", 0), LONGEST_SESSION)
         self.client_properties = {"client_id": client_id, "connection_name": client_id}
         self.attach(vhost, client_id)
-        assert self.model is not None
-        self._shared = shared = shared_by(self.broker.vhosts[vhost])
-        before = shared.clients.get(client_id)
+        shared = shared_by(self.broker.vhosts[vhost])
+        before = shared.sessions.get(client_id)
         if before is not None:
-            if said.clean and before.session is not None:
-                before.session.expiry = 0  # a will that waits for the end of its session is due
-            before._fail(MQTTError(Reason.SESSION_TAKEN_OVER, "its client has connected again"))
-        self.session = Session(
-            self.model, shared, client_id, said.version, expiry,
-            said.values.get("receive_maximum", 0xFFFF),
-            said.values.get("maximum_packet_size", LARGEST), self.write, self._answer,
-        )  # fmt: skip
+            if said.clean:
+                before.expiry = 0  # a will that waits for the end of its session is due
+            words = "its client has connected again"
+            before.connection.fail(MQTTError(Reason.SESSION_TAKEN_OVER, words))
+        self.session = Session(self, shared.retained, said)
         present = self.session.begin(said.clean)
-        shared.clients[client_id] = self
-        return present, expiry
+        shared.sessions[client_id] = self.session
+        return present
 
-    def _accept(self, said: _Connect, present: bool, expiry: int) -> None:
+    def _accept(self, said: Connect, present: bool, is_nameless: bool) -> None:
         self.state = OPEN
         self._will = said.will
-        most = self.broker.profile.max_message_size + STRANGER
-        self._largest = min(most, LARGEST)
+        self._largest = min(self.broker.profile.max_message_size + OVERHEAD, mqtt.LARGEST)
         self.heartbeats.listen(self.now(), said.keep_alive)
         more = b""
         if said.version == MQTT5:
             values: dict[str, Any] = {
-                "session_expiry": expiry,
+                "session_expiry": self._session.expiry,
                 "maximum_qos": 1,
                 "maximum_packet_size": self._largest,
                 "topic_alias_maximum": ALIASES,
                 "shared_available": 0,
             }
-            if said.is_nameless:
+            if is_nameless:
                 values["assigned_client_id"] = said.client_id
             more = mqtt.properties(values)
         self._write(mqtt.packet(mqtt.CONNACK, bytes((present, 0)) + more))
@@ -276,22 +191,14 @@ class MQTTConnection(ServerConnection):
 
     def publish(self, reader: Reader, flags: int) -> None:
         """PUBLISH."""
-        session, qos = self._session, flags >> 1 & 3
-        topic = reader.text()
-        identifier = reader.number() if qos else 0
-        values = reader.properties() if self.version == MQTT5 else {}
-        if qos > 2 or (qos and not identifier):
+        message = mqtt.read_publish(reader, flags, self.version == MQTT5)
+        if message.qos > 2 or (message.qos and not message.identifier):
             raise MQTTError(Reason.MALFORMED_PACKET, "neither QoS 0 nor an identified packet")
-        if qos == 2 and self.version == MQTT5:
+        if message.qos == 2 and self.version == MQTT5:
             raise MQTTError(Reason.QOS_NOT_SUPPORTED, "a message of QoS 2")
-        topic = self._topic(topic, values)
-        if qos == 2:
-            if identifier in self._twice:
-                self._write(mqtt.packet(mqtt.PUBREC, mqtt.number(identifier)))
-                return
-            self._twice.add(identifier)
-        body = reader.rest()
-        session.publish(Publish(topic, body, min(qos, 1), bool(flags & 1), identifier, values))
+        message.topic = self._topic(message.topic, message.properties)
+        assert self.session is not None  # as `_session`, without a call for each message
+        self.session.publish(message)
 
     def _topic(self, topic: str, values: dict[str, Any]) -> str:
         alias = values.pop("topic_alias", None)
@@ -315,7 +222,7 @@ class MQTTConnection(ServerConnection):
     def release(self, reader: Reader, _: int) -> None:
         """PUBREL: the client knows that its message of QoS 2 is here."""
         identifier = reader.number()
-        self._twice.discard(identifier)
+        self._session.unreleased.discard(identifier)
         self._write(mqtt.packet(mqtt.PUBCOMP, mqtt.number(identifier)))
 
     def subscribe(self, reader: Reader, flags: int) -> None:
@@ -396,17 +303,8 @@ class MQTTConnection(ServerConnection):
         more = b"\0" if self.version == MQTT5 else b""
         self._write(mqtt.packet(kind, mqtt.number(identifier) + more + codes))
 
-    def _answer(self, identifier: int, reason: Reason) -> None:
-        """A message that the client published was taken over, or refused."""
-        is_5 = self.version == MQTT5
-        if reason >= Reason.UNSPECIFIED and not is_5:
-            return  # there is no word for it: the client sends it again
-        kind = mqtt.PUBREC if identifier in self._twice else mqtt.PUBACK
-        more = bytes((reason,)) if is_5 and reason else b""
-        self._write(mqtt.packet(kind, mqtt.number(identifier) + more))
-
     def drain(self) -> None:
-        """See the base."""
+        """Turn what lies in the outbox of the model into packets."""
         if self.session is not None and self.model is not None and self.model.outbox:
             try:
                 self.session.drain()
@@ -418,27 +316,23 @@ class MQTTConnection(ServerConnection):
 
     # -- the end
 
-    def _fail(self, error: MQTTError) -> None:
-        self.fail(_Ended(error.reason, str(error)))
-
     def say_closing(self, error: AMQPError, class_id: int, method_id: int) -> None:
-        """See the base. Nothing comes after it."""
+        """Send DISCONNECT, which only MQTT 5 has for servers, and hang up."""
         if self.version == MQTT5:
-            reason = error.reason if isinstance(error, _Ended) else _reason_of(error)
-            self.write(mqtt.packet(mqtt.DISCONNECT, bytes((reason, 0))))
+            self.write(mqtt.packet(mqtt.DISCONNECT, bytes((_reason_of(error), 0))))
         self.hang_up("")
 
     def close_model(self) -> None:
-        """See the base. The will is published, and a session that is not to last ends."""
+        """Leave the broker: the will is published, and a session that is not to last ends."""
         self.drain()
         session, self.session = self.session, None
-        if session is not None and self._shared is not None:
+        if session is not None and self.model is not None:
             will, self._will = self._will, None
-            if self._shared.clients.get(session.client_id) is self:
-                del self._shared.clients[session.client_id]
+            sessions = shared_by(self.model.vhost).sessions
+            if sessions.get(session.client_id) is session:
+                del sessions[session.client_id]
             with suppress(AMQPError):  # it may do nothing more, or the broker has closed it
                 if will is not None:
-                    will.qos = min(will.qos, 1)
                     session.publish_will(will)
                 session.end()
         super().close_model()

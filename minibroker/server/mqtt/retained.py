@@ -1,32 +1,24 @@
 """The last retained message of each topic, for those who subscribe later.
 
-They lie in a durable queue of the virtual host, and so on its log, where it has one. Whoever keeps
-them is the queue's consumer, and acks a message when another one takes its place.
+They lie in a durable queue of the virtual host, and so on its log, where it has one. A consumer
+holds them unacked, and acks a message when another one takes its place.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterator
 
 from ...model.arguments.consumer import ConsumerSettings
+from ...model.channel import Channel
 from ...model.connection import Connection
 from ...model.message import Message
 from ...model.queues import Entry
+from ...model.vhost import VHost
 from ...wire.amqp import encoded_once
-from .messages import key_of, matches, topic_of
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-    from ...model.channel import Channel
-    from ...model.vhost import VHost
-    from ...wire.properties import Properties
-
-__all__ = ["QUEUE", "Retained", "expiry_of"]
+from ...wire.properties import Properties
+from .conversion import DUE, TOPIC, matches, normalized
 
 QUEUE = "mqtt-retained"
-TOPIC, DUE = "x-mqtt-topic", "x-mqtt-due"
-"""Headers in the queue: the topic, and when the message expires (milliseconds of the epoch)."""
 FOREVER = 1 << 53
 
 
@@ -38,7 +30,7 @@ class _RetainingConnection(Connection):
             pass
 
 
-class Retained:
+class RetainedMessages:
     """The retained messages of one virtual host. Called under the broker's lock."""
 
     def __init__(self, vhost: VHost) -> None:
@@ -60,11 +52,7 @@ class Retained:
 
         Returns what `publish` would: in confirm mode it is confirmed when it is on the log.
         """
-        queues = (self._vhost.queues[self.queue()],)
-        kept = self.as_kept(topic, properties)
-        if self._vhost.journal is not None:
-            encoded_once(kept)
-        return publisher.put(Message("", QUEUE, kept, body), queues, False)
+        return enqueue(publisher, self.queue(), self.as_kept(topic, properties), body)
 
     def queue(self) -> str:
         """The name of the queue, which is there from now on."""
@@ -75,7 +63,7 @@ class Retained:
 
     def as_kept(self, topic: str, properties: Properties, later: int = 0) -> Properties:
         """The properties of a message that is to lie in the queue, so many milliseconds later."""
-        headers = {**(properties.headers or {}), TOPIC: topic_of(key_of(topic))}
+        headers = {**(properties.headers or {}), TOPIC: normalized(topic)}
         if properties.expiration is not None:
             headers[DUE] = self._vhost.now() + later + int(properties.expiration)
         return properties.replace(headers=headers, expiration=None)
@@ -83,7 +71,7 @@ class Retained:
     def find(self, topic_filter: str) -> Iterator[tuple[str, Message]]:
         """The topics that a filter means, with their messages."""
         self._catch_up()
-        topic_filter = topic_of(key_of(topic_filter))
+        topic_filter = normalized(topic_filter)
         found = [topic_filter] if topic_filter in self._entries else []
         if "+" in topic_filter or "#" in topic_filter:
             found = [topic for topic in self._entries if matches(topic_filter, topic)]
@@ -122,6 +110,13 @@ class Retained:
         entry = self._entries.pop(topic, None)
         if entry is not None and self._channel is not None:
             self._channel.ack(entry.tag)
+
+
+def enqueue(channel: Channel, queue: str, properties: Properties, body: bytes) -> int:
+    """Put a message into a queue, past permissions and the gate. Returns what `publish` would."""
+    if channel.vhost.journal is not None:
+        encoded_once(properties)
+    return channel.put(Message("", queue, properties, body), (channel.vhost.queues[queue],), False)
 
 
 def expiry_of(message: Message, now: int) -> int | None:

@@ -7,33 +7,31 @@ so a session that lasts is a queue that lasts. Source: RabbitMQ's `rabbit_mqtt_p
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import Any
 
 from ...events import Cancelled, ChannelClosed, Confirmed, Returned
-from ...model.channel import checked
+from ...model.channel import Channel, checked
 from ...model.counts import count_size
 from ...model.message import Message
 from ...model.queues import Entry
+from ...wire import mqtt
 from ...wire.amqp import encoded_once
-from ...wire.mqtt import MQTT5, Reason, properties, publish
-from ...wire.properties import PERSISTENT
-from .messages import CLIENT, RETAIN, key_of, made, matches, said, topic_of
-from .retained import expiry_of
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from ...model.channel import Channel
-    from ...model.connection import Connection
-    from ...wire.fields import Table
-    from ...wire.mqtt import PropertyValues
-    from ...wire.properties import Properties
-    from .shared import Shared
-
-__all__ = ["EXCHANGE", "Publish", "Session", "Subscription"]
+from ...wire.fields import Table
+from ...wire.mqtt import MQTT5, Connect, Publish, Reason
+from ...wire.properties import PERSISTENT, Properties
+from ..connection import ServerConnection
+from .conversion import CLIENT, RETAIN, key_of, matches, normalized, to_amqp, to_mqtt, topic_of
+from .retained import RetainedMessages, enqueue, expiry_of
 
 EXCHANGE = "amq.topic"
+QUEUES = ("mqtt-subscription-{}qos0", "mqtt-subscription-{}qos1")
+"""The queues of a client, by QoS."""
+WILL_QUEUES = ("mqtt-will-{}", "mqtt-retained-will-{}")
+"""Those in which its will waits: for its topic, and for the retained messages."""
+LONGEST_SESSION = 86_400
+"""Seconds that a session lasts without its client at most: RabbitMQ's default."""
 PREFETCH = 10
 """Messages of QoS 1 that a client has not acked, at the most: RabbitMQ's `mqtt.prefetch`."""
 LAST_IDENTIFIER = 0xFFFF
@@ -65,7 +63,7 @@ class Subscription:
         return self.no_local or self.as_published or self.identifier is not None
 
     def as_arguments(self, key: str) -> Table:
-        """As the binding of a client of MQTT 5 has it."""
+        """The arguments of its binding, for a client of MQTT 5."""
         options: dict[str, Any] = {
             "no-local": self.no_local,
             "qos": self.qos,
@@ -78,11 +76,9 @@ class Subscription:
 
     @classmethod
     def of(cls, qos: int, arguments: Table) -> Subscription:
-        """That of a binding."""
+        """The subscription that a binding with these arguments stands for."""
         said = arguments.get(OPTIONS)
-        if not isinstance(said, dict):
-            return cls(qos, arguments=arguments)
-        options: dict[str, Any] = dict(said)
+        options: dict[str, Any] = said if isinstance(said, dict) else {}
         return cls(
             qos,
             options.get("no-local", False),
@@ -93,75 +89,53 @@ class Subscription:
         )
 
 
-@dataclass(slots=True)
-class Publish:
-    """A message from a client."""
-
-    topic: str
-    body: bytes
-    qos: int
-    retain: bool
-    identifier: int = 0
-    values: PropertyValues = field(default_factory=dict)
-
-
 class Session:
-    """Of one connection. Called under the broker's lock; raises what the model raises."""
+    """The session of one connection. Called under the broker's lock; raises what the model does."""
 
-    queues: ClassVar[tuple[str, str]] = ("mqtt-subscription-{}qos0", "mqtt-subscription-{}qos1")
-    wills: ClassVar[tuple[str, str]] = ("mqtt-will-{}", "mqtt-retained-will-{}")
-    """Queues in which a will waits: for its topic, and for the retained messages."""
-
-    def __init__(  # noqa: PLR0913 -- what CONNECT says
-        self,
-        model: Connection,
-        shared: Shared,
-        client_id: str,
-        version: int,
-        expiry: int,
-        window: int,
-        most: int,
-        write: Callable[[bytes], None],
-        answer: Callable[[int, Reason], None],
+    def __init__(
+        self, connection: ServerConnection, retained: RetainedMessages, said: Connect
     ) -> None:
-        """`expiry` is in seconds, `window` how many messages of QoS 1 the client takes, `most` how
-        long a packet; `answer` confirms what it published.
-        """
-        self.client_id = client_id
-        self.expiry = expiry
+        assert connection.model is not None
+        self.connection = connection
+        self.client_id = said.client_id
+        self._is_5 = said.version == MQTT5
+        self.expiry = 0 if said.clean else LONGEST_SESSION
+        """Seconds that the session lasts without its client."""
+        if self._is_5:
+            self.expiry = min(said.properties.get("session_expiry", 0), LONGEST_SESSION)
+        self._window = said.properties.get("receive_maximum", 0xFFFF)
+        """How many messages of QoS 1 the client takes before it acks one."""
+        self._largest_packet = said.properties.get("maximum_packet_size", mqtt.LARGEST)
         self.subscriptions: dict[str, Subscription] = {}
         self._special: dict[str, Subscription] = {}
         """Those with options by which a message is looked at before it is sent."""
-        self._names = tuple(name.format(client_id) for name in self.queues)
-        self._model = model
-        self._vhost = model.vhost
-        self._retained = shared.retained
-        self._is_5 = version == MQTT5
-        self._most = most
-        self._write = write
-        self._answer = answer
-        self._channel = model.channel(1)
-        self._channel.qos(min(window, PREFETCH))
+        self._names = tuple(name.format(self.client_id) for name in QUEUES)
+        self._model = connection.model
+        self._vhost = self._model.vhost
+        self._retained = retained
+        self._channel = self._model.channel(1)
+        self._channel.qos(min(self._window, PREFETCH))
         self._confirming: Channel | None = None
         self._identifier = 0
         self._unacked: dict[int, int] = {}
         """Delivery tags by packet identifiers; 0 for what came from no queue."""
         self._awaited: dict[int, int] = {}
         """Packet identifiers by publish sequence numbers."""
+        self.unreleased: set[int] = set()
+        """Packet identifiers of messages of QoS 2 that came, until the client's PUBREL."""
         self._unrouted = False
         """Whether the message that is confirmed next went to nobody."""
         self._topics: dict[str, bytes | None] = {}
-        self._window = window
         self._held: deque[Entry] = deque()
         """Deliveries for which the client has no room yet, as retained messages took it."""
-        self._later: deque[tuple[str, Message, Subscription]] = deque()
+        self._held_retained: deque[tuple[str, Message, Subscription]] = deque()
         """Retained messages for which it has none."""
 
     # -- the queues
 
     def begin(self, clean: bool) -> bool:
         """Go on with the session that there was, unless a clean one is wanted; whether it does."""
-        for will in (each.format(self.client_id) for each in self.wills):
+        for will in (each.format(self.client_id) for each in WILL_QUEUES):
             if will in self._vhost.queues:  # its client is back in time
                 self._channel.delete_queue(will)
         present = False
@@ -191,14 +165,14 @@ class Session:
             queue = self._vhost.queues.get(name)
             if queue is None:
                 continue
-            if not self.expiry:
+            if self.expiry:
+                self._vhost.set_expiry(queue, 1000 * self.expiry)
+            else:
                 self._channel.delete_queue(name)
-                continue
-            self._vhost.set_expiry(queue, 1000 * self.expiry)
 
     def subscribe(self, topic_filter: str, wanted: Subscription) -> bool:
         """Subscribe, or change a subscription. Whether retained messages are wanted."""
-        topic_filter = topic_of(key_of(topic_filter))
+        topic_filter = normalized(topic_filter)
         known = self.subscriptions.get(topic_filter)
         if known == wanted:
             return wanted.retain_handling == 0
@@ -220,7 +194,7 @@ class Session:
 
     def unsubscribe(self, topic_filter: str) -> bool:
         """End a subscription; False if there is none."""
-        topic_filter = topic_of(key_of(topic_filter))
+        topic_filter = normalized(topic_filter)
         known = self.subscriptions.get(topic_filter)
         if known is not None:
             self._unbind(key_of(topic_filter), known)
@@ -240,8 +214,13 @@ class Session:
     # -- in
 
     def publish(self, message: Publish) -> None:
-        """Publish; QoS 1 is answered when the broker has taken it over."""
-        values = made(message.qos, message.values, message.retain)
+        """Publish; above QoS 0 that is answered when the broker has taken the message over."""
+        if message.qos == 2:
+            if message.identifier in self.unreleased:  # it came before
+                self._answer(message.identifier, Reason.SUCCESS)
+                return
+            self.unreleased.add(message.identifier)
+        values = to_amqp(min(message.qos, 1), message.properties, message.retain)
         if self._special and any(each.no_local for each in self._special.values()):
             values = values.replace(headers={**(values.headers or {}), CLIENT: self.client_id})
         key, channel = key_of(message.topic), self._channel
@@ -250,7 +229,7 @@ class Session:
                 self._confirming = self._model.channel(2)
                 self._confirming.confirm_select()
             channel = self._confirming
-        count_size(self._model.vhost.host.sizes, len(message.body))
+        count_size(self._vhost.host.sizes, len(message.body))
         tag = channel.publish(EXCHANGE, key, message.body, values, self._is_5 and message.qos > 0)
         if message.retain:
             tag = self._retained.keep(channel, message.topic, message.body, values)
@@ -262,14 +241,14 @@ class Session:
 
         A delayed one waits in a queue, from which it is dead-lettered to its topic.
         """
-        channel, delay = self._channel, min(message.values.get("will_delay", 0), self.expiry)
-        values = made(message.qos, message.values, message.retain)
+        channel, delay = self._channel, min(message.properties.get("will_delay", 0), self.expiry)
+        values = to_amqp(min(message.qos, 1), message.properties, message.retain)
         checked_message = checked(channel, EXCHANGE, key_of(message.topic), values, message.body)
         if channel.journal is not None:
             encoded_once(checked_message.properties)
         if delay:
             due = 1000 * delay
-            topic, retained = (name.format(self.client_id) for name in self.wills)
+            topic, retained = (name.format(self.client_id) for name in WILL_QUEUES)
             kept = self._retained.as_kept(message.topic, values, due)
             self._delay(topic, EXCHANGE, key_of(message.topic), kept, message.body, due)
             if message.retain:
@@ -291,11 +270,7 @@ class Session:
             "x-dead-letter-routing-key": key,
         }
         self._channel.declare_queue(name, durable=True, arguments=arguments)
-        queues = (self._vhost.queues[name],)
-        values = values.replace(delivery_mode=PERSISTENT)
-        if self._channel.journal is not None:
-            encoded_once(values)
-        self._channel.put(Message("", name, values, body), queues, False)
+        enqueue(self._channel, name, values.replace(delivery_mode=PERSISTENT), body)
 
     def ack(self, identifier: int, refused: bool) -> None:
         """The client has a message, or will not have it. One that is unknown is ignored."""
@@ -304,7 +279,7 @@ class Session:
             self._channel.reject(tag, requeue=False)
         elif tag:
             self._channel.ack(tag)
-        self._send_later()
+        self._send_held()
 
     # -- out
 
@@ -328,15 +303,25 @@ class Session:
                 raise self._model.ended_by()
 
     def _confirmed(self, event: Confirmed) -> None:
-        tags = [event.tag] if event.tag in self._awaited and not event.multiple else []
+        tags = [event.tag] if event.tag in self._awaited else []
         if event.multiple:
             tags = [tag for tag in self._awaited if tag <= event.tag]
         reason = Reason.NO_MATCHING_SUBSCRIBERS if self._unrouted else Reason.SUCCESS
+        if not event.ok:
+            reason = Reason.IMPLEMENTATION_SPECIFIC
         for tag in tags:
-            self._answer(
-                self._awaited.pop(tag), reason if event.ok else Reason.IMPLEMENTATION_SPECIFIC
-            )
+            self._answer(self._awaited.pop(tag), reason)
         self._unrouted = False
+
+    def _answer(self, identifier: int, reason: Reason) -> None:
+        """Tell the client that a message of its was taken over, or refused."""
+        if reason >= Reason.UNSPECIFIED and not self._is_5:
+            return  # there is no word for it: the client sends it again
+        kind = mqtt.PUBREC if identifier in self.unreleased else mqtt.PUBACK
+        more = bytes((reason,)) if self._is_5 and reason else b""
+        packet = mqtt.packet(kind, mqtt.number(identifier) + more)
+        self.connection.weight += len(packet)
+        self.connection.write(packet)
 
     def _deliver(self, entry: Entry) -> None:
         message, to_ack = entry.message, _is_to_ack(entry)
@@ -355,9 +340,13 @@ class Session:
     def _send_with_options(self, entry: Entry, topic: bytes, qos: int, tag: int) -> bool:
         """Send what has headers, expires, or is for subscriptions with options."""
         message, now = entry.message, self._vhost.now()
-        matched = self._matched(message) if self._special else []
+        matched: list[Subscription] = []
+        if self._special:
+            name = topic.decode()
+            matched = [each for wanted, each in self._special.items() if matches(wanted, name)]
+        no_local = bool(matched) and all(each.no_local for each in matched)
         expiry = expiry_of(message, now)
-        if expiry == 0 or (matched and self._is_own(message, matched)):
+        if expiry == 0 or (no_local and message.headers.get(CLIENT) == self.client_id):
             return False
         retain = RETAIN in message.headers and any(each.as_published for each in matched)
         if entry.expires is not None and message.ttl is not None:
@@ -379,17 +368,6 @@ class Session:
             self._topics[key] = encoded = topic.encode() if is_one else None
             return encoded
 
-    def _matched(self, message: Message) -> list[Subscription]:
-        topic = topic_of(message.routing_key)
-        return [
-            each for wanted, each in self._special.items() if matches(wanted, topic)
-        ]  # fmt: skip
-
-    def _is_own(self, message: Message, matched: list[Subscription]) -> bool:
-        """Whether it comes from this client, who does not want it back."""
-        own = message.headers.get(CLIENT) == self.client_id
-        return own and all(each.no_local for each in matched)
-
     def _send(  # noqa: PLR0913 -- the fields of PUBLISH
         self,
         topic: bytes,
@@ -405,19 +383,19 @@ class Session:
         """Write a message, unless it is larger than the client takes."""
         more = b""
         if self._is_5:
-            values = said(message.properties)
+            values = to_mqtt(message.properties)
             if expiry is not None:
                 values["message_expiry"] = expiry
             if ids:
                 values["subscription_id"] = list(ids)
-            more = properties(values)
+            more = mqtt.properties(values)
         identifier = self._next_identifier() if qos else 0
-        packet = publish(topic, message.body, identifier, more, dup and qos > 0, retain)
-        if len(packet) > self._most:
+        packet = mqtt.publish(topic, message.body, identifier, more, dup and qos > 0, retain)
+        if len(packet) > self._largest_packet:
             return False
         if qos:
             self._unacked[identifier] = tag
-        self._write(packet)
+        self.connection.write(packet)
         return True
 
     def _next_identifier(self) -> int:
@@ -429,22 +407,18 @@ class Session:
     def send_retained(self, topic_filter: str, wanted: Subscription) -> None:
         """Send the retained messages that a subscription means."""
         found = self._retained.find(topic_filter)
-        self._later.extend((topic, message, wanted) for topic, message in found)
-        self._send_later()
+        self._held_retained.extend((topic, message, wanted) for topic, message in found)
+        self._send_held()
 
-    def _send_later(self) -> None:
+    def _send_held(self) -> None:
         while self._held and len(self._unacked) < self._window:
             self._deliver(self._held.popleft())
         now = self._vhost.now()
-        while self._later and len(self._unacked) < self._window:
-            topic, message, wanted = self._later.popleft()
+        while self._held_retained and len(self._unacked) < self._window:
+            topic, message, wanted = self._held_retained.popleft()
             qos = int(wanted.qos > 0 and message.persistent)
             ids = [] if wanted.identifier is None else [wanted.identifier]
             self._send(topic.encode(), message, qos, 0, expiry_of(message, now), ids, retain=True)
-
-    def _check(self) -> None:
-        held = {tag for tag in self._unacked.values() if tag}
-        assert held <= self._channel.unacked.keys(), "a packet identifier of no delivery"
 
 
 def _is_to_ack(entry: Entry) -> bool:

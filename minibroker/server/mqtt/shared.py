@@ -2,28 +2,24 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from dataclasses import dataclass, field
 
-from .retained import Retained
-
-if TYPE_CHECKING:
-    from ...model.vhost import VHost
-    from .connection import MQTTConnection
-
-__all__ = ["Shared", "shared_by"]
+from ...model.vhost import VHost
+from .retained import RetainedMessages
+from .session import Session
 
 
+@dataclass(slots=True)
 class Shared:
-    """Client names and retained messages of one virtual host. Called under the broker's lock."""
+    """Client names and retained messages of one virtual host. Used under the broker's lock."""
 
-    def __init__(self, vhost: VHost) -> None:
-        self.clients: dict[str, MQTTConnection] = {}
-        """By the client identifier: there is one connection for each."""
-        self.retained = Retained(vhost)
+    retained: RetainedMessages
+    sessions: dict[str, Session] = field(default_factory=dict)
+    """Of the clients that are connected, by their identifiers."""
 
 
 def shared_by(vhost: VHost) -> Shared:
-    """That of a virtual host."""
+    """What the clients of a virtual host share; it is made for the first of them."""
     if vhost.mqtt is None:
-        vhost.mqtt = Shared(vhost)
+        vhost.mqtt = Shared(RetainedMessages(vhost))
     return vhost.mqtt

@@ -5,36 +5,30 @@ Source: RabbitMQ's `mc_mqtt` and `rabbit_mqtt_util` for what becomes what.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from ...wire.properties import PERSISTENT, Properties
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from ...wire.fields import Table
-    from ...wire.mqtt import PropertyValues
-
-__all__ = ["CLIENT", "RETAIN", "is_valid_filter", "key_of", "made", "matches", "said", "topic_of"]
+from ...wire.fields import Table
+from ...wire.mqtt import PropertyValues
+from ...wire.properties import MAX_TEXT, PERSISTENT, Properties
 
 TRANSIENT = 1
 LONGEST = 65_535
-SHORT = 255
-"""Bytes of a short text of AMQP."""
+"""Bytes of a text of MQTT."""
 REPLY, CORRELATION = "x-reply-to-topic", "x-correlation-id"
 """Headers for what AMQP's properties cannot say, as RabbitMQ calls them."""
 RETAIN, FORMAT = "x-mqtt-retain", "x-mqtt-payload-format"
 """Headers of our own: that a message was published to be retained, and that its body is text."""
 CLIENT = "x-opt-mqtt-client-id"
 """Who published it: only where its publisher does not want to get it itself."""
-_HIDDEN = {REPLY, CORRELATION, RETAIN, FORMAT, CLIENT, "x-mqtt-topic", "x-mqtt-due"}
+TOPIC, DUE = "x-mqtt-topic", "x-mqtt-due"
+"""Headers of a message that is kept: its topic, and when it expires (milliseconds of the epoch)."""
+_HIDDEN = {REPLY, CORRELATION, RETAIN, FORMAT, CLIENT, TOPIC, DUE}
 DEATH = ("x-first-death-", "x-last-death-")
 """What headers begin with that say where a message was dead-lettered, as a delayed will is."""
 _TO_KEY = str.maketrans("/+", ".*")
 _TO_TOPIC = str.maketrans(".*", "/+")
-
-
 _USUAL = Properties(delivery_mode=TRANSIENT), Properties(delivery_mode=PERSISTENT)
 """Those of nearly every message, by its QoS: shared, so that they are checked and encoded once."""
 
@@ -48,6 +42,11 @@ def key_of(topic: str) -> str:
 def topic_of(key: str) -> str:
     """The topic of a routing key, or the filter of a binding key."""
     return key.translate(_TO_TOPIC)
+
+
+def normalized(topic: str) -> str:
+    """A topic or filter as it comes back from AMQP, where a dot and a slash are the same."""
+    return topic_of(key_of(topic))
 
 
 def is_valid_filter(topic_filter: str) -> bool:
@@ -70,11 +69,10 @@ def matches(topic_filter: str, topic: str) -> bool:
     )
 
 
-def made(qos: int, values: PropertyValues, retain: bool = False) -> Properties:
+def to_amqp(qos: int, values: PropertyValues, retain: bool = False) -> Properties:
     """AMQP's properties of a message that came with these."""
     if not values and not retain:
         return _USUAL[qos]
-    mode = PERSISTENT if qos else TRANSIENT
     headers = _headers(values.get("user", ()))
     if "response_topic" in values:
         headers[REPLY] = key_of(values["response_topic"])
@@ -84,15 +82,15 @@ def made(qos: int, values: PropertyValues, retain: bool = False) -> Properties:
         headers[RETAIN] = True
     correlation: str | None = None
     if "correlation_data" in values:
-        correlation = _short(values["correlation_data"])
+        correlation = _short_text(values["correlation_data"])
         if correlation is None:
             headers[CORRELATION] = values["correlation_data"]
     kind = values.get("content_type")
     expiry = values.get("message_expiry")
     return Properties(
-        content_type=None if kind is None or not kind.isascii() else _short(kind.encode()),
+        content_type=_short_text(kind.encode()) if kind is not None and kind.isascii() else None,
         correlation_id=correlation,
-        delivery_mode=mode,
+        delivery_mode=PERSISTENT if qos else TRANSIENT,
         expiration=None if expiry is None else str(1000 * expiry),
         headers=headers or None,
     )
@@ -102,7 +100,7 @@ def _headers(pairs: Iterable[tuple[str, str]]) -> dict[str, Any]:
     """User properties as headers; what comes several times is a list."""
     headers: dict[str, Any] = {}
     for name, value in pairs:
-        if len(name.encode()) > SHORT:
+        if len(name.encode()) > MAX_TEXT:
             continue
         if name not in headers:
             headers[name] = value
@@ -113,9 +111,9 @@ def _headers(pairs: Iterable[tuple[str, str]]) -> dict[str, Any]:
     return headers
 
 
-def _short(value: bytes) -> str | None:
-    """A text, where AMQP has room for it and it is one."""
-    if len(value) > SHORT:
+def _short_text(value: bytes) -> str | None:
+    """Bytes as a short text of AMQP; None if they are too many, or not UTF-8."""
+    if len(value) > MAX_TEXT:
         return None
     try:
         return value.decode()
@@ -123,7 +121,7 @@ def _short(value: bytes) -> str | None:
         return None
 
 
-def said(properties: Properties) -> dict[str, Any]:
+def to_mqtt(properties: Properties) -> dict[str, Any]:
     """What MQTT 5 can say of a message's properties, but for its expiry."""
     values: dict[str, Any] = {}
     if properties.content_type is not None:
@@ -131,11 +129,11 @@ def said(properties: Properties) -> dict[str, Any]:
     if properties.correlation_id is not None:
         values["correlation_data"] = properties.correlation_id.encode()
     if properties.headers:
-        _said_by(properties.headers, values)
+        _add_headers(properties.headers, values)
     return values
 
 
-def _said_by(headers: Table, values: dict[str, Any]) -> None:
+def _add_headers(headers: Table, values: dict[str, Any]) -> None:
     reply, correlation = headers.get(REPLY), headers.get(CORRELATION)
     if isinstance(reply, str):
         values["response_topic"] = topic_of(reply)
