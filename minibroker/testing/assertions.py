@@ -15,7 +15,7 @@ from .matching import ANYTHING, difference, differs, matches
 from .seen import DeadMessage, PublishedMessage, QueuedMessage, SeenMessage
 from .texts import listed
 from .waiting.deadline import Deadline
-from .watching.recorder import WAYS
+from .watching.watcher import WAYS
 
 T = TypeVar("T")
 PROPERTIES = frozenset(FIELDS) - {"headers"} | {"mandatory"}

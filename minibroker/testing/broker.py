@@ -16,9 +16,9 @@ from ..model.profile import DEFAULT, Profile
 from ..model.users import GUEST
 from ..server.settings import ServerSettings
 from .faults import Faults
+from .faults.case import TEXT
 from .faults.channel import FaultyChannel, FaultyOutbox
-from .faults.clients import RefusingUsers
-from .faults.fault import TEXT
+from .faults.faults import RefusingUsers
 from .faults.killing import kill, let_go_of_ports, restart
 from .faults.sockets import FaultySocket
 from .faults.trigger import UnusedFault, told
@@ -31,7 +31,7 @@ from .questions import Questions, TestVHost
 from .settling import Settler
 from .snapshots import Snapshot, apply, take
 from .waiting.clock import ClockWaits
-from .watching import Recorder
+from .watching import Recorder, RecordingWatcher
 from .watching.recorder import set_back
 
 if TYPE_CHECKING:
@@ -127,7 +127,8 @@ class TestBroker(Broker, Questions):
             apply(self, state)
 
     def _prepare(self) -> None:
-        self.recorder = self.host.watcher = Recorder(self.clock.now, self._lock)
+        self.recorder = Recorder(self.clock.now, self._lock)
+        self.host.watcher = RecordingWatcher(self.recorder)
         self.life = threading.RLock()
         """Held by whoever kills it, or starts it again."""
         self.kept_ports: list[socket.socket] = []
@@ -174,7 +175,7 @@ class TestBroker(Broker, Questions):
 
     def new_socket(self, server: Server) -> FaultySocket:
         """The socket of a new client: one that faults can cut."""
-        return FaultySocket(server, self.faults.clients)
+        return FaultySocket(server, self.faults.clients, self.recorder.errors)
 
     # -- its virtual hosts
 

@@ -1,6 +1,6 @@
 """What the fixtures of the plugin make.
 
-`real.running` has the same functions for a real broker.
+`real.pytest_option` has the same functions for a real broker.
 """
 
 from __future__ import annotations

@@ -102,7 +102,7 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_sessionstart(session: pytest.Session) -> None:
     """A real broker that is not there is told once, and not by each test."""
     if _reaches_out(session.config) and not hasattr(session.config, "workerinput"):
-        from .real.running import begin  # noqa: PLC0415 -- see above
+        from .real.pytest_option import begin  # noqa: PLC0415 -- see above
 
         begin(session.config)
 
@@ -111,7 +111,7 @@ def pytest_report_header(config: pytest.Config) -> str | None:
     """Which broker the tests run on, where it is a real one."""
     if not _reaches_out(config):
         return None
-    from .real.running import header  # noqa: PLC0415 -- see above
+    from .real.pytest_option import header  # noqa: PLC0415 -- see above
 
     return header(config)
 
@@ -123,9 +123,9 @@ def _reaches_out(config: pytest.Config) -> bool:
 def _makers(config: pytest.Config) -> Any:
     """The module that makes the fixtures: of our own broker, or of a real one."""
     if config.getoption(REAL):
-        from .real import running  # noqa: PLC0415 -- see above
+        from .real import pytest_option  # noqa: PLC0415 -- see above
 
-        return running
+        return pytest_option
     from . import fixtures  # noqa: PLC0415 -- see above
 
     return fixtures

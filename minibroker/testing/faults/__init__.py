@@ -3,8 +3,6 @@
 They work on the model and on the server's sockets.
 """
 
-from __future__ import annotations
-
 from .case import Case
 from .fault import Fault
 from .faults import FaultRecord, Faults

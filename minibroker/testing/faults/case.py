@@ -23,13 +23,15 @@ if TYPE_CHECKING:
     from ...model.connection import Connection
     from ...model.message import Message
     from ...model.queues import Entry
-    from ..watching import Recorder
+    from ..watching import RecordingWatcher
 
 Kind: TypeAlias = Literal["publish", "delivery", "ack", "get", "declare", "requeue", "connect"]
 """A message that was routed; one that a consumer is handed; an ack of a consumer, whether it is for
 one or for many; a `basic.get` that found something; a queue or exchange that was declared; messages
 that go back to a queue; a connection that is opened."""
 KINDS: tuple[Kind, ...] = get_args(Kind)
+TEXT = "a fault of the test"
+"""What clients are told where a test does not say anything else."""
 
 
 class ConfirmOutcome(Enum):
@@ -105,7 +107,7 @@ class Case:
         error, self.error = self.error, None
         if error is None:
             return
-        cast("Recorder", self.connection.vhost.host.watcher).errors.by_test.add(error)
+        cast("RecordingWatcher", self.connection.vhost.watcher).recorder.errors.by_test.add(error)
         if self.kind != "delivery":
             raise error
         if self.channel is not None and isinstance(error, ChannelException):

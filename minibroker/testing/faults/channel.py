@@ -17,7 +17,7 @@ from ...model.message import copied
 from ...model.queues import Queue
 from ...model.queues.entry import Entry
 from ..seen import original_of
-from ..watching import tells_errors
+from ..watching import RecordingWatcher, tells_errors
 from .case import Case, ConfirmOutcome
 
 if TYPE_CHECKING:
@@ -55,11 +55,12 @@ def reordered(queue: Queue, entries: Sequence[Entry], order: Sequence[int]) -> l
 class FaultyChannel(Channel):
     """As `Channel`, on a connection with a `FaultyOutbox`."""
 
-    __slots__ = ("again", "fates", "faults", "recorder", "unconfirmed")
+    __slots__ = ("again", "fates", "faults", "recorder", "unconfirmed", "watcher")
 
     def __init__(self, connection: Connection, number: int) -> None:
         self.faults = cast("FaultyOutbox", connection.outbox).faults
-        self.recorder = self.faults.broker.recorder
+        self.watcher = cast("RecordingWatcher", connection.vhost.watcher)
+        self.recorder = self.watcher.recorder
         self.fates: dict[int, Case] = {}
         """Publishes whose confirms are not to be written as they are, by tag."""
         self.unconfirmed: set[int] = set()
@@ -113,7 +114,7 @@ class FaultyChannel(Channel):
         self, message: Message, queues: tuple[BaseQueue, ...], mandatory: bool
     ) -> Case | None:
         """Tell of a message that is about to go its way, and of what a fault does to it."""
-        self.recorder.published(self, message, queues, mandatory)
+        self.watcher.published(self, message, queues, mandatory)
         if not self.faults.at["publish"]:
             return None
         names = tuple(queue.name for queue in queues)
@@ -123,7 +124,7 @@ class FaultyChannel(Channel):
             return None
         if case.dropped:
             how = "refused" if case.fate is ConfirmOutcome.NACKED else "lost"
-            self.recorder.dropped(message, self.vhost.name, how)
+            self.watcher.dropped(message, self.vhost.name, how)
         return case
 
     def _finish(self, case: Case, message: Message, queues: tuple[BaseQueue, ...]) -> None:
@@ -165,11 +166,11 @@ class FaultyChannel(Channel):
     def get(self, queue: str, no_ack: bool = False) -> GetOk | None:
         """Take the head of a queue."""
         with self.guard:
-            self.recorder.getter = self
+            self.watcher.getter = self
             try:
                 got = super().get(queue, no_ack)
             finally:
-                self.recorder.getter = None
+                self.watcher.getter = None
             if got is not None and self.faults.at["get"]:
                 self._happened(self._about("get", got.entry))
             return got
@@ -221,7 +222,7 @@ class FaultyChannel(Channel):
         entry = None if multiple or self.transaction is not None else self.unacked.get(tag)
         super().ack(tag, multiple)
         if entry is not None and entry.queue.kind == "stream":
-            self.recorder.answered(self, entry, "ack")
+            self.watcher.answered(self, entry, "ack")
 
     def _come_again(self, tags: Collection[int]) -> None:
         """Deliveries that are acked go back to their queues, as a fault wants them twice."""
@@ -239,9 +240,9 @@ class FaultyChannel(Channel):
                 back.setdefault(entry.queue, []).append(entry)
             cases = [self._goes_back(queue, entries) for queue, entries in back.items()]
             settlement.entries = [entry for entries in back.values() for entry in entries]
-        self.recorder.settling(self, settlement)
+        self.watcher.settling(self, settlement)
         super().settle(settlement)
-        self.recorder.settled()
+        self.watcher.settled()
         for case in cases:
             case.finish()
 
@@ -282,7 +283,7 @@ class FaultyChannel(Channel):
             exchange = self.exchanges.get(name)
             held = exchange.all_held() if isinstance(exchange, DelayedExchange) else []
             super().delete_exchange(name, if_unused)
-            self.recorder.lost(self.vhost.name, name, [message for _, _, message in held])
+            self.watcher.lost(self.vhost.name, name, [message for _, _, message in held])
 
     def _happened(self, case: Case) -> None:
         if self.faults.hit(case):
@@ -300,7 +301,8 @@ class FaultyOutbox(deque["Entry | Event"]):
     def __init__(self, faults: Faults, connection: Connection) -> None:
         super().__init__()
         self.faults = faults
-        self._recorder = faults.broker.recorder
+        self._watcher = cast("RecordingWatcher", connection.vhost.watcher)
+        self._recorder = self._watcher.recorder
         self._connection = connection
         self._hit: dict[Entry, Case] = {}
         """Deliveries that have not been taken."""
@@ -311,9 +313,9 @@ class FaultyOutbox(deque["Entry | Event"]):
         for each in (item,) if channel is None else channel.answers(item):
             self._recorder.told += 1
             if isinstance(each, Entry):
-                self._recorder.delivered(each)
+                self._watcher.delivered(each)
             elif type(each) is Returned:
-                self._recorder.returned(each)
+                self._watcher.returned(each)
             else:
                 if type(each) is ChannelClosed:
                     self._recorder.errors.on_channel(each.channel, each.error, awaited=False)

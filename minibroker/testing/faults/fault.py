@@ -10,7 +10,7 @@ from ... import errors
 from ...clock import parse_duration
 from ...common.advice import line_of_caller
 from ...errors import AMQPError, ChannelException, ConnectionException, ConnectionForced
-from .case import Action, Case, ConfirmOutcome
+from .case import TEXT, Action, Case, ConfirmOutcome
 from .killing import check_kill, die
 
 if TYPE_CHECKING:
@@ -20,9 +20,6 @@ if TYPE_CHECKING:
     from .case import Kind
     from .faults import Faults
     from .trigger import Trigger
-
-TEXT = "a fault of the test"
-"""What clients are told where a test does not say anything else."""
 
 
 def _by_code(base: type[AMQPError]) -> dict[int, type[AMQPError]]:
@@ -55,8 +52,22 @@ def error_of(what: str, code: int, text: str = "") -> AMQPError:
 
 
 def _lose_confirm(case: Case) -> None:
-    """Whose channel ends is not told, unless another fault says what."""
+    """A publisher whose channel ends gets no confirm, unless another fault has decided that."""
     case.fate = case.fate or ConfirmOutcome.LOST
+
+
+def _drop(case: Case) -> None:
+    case.dropped = True
+
+
+def _on_confirm(text: str, early: Callable[[Case], None]) -> Action:
+    """An action that does nothing to a publisher who does not wait for confirms."""
+    return Action(
+        text,
+        early,
+        applies=lambda case: case.channel is not None and case.channel.confirms,
+        needs="its publisher to turn confirms on",
+    )
 
 
 ANY: tuple[Kind, ...] = ("publish", "delivery", "ack", "get", "declare", "connect")
@@ -109,7 +120,7 @@ class Fault:
         def late(case: Case) -> None:
             case.error = error_of("connection", code, text)
 
-        return self._do(f"close_connection({code})", ANY, _lose_confirm, late)
+        return self._do(Action(f"close_connection({code})", _lose_confirm, late), ANY)
 
     def close_channel(self, code: int, text: str = "") -> Fault:
         """Close the channel with a reply code such as 406; `text` is what its client is told."""
@@ -118,7 +129,7 @@ class Fault:
         def late(case: Case) -> None:
             case.error = case.error or error_of("channel", code, text)
 
-        return self._do(f"close_channel({code})", ON_A_CHANNEL, _lose_confirm, late)
+        return self._do(Action(f"close_channel({code})", _lose_confirm, late), ON_A_CHANNEL)
 
     def abort(self) -> Fault:
         """Cut the socket without a goodbye; a connection within this process is lost as well."""
@@ -127,7 +138,7 @@ class Fault:
             self._faults.clients.cut(case.connection)
             case.error = ConnectionForced(TEXT)
 
-        return self._do("abort()", ANY, _lose_confirm, late)
+        return self._do(Action("abort()", _lose_confirm, late), ANY)
 
     def half_open(self) -> Fault:
         """From now on nothing is read from the socket and nothing is written to it, but it stays
@@ -140,7 +151,7 @@ class Fault:
         def late(case: Case) -> None:
             self._faults.clients.freeze(case.connection)
 
-        return self._do("half_open()", ANY, None, late)
+        return self._do(Action("half_open()", late=late), ANY)
 
     def kill(self, keep: bool = True) -> Fault:
         """Kill the broker, as `TestBroker.kill` does; the test starts it again with `restart`.
@@ -153,7 +164,8 @@ class Fault:
             die(self._faults.broker, keep)
             case.error = ConnectionForced(TEXT)
 
-        return self._do("kill()" if keep else "kill(keep=False)", ANY, _lose_confirm, late)
+        text = "kill()" if keep else "kill(keep=False)"
+        return self._do(Action(text, _lose_confirm, late), ANY)
 
     def block(self, duration: Duration) -> Fault:
         """Let publishers wait for so long, by the broker's clock; see `Faults.block`."""
@@ -162,7 +174,7 @@ class Fault:
         def late(_: Case) -> None:
             self._faults.block(duration)
 
-        return self._do(f"block({duration!r})", EVERYTHING, None, late)
+        return self._do(Action(f"block({duration!r})", late=late), EVERYTHING)
 
     # -- publishes
 
@@ -172,15 +184,11 @@ class Fault:
         def early(case: Case) -> None:
             case.dropped, case.fate = True, ConfirmOutcome.NACKED
 
-        return self._do("nack()", ("publish",), early)
+        return self._do(Action("nack()", early), ("publish",))
 
     def drop_message(self) -> Fault:
         """Put the message into no queue, and confirm it all the same."""
-
-        def early(case: Case) -> None:
-            case.dropped = True
-
-        return self._do("drop_message()", ("publish",), early)
+        return self._do(Action("drop_message()", _drop), ("publish",))
 
     def lose_confirm(self) -> Fault:
         """Put the message into its queues, and never confirm it."""
@@ -188,7 +196,7 @@ class Fault:
         def early(case: Case) -> None:
             case.fate = ConfirmOutcome.LOST
 
-        return self._of_confirms(self._do("lose_confirm()", ("publish",), early))
+        return self._do(_on_confirm("lose_confirm()", early), ("publish",))
 
     def delay_confirm(self, duration: Duration | None = None) -> Fault:
         """Confirm the message so much later, by the broker's clock; None: at `Faults.release`."""
@@ -198,15 +206,7 @@ class Fault:
             case.fate, case.delay = ConfirmOutcome.DELAYED, delay
 
         shown = "" if duration is None else repr(duration)
-        return self._of_confirms(self._do(f"delay_confirm({shown})", ("publish",), early))
-
-    @staticmethod
-    def _of_confirms(fault: Fault) -> Fault:
-        """What was added last does nothing to a publisher who does not wait for confirms."""
-        action = fault.actions[-1]
-        action.applies = lambda case: case.channel is not None and case.channel.confirms
-        action.needs = "its publisher to turn confirms on"
-        return fault
+        return self._do(_on_confirm(f"delay_confirm({shown})", early), ("publish",))
 
     # -- deliveries
 
@@ -219,17 +219,13 @@ class Fault:
         def early(case: Case) -> None:
             case.twice = True
 
-        self._do("deliver_twice()", ("publish", "delivery"), early)
-        self.actions[-1].applies = lambda case: not case.repeated  # there is no third time
-        return self
+        # There is no third time.
+        action = Action("deliver_twice()", early, applies=lambda case: not case.repeated)
+        return self._do(action, ("publish", "delivery"))
 
     def lose_ack(self) -> Fault:
         """Do not read the ack: the delivery stays unacked until its channel ends."""
-
-        def early(case: Case) -> None:
-            case.dropped = True
-
-        return self._do("lose_ack()", ("ack",), early)
+        return self._do(Action("lose_ack()", _drop), ("ack",))
 
     def out_of_order(self, seed: int = 0) -> Fault:
         """Let messages that go back come again in another order: several in one that `seed` says,
@@ -237,13 +233,17 @@ class Fault:
 
         Raises ValueError for a broker with a log.
         """
-        self._faults.check_reordering()
+        if self._faults.host.journal is not None:
+            raise ValueError(
+                "out_of_order() is not possible with a log (data=...), which knows each message by "
+                "its place in the queue: use a broker in memory"
+            )
         generator = random.Random(seed)
 
         def early(case: Case) -> None:
             case.shuffle = lambda count: _another_order(count, generator)
 
-        return self._do("out_of_order()", ("requeue",), early)
+        return self._do(Action("out_of_order()", early), ("requeue",))
 
     # -- anything
 
@@ -260,20 +260,14 @@ class Fault:
                 self._faults.caller = before
 
         name = getattr(function, "__name__", repr(function))
-        return self._do(f"call({name})", EVERYTHING, None, late)
+        return self._do(Action(f"call({name})", late=late), EVERYTHING)
 
-    def _do(
-        self,
-        text: str,
-        kinds: tuple[Kind, ...],
-        early: Callable[[Case], None] | None,
-        late: Callable[[Case], None] | None = None,
-    ) -> Fault:
+    def _do(self, action: Action, kinds: tuple[Kind, ...]) -> Fault:
         kind = self.trigger.kind
         if kind not in kinds:
-            raise ValueError(f"{text} cannot be at a {kind}, only at a {' or '.join(kinds)}")
+            raise ValueError(f"{action.text} cannot be at a {kind}, only at a {' or '.join(kinds)}")
         with self._faults.guard:
-            self.actions.append(Action(text, early, late))
+            self.actions.append(action)
         return self
 
     def __str__(self) -> str:

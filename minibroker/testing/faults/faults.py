@@ -4,19 +4,22 @@ from __future__ import annotations
 
 import random
 from collections import deque
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from ...common.advice import line_of_caller
+from ...model.naming import name_of_connection
+from ...model.users import Users
 from ..matching import ANYTHING, matches
 from ..seen import original_of
 from ..texts import shown_time
 from .case import KINDS, Case, Kind
-from .clients import ChosenConnections, Clients
-from .fault import Fault
-from .held import Block, LateConfirms
-from .sockets import Split
-from .trigger import Filters, Trigger, UnusedFault, checked_kind, why_silent
+from .delays import Block, LateConfirms
+from .fault import Fault, error_of
+from .sockets import ClientSockets
+from .transport import Split
+from .trigger import Filters, Trigger, UnusedFault, checked_kind, is_of, why_silent
 
 if TYPE_CHECKING:
     from ...clock import Duration
@@ -76,7 +79,7 @@ class Faults:
         self.guard = host.guard
         self.at: dict[Kind, list[Fault]] = {kind: [] for kind in KINDS}
         """Those that may still happen."""
-        self.clients = Clients(host.guard)
+        self.clients = ClientSockets(host.guard)
         self.late = LateConfirms(host)
         self.copies: set[tuple[BaseQueue, Message]] = set()
         """Messages that are there because they were to be delivered twice."""
@@ -294,7 +297,7 @@ class Faults:
             return f"{awaited} changed nothing: it needs {needs[0]}"
         if trigger.chance < 1 and trigger.seen:
             return ""  # it had its chances
-        return f"{awaited} never happened: {why_silent(trigger, self.broker)}"
+        return f"{awaited} never happened: {why_silent(trigger, self.host.vhosts)}"
 
     def forget(self) -> None:
         """Empty `happened`."""
@@ -355,10 +358,9 @@ class Faults:
 
         Raises what a fault answers it with.
         """
-        if self.at["connect"]:
-            case = Case("connect", connection)
-            if self.hit(case):
-                case.finish()
+        case = Case("connect", connection)
+        if self.hit(case):
+            case.finish()
 
     def refuses(self, user: str) -> bool:
         """Whether a login is to be refused; it counts. Called under the broker's lock."""
@@ -373,13 +375,66 @@ class Faults:
                 return True
         return False
 
-    def check_reordering(self) -> None:
-        """Raise ValueError where messages cannot change their order."""
-        if self.host.journal is not None:
-            raise ValueError(
-                "out_of_order() is not possible with a log (data=...), which knows each message by "
-                "its place in the queue: use a broker in memory"
-            )
+
+class ChosenConnections:
+    """Some connections of a broker, or all of them. Thread-safe.
+
+    Each method raises LookupError, with the names of those that there are, if there is none of
+    that name.
+    """
+
+    def __init__(self, faults: Faults, connection: object) -> None:
+        self._faults = faults
+        self._wanted = connection
+
+    def close_connection(self, code: int = 320, text: str = "") -> None:
+        """Close them with a reply code. Raises ValueError for a code that closes no connection."""
+        error = error_of("connection", code, text)
+        with self._faults.guard:
+            for each in self._connections(f"close_connection({code})"):
+                each.close(error)
+
+    def abort(self) -> None:
+        """Cut their sockets without a goodbye."""
+        with self._faults.guard:
+            for each in self._connections("abort()"):
+                self._faults.clients.cut(each)
+
+    def half_open(self) -> None:
+        """Let nothing through their sockets any more, which stay open.
+
+        Raises ValueError for a connection within this process.
+        """
+        with self._faults.guard:
+            for each in self._connections("half_open()"):
+                self._faults.clients.freeze(each)
+
+    def _connections(self, text: str) -> list[Connection]:
+        there = [
+            connection
+            for vhost in self._faults.broker.vhosts.values()
+            for connection in vhost.connections
+        ]
+        found = [each for each in there if is_of(self._wanted, each)]
+        if not found:
+            names = ", ".join(sorted(map(name_of_connection, there))) or "none"
+            raise LookupError(f"no connection {self._wanted!r}; those that are open: {names}")
+        what = text.partition("(")[0]
+        for each in found:
+            self._faults.note(what, f"{text} of {name_of_connection(each)}")
+        return found
+
+
+class RefusingUsers(Users):
+    """Users whose logins on a socket fail, whatever the password, where `refuses` says so."""
+
+    def __init__(self, refuses: Callable[[str], bool]) -> None:
+        super().__init__()
+        self._refuses = refuses
+
+    def verify(self, name: str, password: bytes) -> bool:
+        """Whether somebody may log in with this name and password."""
+        return not self._refuses(name) and super().verify(name, password)
 
 
 def _only_one(given: dict[str, int | None]) -> tuple[Kind, int]:

@@ -15,9 +15,6 @@ from ..snapshots import apply, take
 from ..watching.recorder import set_back
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from ...model.connection import Connection
     from ...server import HostedServer, Server
     from ..broker import TestBroker
 
@@ -38,12 +35,12 @@ def check_kill(broker: TestBroker, keep: bool) -> None:
 
 
 def kill(broker: TestBroker, keep: bool) -> None:
-    """See `TestBroker.kill`."""
+    """Kill a broker, wait until its servers have let go of their clients, and keep its ports."""
     check_kill(broker, keep)
     die(broker, keep)
     for server in list(broker.hosted):
         with suppress(RuntimeError):  # it was closed
-            while server.ask(_has_clients, ANSWER):
+            while server.ask(lambda asked: bool(asked.connections), ANSWER):
                 pass  # a transport says one turn later that it is gone
             broker.kept_ports += server.ask(_keep_ports, ANSWER)
     if broker.log_is_open:
@@ -51,7 +48,7 @@ def kill(broker: TestBroker, keep: bool) -> None:
 
 
 def die(broker: TestBroker, keep: bool) -> None:
-    """The part of it that waits for nobody: any thread may call it, also that of a server.
+    """The part of `kill` that waits for nobody: any thread may call it, also that of a server.
 
     With a log, what is not durable is there until `kill` or `restart` does the rest.
     """
@@ -61,7 +58,7 @@ def die(broker: TestBroker, keep: bool) -> None:
         logged = broker.host.journal is not None
         snapshot = None if logged else take(broker, killed=True, keep=keep)
         broker.faults.clients.down = True
-        for connection in list(_connections(broker)):
+        for connection in list(broker._connections()):
             broker.faults.clients.cut(connection, KILLED)
         broker.faults.died(keep)
         if snapshot is not None:
@@ -71,11 +68,11 @@ def die(broker: TestBroker, keep: bool) -> None:
         broker.log_is_open = logged
         for server in broker.hosted:
             with suppress(RuntimeError):  # it was closed
-                server.tell(_hang_up)
+                server.tell(lambda asked: asked.hang_up())
 
 
 def restart(broker: TestBroker) -> None:
-    """See `TestBroker.restart`."""
+    """Start a broker again, on the same ports. It is killed first if it was not."""
     kill(broker, keep=True)
     let_go_of_ports(broker)
     broker.faults.clients.down = False
@@ -96,11 +93,6 @@ def _listen_again(hosted: HostedServer) -> None:
 
 
 # -- what is left
-
-
-def _connections(broker: TestBroker) -> Iterator[Connection]:
-    for vhost in broker.vhosts.values():
-        yield from vhost.connections
 
 
 def _look_at_heads(broker: TestBroker) -> None:
@@ -127,14 +119,6 @@ def _reopen(broker: TestBroker) -> None:
 
 
 # -- its sockets
-
-
-def _hang_up(server: Server) -> None:
-    server.hang_up()
-
-
-def _has_clients(server: Server) -> bool:
-    return bool(server.connections)
 
 
 def _keep_ports(server: Server) -> list[socket.socket]:

@@ -1,34 +1,40 @@
-"""The socket of a client, which faults can cut, and the wire that it is written through."""
+"""The sockets of a broker's clients, which faults can cut or leave half open."""
 
 from __future__ import annotations
 
 import asyncio
-import random
-from collections import deque
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, cast
+import threading
+from contextlib import contextmanager
+from itertools import count
+from typing import TYPE_CHECKING, cast
 
+from ...errors import ConnectionForced
+from ...model.naming import name_of_connection
 from ...server.listener import _Socket
+from .case import TEXT
+from .transport import FaultyTransport, Split
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
+    from collections.abc import Iterator
 
+    from ...model.connection import Connection
+    from ...model.host import Guard
     from ...server.listener import Server
-    from ..broker import TestBroker
-    from .clients import Clients
+    from ..watching.errors import ErrorLog
 
 SILENT = "missed heartbeats"
 """Why a server gives up a client who may not know it."""
 
 
 class FaultySocket(_Socket):
-    """As the server's own, on a `Wire`."""
+    """A server's socket on a `FaultyTransport`, which records the errors that it sends."""
 
-    wire: Wire
+    wire: FaultyTransport
 
-    def __init__(self, server: Server, clients: Clients) -> None:
+    def __init__(self, server: Server, clients: ClientSockets, errors: ErrorLog) -> None:
         super().__init__(server)
         self._clients = clients
+        self._errors = errors
 
     @property
     def half_open(self) -> bool:
@@ -39,17 +45,18 @@ class FaultySocket(_Socket):
         """There is a client."""
         clients = self._clients
         inner = cast("asyncio.Transport", transport)
-        number = clients.number()
-        self.wire = Wire(inner, self.server.loop, number, lambda: clients.split)
+        self.wire = FaultyTransport(
+            inner, self.server.loop, next(clients.numbers), lambda: clients.split
+        )
         super().connection_made(self.wire)
         clients.add(self)
         if clients.down:  # it was accepted just before the broker was killed
             self.wire.abort()
 
     def told(self, event: str, **fields: object) -> None:
-        """See `Outlet`: what closes a channel or a connection is remembered."""
+        """The protocol reports an event: one that closes a channel or a connection is recorded."""
         connection, reason = self.protocol.model, str(fields.get("reason"))
-        errors = cast("TestBroker", self.server.broker).recorder.errors
+        errors = self._errors
         if event == "channel closed" and connection is not None:
             errors.told(connection, reason, f"channel {fields['channel']} of {connection.name}")
         elif event == "login refused":
@@ -77,148 +84,76 @@ class FaultySocket(_Socket):
         super().connection_lost(exc)
 
 
-MOST = 40
-"""Bytes of the longest piece where pieces are cut at random."""
+class ClientSockets:
+    """The sockets of all clients of one broker. Thread-safe."""
 
+    def __init__(self, guard: Guard) -> None:
+        self._guard = guard
+        self.sockets: dict[FaultySocket, None] = {}
+        """In the order in which they came."""
+        self.split: Split | None = None
+        """How writes are cut."""
+        self.down = False
+        """Whether the broker is killed: whoever comes is cut."""
+        self._reading: dict[int, FaultySocket] = {}
+        """The socket that a thread reads from just now."""
+        self.numbers = count(1)
+        """One for each socket."""
 
-@dataclass(slots=True)
-class Split:
-    """How writes are cut: into pieces of `size` bytes, or at random places that `seed` says."""
+    def add(self, socket: FaultySocket) -> None:
+        """There is a client."""
+        with self._guard:
+            self.sockets[socket] = None
 
-    size: int | None
-    seed: int | None
+    def remove(self, socket: FaultySocket) -> None:
+        """It is gone."""
+        with self._guard:
+            self.sockets.pop(socket, None)
 
-    def pieces(self, data: bytes, generator: random.Random) -> Iterator[bytes]:
-        """The pieces of one write, in order."""
-        at = 0
-        while at < len(data):
-            size = self.size or generator.randint(1, MOST)
-            yield data[at : at + size]
-            at += size
+    @contextmanager
+    def reading(self, socket: FaultySocket) -> Iterator[None]:
+        """What happens meanwhile in this thread is what this client asked for."""
+        thread = threading.get_ident()
+        self._reading[thread] = socket
+        try:
+            yield
+        finally:
+            del self._reading[thread]
 
+    def socket_of(self, connection: Connection) -> FaultySocket | None:
+        """The socket of a connection; None for one within this process.
 
-class Wire(asyncio.Transport):
-    """See the module. Used in the loop of its server; `die` may be called by any thread.
-
-    Args:
-        inner: the transport of the event loop.
-        loop: that loop.
-        number: which of all the connections it is: each has random places of its own.
-        split: how writes are cut at the moment; None: not at all.
-    """
-
-    def __init__(
-        self,
-        inner: asyncio.Transport,
-        loop: asyncio.AbstractEventLoop,
-        number: int,
-        split: Callable[[], Split | None],
-    ) -> None:
-        super().__init__()
-        self.dead = False
-        """Whether nothing goes through any more."""
-        self._inner = inner
-        self._loop = loop
-        self._number = number
-        self._split = split
-        self._cut_by: Split | None = None
-        self._generator = random.Random(0)
-        self._pieces: deque[bytes] = deque()
-        self._sending = False
-        self._closing = False
-
-    def die(self) -> None:
-        """Let nothing through any more, in either direction, and leave the socket open.
-
-        What the socket has taken already arrives.
+        Called under the broker's lock, as those below.
         """
-        self.dead = True
-        self._loop.call_soon_threadsafe(self._stop_reading)
+        for socket in self.sockets:
+            if socket.protocol.model is connection:
+                return socket
+        if connection in connection.vhost.connections:
+            return None
+        return self._reading.get(threading.get_ident())  # it is just being opened
 
-    def _stop_reading(self) -> None:
-        if not self._inner.is_closing():
-            self._inner.pause_reading()
+    def wake(self, connection: Connection) -> None:
+        """Let its server look at a connection that was closed while it looked already."""
+        socket = self.socket_of(connection)
+        if socket is not None:
+            socket.woken()
 
-    # -- writing
+    def cut(self, connection: Connection, text: str = TEXT) -> None:
+        """Lose a connection without a goodbye."""
+        socket = self.socket_of(connection)
+        if socket is not None:
+            socket.protocol.abort(text)
+        connection.close(ConnectionForced(text))
 
-    def write(self, data: bytes | bytearray | memoryview) -> None:
-        """Write at once, or in pieces, each in a turn of the loop of its own."""
-        if self.dead:
-            return
-        split = self._split()
-        if split is None and not self._pieces:
-            self._inner.write(data)
-            return
-        self._pieces.extend(self._cut(bytes(data), split))
-        if not self._sending:
-            self._sending = True
-            self._send()
+    def cut_half_open(self) -> None:
+        """Lose those who cannot be told of anything any more."""
+        for socket in [each for each in self.sockets if each.half_open]:
+            socket.protocol.abort(TEXT)
 
-    def _cut(self, data: bytes, split: Split | None) -> Iterable[bytes]:
-        if split is None:
-            return (data,)
-        if split is not self._cut_by:
-            self._cut_by = split
-            self._generator = random.Random(f"{split.seed}/{self._number}")
-        return split.pieces(data, self._generator)
-
-    def _send(self) -> None:
-        if self.dead or self._inner.is_closing():
-            self._pieces.clear()
-        if self._pieces:
-            self._inner.write(self._pieces.popleft())
-        if self._pieces:
-            self._loop.call_soon(self._send)
-            return
-        self._sending = False
-        if self._closing:
-            self.close()
-
-    def writelines(self, list_of_data: Iterable[bytes | bytearray | memoryview]) -> None:
-        """All of it."""
-        for data in list_of_data:
-            self.write(data)
-
-    def get_write_buffer_size(self) -> int:
-        """Bytes that wait, also those of pieces."""
-        return self._inner.get_write_buffer_size() + sum(map(len, self._pieces))
-
-    # -- the end
-
-    def close(self) -> None:
-        """Close when everything is written. A dead one stays open."""
-        self._closing = True
-        if not self._pieces and not self.dead:
-            self._inner.close()
-
-    def abort(self) -> None:
-        """Close now."""
-        self._pieces.clear()
-        self._inner.abort()
-
-    def is_closing(self) -> bool:
-        """Whether it is closed, or will be."""
-        return self._closing or self._inner.is_closing()
-
-    # -- the rest
-
-    def is_reading(self) -> bool:
-        """As of a transport."""
-        return self._inner.is_reading()
-
-    def pause_reading(self) -> None:
-        """As of a transport."""
-        self._inner.pause_reading()
-
-    def resume_reading(self) -> None:
-        """As of a transport, but for a dead one."""
-        if not self.dead:
-            self._inner.resume_reading()
-
-    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        """As of a transport."""
-        self._inner.set_write_buffer_limits(high, low)
-
-    def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """As of a transport."""
-        return self._inner.get_extra_info(name, default)
+    def freeze(self, connection: Connection) -> None:
+        """Make its socket half open. Raises ValueError for a connection without one."""
+        socket = self.socket_of(connection)
+        if socket is None:
+            name = name_of_connection(connection)
+            raise ValueError(f"{name} is within this process: it has no socket to be half open")
+        socket.wire.die()

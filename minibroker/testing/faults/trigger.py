@@ -16,9 +16,9 @@ from ..matching import ANYTHING, matches
 from .case import KINDS, Kind
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Mapping
 
-    from ..broker import TestBroker
+    from ...model.vhost import VHost
     from .case import Case
 
 Miss: TypeAlias = tuple[tuple[str, tuple[str, ...]], ...]
@@ -49,10 +49,6 @@ class Filters:
     """The model's `Connection`, or its name: "connection 2", or how its client calls itself."""
     vhost: object = ANYTHING
     """The name of its virtual host."""
-
-    def accept(self, case: Case) -> bool:
-        """Whether a thing counts."""
-        return not self.misses(case)
 
     def misses(self, case: Case) -> Miss:
         """By which filters a thing does not count, each with what it has instead."""
@@ -177,14 +173,14 @@ def told(silent: Iterable[UnusedFault]) -> str:
     return "\n".join([*lines, "what need not happen: .optional()"] if lines else [])
 
 
-def why_silent(trigger: Trigger, broker: TestBroker) -> str:
+def why_silent(trigger: Trigger, vhosts: Mapping[str, VHost]) -> str:
     """Why a trigger was not hit: what came instead."""
     if trigger.seen:
         return f"it was to be at number {trigger.first}, and only {trigger.seen} came"
     if not trigger.missed:
         lines = [f"there was no {trigger.kind}"]
         for name, wanted in trigger.filters.given():
-            known = _names(broker, name)
+            known = _names(vhosts, name)
             if isinstance(wanted, str) and wanted not in known and nearest(wanted, known):
                 lines.append(_instead(name, wanted, known))
         return "; ".join(lines)
@@ -208,11 +204,10 @@ def _instead(name: str, wanted: object, there: list[str]) -> str:
     return f"{name} {wanted!r}" + (f": there was {few}" if few else "")
 
 
-def _names(broker: TestBroker, what: str) -> list[str]:
+def _names(vhosts: Mapping[str, VHost], what: str) -> list[str]:
     """The names that there are of what a filter is about."""
-    vhosts = broker.vhosts.values()
     if what == "vhost":
-        return list(broker.vhosts)
+        return list(vhosts)
     if what in {"queue", "exchange"}:
-        return [name for vhost in vhosts for name in getattr(vhost, f"{what}s")]
+        return [name for vhost in vhosts.values() for name in getattr(vhost, f"{what}s")]
     return []

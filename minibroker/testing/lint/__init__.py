@@ -3,8 +3,7 @@
 `lint` asks a virtual host and what was recorded of it, and changes nothing.
 """
 
-from .finding import Finding
-from .linting import describe, lint
+from .findings import Finding, describe, lint
 from .rules import RULES
 
 __all__ = ["RULES", "Finding", "describe", "lint"]

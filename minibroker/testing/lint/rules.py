@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
+from dataclasses import dataclass
 
 from ...model.channel import GENERATED
 from ...model.direct_reply import is_reply_address
@@ -16,17 +17,59 @@ from ...model.naming import (
     name_of_consumer,
     queue_names,
 )
+from ...model.queues import BaseQueue
+from ...model.vhost import VHost
 from ..seen import DeadMessage, PublishedMessage, original_of, ready_entries
 from ..texts import counted
-from ..watching import SentError
-from .finding import Case, Check, Rule, is_passing
+from ..watching import Recorder, SentError
 from .rabbitmq_plugins import missing_plugin
 
 Findings = Iterator[tuple[str, str]]
+"""The subject and the sentence of each finding."""
 FEW = 3
 """How many reasons are told."""
 MOST = 10
 """How many routing keys of one exchange are explained: each takes a look at all its bindings."""
+
+
+class Usage:
+    """One virtual host at the end of a test, and what happened in it."""
+
+    def __init__(self, vhost: VHost, recorder: Recorder, plugins: Collection[str] = ()) -> None:
+        self.vhost = vhost
+        self.recorder = recorder
+        self.publications = recorder.publications(vhost.name)
+        self.deaths = recorder.dead_letters(vhost.name)
+        self.plugins = plugins
+        """Those that the RabbitMQ has for which the test stands."""
+
+    def was_read(self, queue: BaseQueue) -> bool:
+        """Whether anybody consumed or got from a queue, or is ready to, or the test looked."""
+        place = self.vhost.name, queue.name
+        recorder = self.recorder
+        return bool(queue.consumers.all) or place in recorder.read or place in recorder.looked_at
+
+    def steps(self, published: PublishedMessage, what: str) -> int:
+        """How often this happened to a message that was published."""
+        trail = self.recorder.known(published.message)
+        return 0 if trail is None else trail.count(what)
+
+
+Check = Callable[[Usage], Findings]
+
+
+@dataclass(slots=True)
+class Rule:
+    """One kind of mistake."""
+
+    code: str
+    about: str
+    """What it finds, and why that is a mistake."""
+    remedy: str
+    """What to do, as a sentence goes on that begins with the mistake."""
+    check: Check
+    optional: bool = False
+    """Whether it runs only where it is asked for, as many tests do so on purpose."""
 
 
 RULES: dict[str, Rule] = {}
@@ -46,15 +89,15 @@ def rule(remedy: str, optional: bool = False) -> Callable[[Check], Check]:
 
 
 @rule("start the consumer, or do not bind the queue")
-def unread_queue(case: Case) -> Findings:
+def unread_queue(usage: Usage) -> Findings:
     """A queue has messages that nobody ever read, neither a client nor the test; they may wait
     there for their time to go on to a dead-letter exchange.
 
     Dead letters are parked where they lie: where there is nothing else, nobody need read. Nor need
     anybody where messages wait for their time, and then go on to a dead-letter exchange.
     """
-    for queue in case.vhost.queues.values():
-        if not queue.message_count or case.was_read(queue):
+    for queue in usage.vhost.queues.values():
+        if not queue.message_count or usage.was_read(queue):
             continue
         goes_on = queue.settings.dead_letter_exchange is not None
         if any(
@@ -66,20 +109,20 @@ def unread_queue(case: Case) -> Findings:
 
 
 @rule("the reason is in the text; publish with `mandatory` to hear of it")
-def unroutable_publish(case: Case) -> Findings:
+def unroutable_publish(usage: Usage) -> Findings:
     """A message that was not mandatory reached no queue: lost, and nobody knows."""
-    unbound = {name for name, _ in unbound_exchange(case)}
-    groups: defaultdict[str, defaultdict[str, list[PublishedMessage]]] = defaultdict(_by_key)
-    for each in _unroutable(case):
-        if each.message.exchange not in unbound:
-            groups[each.message.exchange][each.message.routing_key].append(each)
+    unbound = {name for name, _ in unbound_exchange(usage)}
+    groups: defaultdict[str, dict[str, list[PublishedMessage]]] = defaultdict(dict)
+    for each in _unroutable(usage):
+        if each.exchange not in unbound:
+            groups[each.exchange].setdefault(each.routing_key, []).append(each)
     for exchange, by_key in groups.items():
         for key, lost in list(by_key.items())[:MOST]:
-            why = _why(explain(case.vhost, exchange, key, properties=lost[-1].message.properties))
+            why = _why(explain(usage.vhost, exchange, key, properties=lost[-1].message.properties))
             text = (
-                f"{counted(lost, 'message')} {_were(lost)} published to {exchange_name(exchange)} "
-                f"with routing key {key!r} by {lost[-1].by}, and no queue took "
-                f"{'it' if len(lost) == 1 else 'them'}: {why}"
+                f"{counted(lost, 'message')} {_was(len(lost))} published to "
+                f"{exchange_name(exchange)} with routing key {key!r} by {lost[-1].by}, and no "
+                f"queue took {'it' if len(lost) == 1 else 'them'}: {why}"
             )
             yield exchange or key, text
         if len(by_key) > MOST:
@@ -88,73 +131,68 @@ def unroutable_publish(case: Case) -> Findings:
             yield exchange, f"{text}, with {counted(len(by_key) - MOST, 'other routing key')}"
 
 
-def _by_key() -> defaultdict[str, list[PublishedMessage]]:
-    return defaultdict(list)
-
-
 @rule("bind a queue before the first publish")
-def unbound_exchange(case: Case) -> Findings:
+def unbound_exchange(usage: Usage) -> Findings:
     """An exchange was published to that leads nowhere."""
     published: defaultdict[str, list[PublishedMessage]] = defaultdict(list)
-    for each in case.publications:
+    for each in usage.publications:
         published[each.message.exchange].append(each)
     for name, all_of_it in published.items():
-        exchange = case.vhost.exchanges.get(name)
+        exchange = usage.vhost.exchanges.get(name)
         if not name or exchange is None or exchange.is_bound or exchange.alternate:
             continue
         # What was bound once, to queues that are gone by now, did lead somewhere.
         if all(each.unroutable for each in all_of_it):
-            text = f"{counted(all_of_it, 'message')} {_were(all_of_it)} published to exchange"
+            text = f"{counted(all_of_it, 'message')} {_was(len(all_of_it))} published to exchange"
             yield name, f"{text} {name!r}, and nothing is bound to it"
 
 
 @rule("turn confirms on, and handle the nack")
-def refused_without_confirms(case: Case) -> Findings:
+def refused_without_confirms(usage: Usage) -> Findings:
     """A full queue refused a message, and the publisher did not ask for confirms."""
-    lost: defaultdict[str, int] = defaultdict(int)
-    for each in case.publications:
-        if not each.heard and case.steps(each, "refused"):
-            for name in each.refused:
-                lost[name] += 1
+    lost: Counter[str] = Counter()
+    for each in usage.publications:
+        if not each.heard and usage.steps(each, "refused"):
+            lost.update(each.refused)
     for name, number in lost.items():
         text = f"queue {name!r} was full and refused {counted(number, 'message')}"
         yield name, f"{text}, and the publisher cannot know, as its channel has no confirms"
 
 
 @rule("turn confirms on", optional=True)
-def unconfirmed_publish(case: Case) -> Findings:
+def unconfirmed_publish(usage: Usage) -> Findings:
     """A persistent message for a durable queue was published without confirms."""
-    groups: defaultdict[str, list[PublishedMessage]] = defaultdict(list)
-    for each in case.publications:
-        if each.message.persistent and not each.heard and _is_durable(case, each):
-            groups[each.by].append(each)
-    for by, sent in groups.items():
+    unconfirmed = Counter(
+        each.by
+        for each in usage.publications
+        if each.message.persistent and not each.heard and _durable_queues(usage, each)
+    )
+    for by, sent in unconfirmed.items():
         text = f"{by} published {counted(sent, 'persistent message')} to durable queues without"
         yield by, f"{text} confirms: it cannot know whether the broker has them"
 
 
 @rule("publish with `delivery_mode=2`", optional=True)
-def transient_in_durable(case: Case) -> Findings:
+def transient_in_durable(usage: Usage) -> Findings:
     """A durable queue got a message that a restart of the broker loses."""
-    lost: defaultdict[str, int] = defaultdict(int)
-    for each in case.publications:
-        if not each.message.persistent:
-            for name in each.queues:
-                queue = case.vhost.queues.get(name)
-                # Quorum queues and streams keep what is transient, too.
-                if queue is not None and queue.lasting and queue.kind == "classic":
-                    lost[name] += 1
+    lost = Counter(
+        queue.name
+        for each in usage.publications
+        if not each.message.persistent
+        for queue in _durable_queues(usage, each)
+        if queue.kind == "classic"  # quorum queues and streams keep what is transient, too
+    )
     for name, number in lost.items():
         text = f"durable queue {name!r} got {counted(number, 'message')} without delivery_mode 2"
         yield name, f"{text}: a restart of the broker loses such"
 
 
-def _unroutable(case: Case) -> Iterator[PublishedMessage]:
+def _unroutable(usage: Usage) -> Iterator[PublishedMessage]:
     """What is lost unseen. A reply to one who does not wait any more is lost on purpose."""
-    for each in case.publications:
+    for each in usage.publications:
         message = each.message
         is_reply = not message.exchange and is_reply_address(message.routing_key)
-        if each.unroutable and not is_reply and not case.steps(each, "returned"):
+        if each.unroutable and not is_reply and not usage.steps(each, "returned"):
             yield each
 
 
@@ -177,27 +215,27 @@ def _why(told: Explanation) -> str:
     return "; ".join([*notes, *misses[:FEW]]) + more or "what is bound leads nowhere"
 
 
-def _is_durable(case: Case, published: PublishedMessage) -> bool:
-    queues = (case.vhost.queues.get(name) for name in published.queues)
-    return any(queue is not None and queue.lasting for queue in queues)
+def _durable_queues(usage: Usage, published: PublishedMessage) -> list[BaseQueue]:
+    queues = (usage.vhost.queues.get(name) for name in published.queues)
+    return [queue for queue in queues if queue is not None and queue.lasting]
 
 
-def _were(things: list[PublishedMessage]) -> str:
-    return "was" if len(things) == 1 else "were"
+def _was(number: int) -> str:
+    return "was" if number == 1 else "were"
 
 
 LOOP = 10
 """How often a message goes back into its queue before that is called a loop."""
 
 
-def _without_dlx(case: Case, reason: str, what: str) -> Findings:
+def _without_dlx(usage: Usage, reason: str, what: str) -> Findings:
     """Messages that were given up for a reason, by queues without a dead-letter exchange; `what`
     says it in words.
     """
     lost: Counter[str] = Counter(
         death.queue
-        for death in case.deaths
-        if death.reason == reason and death.wanted is None and not _is_passing(case, death)
+        for death in usage.deaths
+        if death.reason == reason and death.wanted is None and not _is_expendable(usage, death)
     )
     for queue, number in lost.items():
         text = f"{counted(number, 'message')} {what} queue {queue!r}"
@@ -205,59 +243,59 @@ def _without_dlx(case: Case, reason: str, what: str) -> Findings:
 
 
 @rule("set `x-dead-letter-exchange`, or ack what is to be dropped")
-def reject_without_dlx(case: Case) -> Findings:
+def reject_without_dlx(usage: Usage) -> Findings:
     """A consumer rejected a message without requeue, and its queue has no dead-letter exchange."""
-    return _without_dlx(case, "rejected", "rejected without requeue, out of")
+    return _without_dlx(usage, "rejected", "rejected without requeue, out of")
 
 
 @rule("set `x-dead-letter-exchange`, or a longer time to live")
-def expired_without_dlx(case: Case) -> Findings:
+def expired_without_dlx(usage: Usage) -> Findings:
     """A message expired in a queue without a dead-letter exchange; queues that go away by
     themselves (exclusive, auto-delete, x-expires) may do that.
     """
-    return _without_dlx(case, "expired", "expired in")
+    return _without_dlx(usage, "expired", "expired in")
 
 
 @rule("set `x-dead-letter-exchange`, or `x-overflow: reject-publish`")
-def overflow_without_dlx(case: Case) -> Findings:
+def overflow_without_dlx(usage: Usage) -> Findings:
     """A full queue without a dead-letter exchange dropped a message to make room; queues that go
     away by themselves may do that.
     """
-    return _without_dlx(case, "maxlen", "dropped to make room in")
+    return _without_dlx(usage, "maxlen", "dropped to make room in")
 
 
 @rule("set `x-dead-letter-exchange`")
-def delivery_limit_without_dlx(case: Case) -> Findings:
+def delivery_limit_without_dlx(usage: Usage) -> Findings:
     """A message came back too often to a quorum queue without a dead-letter exchange."""
-    return _without_dlx(case, "delivery_limit", "over the delivery limit dropped by")
+    return _without_dlx(usage, "delivery_limit", "over the delivery limit dropped by")
 
 
 @rule("declare it before the queue")
-def dead_letter_exchange_missing(case: Case) -> Findings:
+def dead_letter_exchange_missing(usage: Usage) -> Findings:
     """A queue asks for a dead-letter exchange that does not exist, or did not when needed."""
     lost = Counter(
         (death.queue, death.wanted)
-        for death in case.deaths
+        for death in usage.deaths
         if death.wanted is not None and death.letter is None
     )
-    for queue in case.vhost.queues.values():
+    for queue in usage.vhost.queues.values():
         wanted = queue.settings.dead_letter_exchange
-        if wanted is not None and wanted not in case.vhost.exchanges:
+        if wanted is not None and wanted not in usage.vhost.exchanges:
             lost.setdefault((queue.name, wanted), 0)
     for (name, exchange), number in lost.items():
-        there = exchange in case.vhost.exchanges
+        there = exchange in usage.vhost.exchanges
         text = f"queue {name!r} dead-letters to exchange {exchange!r}, which "
         text += "was not there when it was needed" if there else "does not exist"
         yield name, f"{text}: {counted(number, 'message')} lost" if number else text
 
 
 @rule("bind a queue to the dead-letter exchange")
-def dead_letter_unroutable(case: Case) -> Findings:
+def dead_letter_unroutable(usage: Usage) -> Findings:
     """A dead letter reached no queue, or only one that it came from, where a broker ends the cycle:
     lost.
     """
-    groups: defaultdict[tuple[str, str, str, tuple[str, ...]], int] = defaultdict(int)
-    for death in case.deaths:
+    groups: Counter[tuple[str, str, str, tuple[str, ...]]] = Counter()
+    for death in usage.deaths:
         letter = death.letter
         if letter is not None and not death.to and not death.held:
             groups[death.queue, letter.exchange, letter.routing_key, death.cycle] += 1
@@ -278,10 +316,10 @@ def dead_letter_unroutable(case: Case) -> Findings:
 
 
 @rule("reject it without requeue, into a dead-letter exchange")
-def requeue_loop(case: Case) -> Findings:
+def requeue_loop(usage: Usage) -> Findings:
     """A message was requeued ten times or more."""
-    for each in case.publications:
-        times = case.steps(each, "requeued")
+    for each in usage.publications:
+        times = usage.steps(each, "requeued")
         if times >= LOOP:
             queue = each.queues[0] if each.queues else ""
             name = each.message.properties.message_id
@@ -293,18 +331,22 @@ def requeue_loop(case: Case) -> Findings:
             yield queue, text
 
 
-def _is_passing(case: Case, death: DeadMessage) -> bool:
-    queue = case.vhost.queues.get(death.queue)
-    return queue is not None and is_passing(queue) and death.reason != "rejected"
+def _is_expendable(usage: Usage, death: DeadMessage) -> bool:
+    """Whether a queue that is made to go away by itself gave up a message that nobody rejected."""
+    queue = usage.vhost.queues.get(death.queue)
+    if queue is None or death.reason == "rejected":
+        return False
+    declaration = queue.declaration
+    return declaration.auto_delete or declaration.exclusive or queue.settings.expires is not None
 
 
 SINCE = ", and its client has neither opened another channel nor connected anew since"
 
 
 @rule("close it, with `with`")
-def leaked_connection(case: Case) -> Findings:
+def leaked_connection(usage: Usage) -> Findings:
     """A connection is open at the end of the test."""
-    for connection in sorted(case.vhost.connections, key=name_of_connection):
+    for connection in sorted(usage.vhost.connections, key=name_of_connection):
         name = name_of_connection(connection)
         there = counted(connection.channels, "channel")
         consumers = sum(len(channel.consumers) for channel in connection.channels)
@@ -312,24 +354,24 @@ def leaked_connection(case: Case) -> Findings:
 
 
 @rule("look at the channel, and open another one; `unhandled-error:404` is one reply code")
-def unhandled_error(case: Case) -> Findings:
+def unhandled_error(usage: Usage) -> Findings:
     """A client got an error while it waited for no answer, and did not go on after it."""
-    for each in _errors(case):
+    for each in _errors(usage):
         if not each.awaited:
             text = f"{each.to} got {_error(each)}, while it waited for no answer{SINCE}"
             yield _subject(each), text
 
 
 @rule("handle it; where the test provokes it, ask for it: `broker.errors(404)`", optional=True)
-def swallowed_error(case: Case) -> Findings:
+def swallowed_error(usage: Usage) -> Findings:
     """A call of a client was answered with an error, and the client did not go on after it."""
-    for each in _errors(case):
+    for each in _errors(usage):
         if each.awaited:
             yield _subject(each), f"{each.to} got {_error(each)}{SINCE}"
 
 
-def _errors(case: Case) -> Iterator[SentError]:
-    for each in case.recorder.errors.of(case.vhost.name):
+def _errors(usage: Usage) -> Iterator[SentError]:
+    for each in usage.recorder.errors.of(usage.vhost.name):
         if each.unhandled and not each.by_test and not each.looked_at:
             yield each
 
@@ -344,24 +386,22 @@ def _error(error: SentError) -> str:
 
 
 @rule("ack it, also where the consumer fails")
-def leaked_unacked(case: Case) -> Findings:
+def leaked_unacked(usage: Usage) -> Findings:
     """A delivery was neither acked nor rejected."""
-    for connection in sorted(case.vhost.connections, key=name_of_connection):
+    for connection in sorted(usage.vhost.connections, key=name_of_connection):
         for channel in connection.channels:
-            held: dict[str, int] = {}
-            for entry in channel.unacked.values():
-                held[entry.queue.name] = held.get(entry.queue.name, 0) + 1
+            held = Counter(entry.queue.name for entry in channel.unacked.values())
             for queue, number in held.items():
                 text = f"{counted(number, 'delivery', 'deliveries')} of queue {queue!r} on"
                 yield queue, f"{text} {name_of_channel(channel)} {_was(number)} never acked"
 
 
 @rule("make it `exclusive`, or set `x-expires`")
-def leaked_queue(case: Case) -> Findings:
+def leaked_queue(usage: Usage) -> Findings:
     """A queue without consumers that was to go away stays: an auto-delete one that never had any,
     or one that the broker named.
     """
-    for queue in case.vhost.queues.values():
+    for queue in usage.vhost.queues.values():
         if queue.consumers.all or queue.owner is not None or queue.settings.expires is not None:
             continue
         if queue.declaration.auto_delete:
@@ -379,9 +419,9 @@ def leaked_queue(case: Case) -> Findings:
 
 
 @rule("ack, or leave it out", optional=True)
-def prefetch_without_ack(case: Case) -> Findings:
+def prefetch_without_ack(usage: Usage) -> Findings:
     """A consumer that does not ack has a prefetch, which has no effect."""
-    for queue in case.vhost.queues.values():
+    for queue in usage.vhost.queues.values():
         for consumer in queue.consumers.all:
             if consumer.no_ack and consumer.prefetch:
                 text = (
@@ -391,14 +431,10 @@ def prefetch_without_ack(case: Case) -> Findings:
                 yield queue.name, text
 
 
-def _was(number: int) -> str:
-    return "was" if number == 1 else "were"
-
-
 @rule("set `x-overflow: reject-publish`")
-def priority_with_max_length(case: Case) -> Findings:
+def priority_with_max_length(usage: Usage) -> Findings:
     """A queue with priorities has a length limit, and drops the most important messages first."""
-    for queue in case.vhost.queues.values():
+    for queue in usage.vhost.queues.values():
         settings = queue.settings
         limits = {"max-length": settings.max_length, "max-length-bytes": settings.max_length_bytes}
         limit = ", ".join(f"{name} {most}" for name, most in limits.items() if most is not None)
@@ -412,9 +448,9 @@ def priority_with_max_length(case: Case) -> Findings:
 
 
 @rule("declare it")
-def alternate_exchange_missing(case: Case) -> Findings:
+def alternate_exchange_missing(usage: Usage) -> Findings:
     """An exchange has an alternate exchange that does not exist."""
-    exchanges = case.vhost.exchanges
+    exchanges = usage.vhost.exchanges
     for exchange in exchanges.values():
         wanted = exchange.alternate
         if wanted and wanted not in exchanges:
@@ -427,10 +463,10 @@ def alternate_exchange_missing(case: Case) -> Findings:
     "name the plugin in `minibroker_plugins` if yours has it; instead of `x-delayed-message` wait "
     "in a queue with `x-message-ttl`"
 )
-def needs_plugin(case: Case) -> Findings:
+def needs_plugin(usage: Usage) -> Findings:
     """An exchange has a type that a RabbitMQ knows only with a plugin."""
-    for exchange in case.vhost.exchanges.values():
-        missing = missing_plugin(exchange.type, exchange.arguments, case.plugins)
+    for exchange in usage.vhost.exchanges.values():
+        missing = missing_plugin(exchange.type, exchange.arguments, usage.plugins)
         if missing is not None:
             kind, plugin = missing
             text = (

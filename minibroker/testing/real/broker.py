@@ -5,10 +5,11 @@ What cannot be had skips the test; see `skipping`.
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, NoReturn, Self
+from typing import Any, NoReturn, Self
 
 from minibroker_client.exceptions import ChannelException, NotFound, ResourceLocked
 
@@ -18,13 +19,12 @@ from ..consumers import Consumers
 from ..matching import ANYTHING, matches
 from ..patches.pika_connections import close_loops, track_connections
 from ..seen import DeadMessage, PublishedMessage, QueuedMessage
+from ..settling import blocked_loop_hint, not_settled
+from ..texts import latest_published, section
 from ..waiting.deadline import Deadline
-from .settling import RealClients, settle, settle_async, summary
-from .sightings import given_up
+from .dead_letters import given_up
+from .server import ClientProxy, RealServer
 from .skipping import RealClock, skip
-
-if TYPE_CHECKING:
-    from .server import RealServer
 
 FIELDS = frozenset({
     "clock", "closed", "contents", "data", "directory", "excuses", "faults", "host", "hosted",
@@ -34,6 +34,10 @@ FIELDS = frozenset({
 """What a `TestBroker` has and its class does not show."""
 PATIENCE = 1.0
 """Seconds in which what is asserted of queues may yet come true."""
+QUIET = 0.05
+"""Seconds without an event after which clients and broker count as settled."""
+LOOK = 0.01
+"""Seconds between two looks."""
 
 
 class RealBroker(Assertions):
@@ -49,36 +53,38 @@ class RealBroker(Assertions):
         """The virtual host."""
         self.clock = RealClock()
         self._server = server
-        self._front = server.front()
+        self._control = server.control
+        self._proxy = ClientProxy(server)
+        self._traffic = self._proxy.traffic
         self._looked: dict[str, tuple[int, int]] = {}
 
     @property
     def url(self) -> str:
         """The AMQP URL of its proxy, on a free port of 127.0.0.1, for the user guest."""
         track_connections()
-        return self._front.url
+        return self._proxy.url
 
     def begin_with(self, topology: Callable[[RealBroker], object]) -> None:
         """Let a function declare what is there when the test begins, and is not its doing."""
         topology(self)
-        self._front.catch_up()
-        self._front.sightings.forget()
+        self._proxy.catch_up()
+        self._traffic.forget()
 
-    # -- what the assertions go by
+    # -- where the answers come from
 
     def _all_published(self) -> list[PublishedMessage]:
-        self._front.catch_up()
-        return [*self._front.sightings.published]
+        self._proxy.catch_up()
+        return [*self._traffic.published]
 
     def _all_given_up(self) -> list[DeadMessage]:
         self._look_for_dead_letters()
-        return given_up(list(self._front.sightings.arrivals), self.name)
+        return given_up(list(self._traffic.arrivals), self.name)
 
     def _state(self, queue: str) -> QueueState:
         __tracebackhide__ = True
-        self._front.catch_up()
-        state = self._ask(queue, self._server.control.state)
-        held = len(self._front.sightings.unacked(queue))
+        self._proxy.catch_up()
+        state = self._ask(queue, self._control.state)
+        held = len(self._traffic.unacked(queue))
         return QueueState(
             state.message_count, held, state.consumer_count, lambda: self._look(queue)
         )
@@ -90,7 +96,7 @@ class RealBroker(Assertions):
             return ask(queue)
         except NotFound:
             these = "the queues that this test declared or consumed are"
-            raise AssertionError(no_queue(queue, self._front.sightings.queues, these)) from None
+            raise AssertionError(no_queue(queue, self._traffic.queues, these)) from None
         except ResourceLocked:
             skip(
                 f"queue {queue!r}", "it is exclusive, and only its own connection may look into it"
@@ -100,27 +106,39 @@ class RealBroker(Assertions):
 
     def _look(self, queue: str) -> list[QueuedMessage]:
         __tracebackhide__ = True
-        declared = self._front.sightings.queues.get(queue)
-        if declared is not None and declared.arguments.get("x-queue-type") == "stream":
+        if self._traffic.is_stream(queue):
             skip(f"messages of stream {queue!r}", "nothing is fetched from a stream")
-        there: list[QueuedMessage] = self._ask(queue, self._server.control.look)
-        self._front.sightings.looked(queue, there)
+        there: list[QueuedMessage] = self._ask(queue, self._control.look)
+        self._traffic.looked(queue, there)
         return there
 
     def _look_for_dead_letters(self) -> None:
         """Look into the queues in which something may have changed since the last time."""
-        self._front.catch_up()
-        sightings = self._front.sightings
-        for queue, declared in list(sightings.queues.items()):
-            if declared is not None and declared.arguments.get("x-queue-type") == "stream":
-                continue
-            try:
-                now = self._server.control.state(queue).message_count, sightings.changes
-                if now[0] and now != self._looked.get(queue):
-                    sightings.looked(queue, self._server.control.look(queue))
-                    self._looked[queue] = now
-            except ChannelException:  # it is gone, or exclusive
-                continue
+        self._proxy.catch_up()
+        traffic = self._traffic
+        queues = [name for name in list(traffic.queues) if not traffic.is_stream(name)]
+        for name, state in self._control.states(queues).items():
+            now = state.message_count, traffic.changes
+            if state.message_count and now != self._looked.get(name):
+                with suppress(ChannelException):  # it is gone by now
+                    traffic.looked(name, self._control.look(name))
+                    self._looked[name] = now
+
+    def _summary(self) -> str:
+        self._proxy.catch_up()
+        traffic = self._traffic
+        lines = latest_published(list(traffic.published))
+        with suppress(OSError):
+            queues = [
+                f"{name!r}: {state.message_count} ready, {len(traffic.unacked(name))} unacked, "
+                f"{state.consumer_count} consumers"
+                for name, state in self._control.states(sorted(traffic.queues)).items()
+            ]
+            lines += section("queues", queues)
+        lines += section("in flight", traffic.in_flight())
+        preexisting = self._proxy.created.preexisting
+        lines += section("there before the test, and not deleted behind it", preexisting)
+        return "\n".join(lines)
 
     # -- what may take a moment
 
@@ -131,7 +149,7 @@ class RealBroker(Assertions):
         """
         __tracebackhide__ = True
         self._state(queue)
-        return self._front.sightings.unacked(queue)
+        return self._traffic.unacked(queue)
 
     def assert_queue(
         self,
@@ -143,7 +161,7 @@ class RealBroker(Assertions):
         bodies: object = ANYTHING,
         within: float = 0,
     ) -> None:
-        """See `Assertions`."""
+        """As of a `TestBroker`; the numbers have a second to come true."""
         __tracebackhide__ = True
         count = len(bodies) if isinstance(bodies, list | tuple) else ANYTHING
 
@@ -171,7 +189,7 @@ class RealBroker(Assertions):
         times: int | None = None,
         within: float = 0,
     ) -> DeadMessage | Any:
-        """See `Assertions`; only what came to a queue that the test declared or consumed counts."""
+        """Only dead letters count that came to a queue which the test declared or consumed."""
         __tracebackhide__ = True
         least = 1 if times is None else times
         if not within:
@@ -191,7 +209,14 @@ class RealBroker(Assertions):
         Arguments and errors as of `TestBroker.settle`.
         """
         __tracebackhide__ = True
-        settle(self._front, timeout, drive, consumed)
+        deadline = Deadline(timeout)
+        while reasons := self._in_flight(consumed):
+            if not deadline.left:
+                raise not_settled(deadline, reasons, filter(None, [blocked_loop_hint()]))
+            if drive is not None:
+                drive()
+            else:
+                self._traffic.wait(LOOK)
 
     async def settle_async(
         self,
@@ -201,11 +226,29 @@ class RealBroker(Assertions):
     ) -> None:
         """As `settle`, in a coroutine: the loop goes on meanwhile."""
         __tracebackhide__ = True
-        await settle_async(self._front, timeout, consumed)
+        deadline = Deadline(timeout)
+        while reasons := await asyncio.to_thread(self._in_flight, consumed):
+            if not deadline.left:
+                raise not_settled(deadline, reasons, ())
+            await asyncio.sleep(LOOK)
+
+    def _in_flight(self, consumed: Collection[str]) -> list[str]:
+        """Why it is not settled, each reason in a sentence."""
+        self._proxy.catch_up()
+        reasons = self._traffic.in_flight()
+        reasons += [
+            f"queue {name!r} has {state.message_count} ready and {state.consumer_count} consumers"
+            for name, state in self._control.states(self._traffic.queues).items()
+            if state.message_count and state.consumer_count
+        ]
+        reasons += [f"nobody consumes queue {name!r}" for name in self._proxy.unconsumed(consumed)]
+        if not reasons and self._traffic.idle() < QUIET:
+            return ["something new happens all the time"]
+        return reasons
 
     def consumers(self) -> Consumers:
         """Runs consumers in threads for as long as its context lasts, as a `TestBroker` does."""
-        return Consumers(RealClients(self._front))
+        return Consumers(self._proxy)
 
     def empty(self, timeout: float | None = None) -> None:
         """Remove all messages from the queues that clients of this test declared or consumed, and
@@ -215,14 +258,14 @@ class RealBroker(Assertions):
         self._purge()
         self.settle(timeout)
         self._purge()
-        self._front.catch_up()
-        self._front.sightings.forget()
+        self._proxy.catch_up()
+        self._traffic.forget()
 
     def _purge(self) -> None:
-        self._front.catch_up()
-        for queue in list(self._front.sightings.queues):
+        self._proxy.catch_up()
+        for queue in list(self._traffic.queues):
             with suppress(ChannelException):  # it is gone, exclusive, or a stream
-                self._server.control.purge(queue)
+                self._control.purge(queue)
 
     # -- what there is not
 
@@ -235,15 +278,12 @@ class RealBroker(Assertions):
 
     # -- the end
 
-    def _summary(self) -> str:
-        return summary(self._front)
-
     def close(self) -> None:
         """End the connections of the test and delete the queues and exchanges that it made.
 
         Twice does nothing. Raises OSError when the broker is gone.
         """
-        self._front.close()
+        self._proxy.close()
         close_loops()
 
     def __enter__(self) -> Self:

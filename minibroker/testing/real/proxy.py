@@ -24,7 +24,7 @@ from ...wire.amqp.constants import FRAME_OVERHEAD, METHOD, PROTOCOL_HEADER
 from ...wire.amqp.frames import method_frame
 
 if TYPE_CHECKING:
-    from .control import Control
+    from .control_connection import ControlConnection
 
 GUEST = "guest"
 """Name and password of the user that tests know."""
@@ -87,14 +87,14 @@ def _is_guest(method: spec.ConnectionStartOk) -> bool:
 
 
 class CreatedObjects:
-    """Of one test, in one virtual host. Its methods but `delete` belong to the proxy's loop."""
+    """The queues and exchanges that one test made. Used in the proxy's loop, but for `delete`."""
 
-    def __init__(self, control: Control, vhost: str) -> None:
+    def __init__(self, control: ControlConnection, vhost: str) -> None:
         self._control = control
         self._vhost = vhost
         self.queues: dict[str, None] = {}
         self.exchanges: dict[str, None] = {}
-        self.strangers: dict[str, None] = {}
+        self.preexisting: dict[str, None] = {}
         """What was there before the test declared it, in words."""
 
     async def declaring(self, vhost: str, declaration: Declaration) -> None:
@@ -110,7 +110,7 @@ class CreatedObjects:
         if not name or name in mine:
             return
         if await asyncio.to_thread(is_there, name):
-            self.strangers[what] = None
+            self.preexisting[what] = None
         else:
             mine[name] = None
 
@@ -126,7 +126,7 @@ class CreatedObjects:
             self.exchanges.pop(event.exchange, None)
 
     def delete(self) -> None:
-        """Delete it all; to be called when the clients are gone. Raises as `Control`."""
+        """Delete it all; to be called when the clients are gone. Raises as `ControlConnection`."""
         with ExitStack() as stack:  # what goes wrong with one does not keep the others
             for name in self.exchanges:
                 stack.callback(self._control.delete_exchange, name)
@@ -144,7 +144,7 @@ TURNS = 5
 
 
 class RealProxy(RecordingProxy):
-    """All calls belong to its event loop."""
+    """The proxy of one test. All calls belong to its event loop."""
 
     def __init__(
         self,
@@ -214,7 +214,7 @@ class _ClientReader(asyncio.StreamReader):
         self._stream.limit(0)
 
     async def read(self, n: int = -1) -> bytes:
-        """See the base; a declaration is not read before somebody has looked after it."""
+        """The next bytes for the broker; a declaration is held back until `declaring` returns."""
         while data := await self._reader.read(n):
             data = self._login.take(data)
             if data:

@@ -1,11 +1,11 @@
-"""A real broker for a run of tests: reached once, with a proxy in front of it for each test."""
+"""A real broker for a run of tests: reached once, with a proxy in proxy of it for each test."""
 
 from __future__ import annotations
 
 import asyncio
 import threading
 import time
-from collections.abc import Coroutine, Hashable
+from collections.abc import Collection, Coroutine, Hashable
 from collections.abc import Set as AbstractSet
 from typing import Any, TypeVar
 from urllib.parse import quote
@@ -18,9 +18,9 @@ from ...recording.events import Event
 from ...recording.proxy import Upstream
 from ...server.hosting import run_to_end
 from ..patches.pika_connections import wait_until_sent
-from .control import Control
+from .control_connection import ControlConnection
 from .proxy import GUEST, CreatedObjects, RealProxy
-from .sightings import ProxyRecord
+from .traffic import Traffic
 
 T = TypeVar("T")
 PATIENCE = 1.0
@@ -30,20 +30,19 @@ LONGEST = 60.0
 
 
 class RealServer:
-    """See the module. Thread-safe; `close` ends it."""
+    """A real broker, and the event loop of the proxies in proxy of it. Thread-safe."""
 
     def __init__(self, url: str) -> None:
         """Raises ValueError for another URL than `amqp://` and `amqps://`, and OSError when the
         broker cannot be reached or does not take the login. Neither text has the password.
         """
-        upstream = Upstream.parse(url)
-        self.url = upstream.url
+        self.url = Upstream.parse(url).url
         """Without user and password."""
         parts = read_url(url)
         self.vhost = parts.vhost or "/"
         self.login = parts.user or GUEST, parts.password or GUEST
-        self._full = url
-        self.control = Control(url)
+        self.url_with_login = url
+        self.control = ControlConnection(url)
         self.product = self.control.product()
         """Such as "RabbitMQ 3.13.7"."""
         self._loop = new_event_loop()
@@ -61,10 +60,6 @@ class RealServer:
         """Run a coroutine in the loop of the proxies, and wait for it. Raises TimeoutError."""
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(LONGEST)
 
-    def front(self) -> ClientProxy:
-        """A new proxy, with what it sees and what its clients make."""
-        return ClientProxy(self, self._full)
-
     def close(self) -> None:
         """End the loop and the connection. Twice does nothing."""
         if self._thread.is_alive():
@@ -80,36 +75,46 @@ class RealServer:
 class ClientProxy:
     """The proxy of one test, what goes through it, and what was made through it. Thread-safe."""
 
-    def __init__(self, server: RealServer, url: str) -> None:
-        self.server = server
-        self.sightings = ProxyRecord(server.vhost)
-        self.belongings = CreatedObjects(server.control, server.vhost)
+    def __init__(self, server: RealServer) -> None:
+        self._server = server
+        self.traffic = Traffic(server.vhost)
+        self.created = CreatedObjects(server.control, server.vhost)
         settings = ProxySettings(now=lambda: time.time() * 1000)
-        declaring = self.belongings.declaring
-        self._proxy = RealProxy(url, self._take, declaring, server.login, settings)
+        self._proxy = RealProxy(
+            server.url_with_login, self._take, self.created.declaring, server.login, settings
+        )
         server.run(self._proxy.start())
         where = f"{GUEST}:{GUEST}@{settings.host}:{self._proxy.port}"
         self.url = f"amqp://{where}/{quote(server.vhost, safe='')}"
         """Where clients reach it, as nobody in particular."""
 
     def _take(self, event: Event) -> None:
-        self.belongings.take(event)
-        self.sightings.take(event)
+        self.created.take(event)
+        self.traffic.take(event)
 
     def catch_up(self) -> None:
         """Return when everything was seen that clients had sent by now."""
         wait_until_sent(PATIENCE)
-        self.server.run(self._proxy.caught_up())
+        self._server.run(self._proxy.caught_up())
 
     def connections(self) -> set[Hashable]:
-        """The numbers of those that are open."""
+        """The numbers of the connections that are open."""
         return set(self._proxy.clients.copy())
 
-    def cut(self, numbers: AbstractSet[Hashable]) -> None:
-        """End these connections."""
-        self.server.run(self._proxy.cut(numbers))
+    def consume(self, connections: AbstractSet[Hashable]) -> bool:
+        """Whether one of these has a consumer."""
+        return not self.traffic.consuming.isdisjoint(connections)
+
+    def unconsumed(self, queues: Collection[str]) -> list[str]:
+        """Which of these queues nobody consumes."""
+        states = self._server.control.states(queues)
+        return [name for name in queues if name not in states or not states[name].consumer_count]
+
+    def end(self, connections: AbstractSet[Hashable]) -> None:
+        """Cut these connections."""
+        self._server.run(self._proxy.cut(connections))
 
     def close(self) -> None:
-        """End all connections and delete what was made. Twice does nothing. Raises as `Control`."""
-        self.server.run(self._proxy.close())
-        self.belongings.delete()
+        """End all connections and delete what was made. Twice does nothing. Raises OSError."""
+        self._server.run(self._proxy.close())
+        self.created.delete()

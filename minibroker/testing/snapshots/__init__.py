@@ -3,10 +3,8 @@
 For a log on a disk there is `Broker.snapshot`.
 """
 
-from __future__ import annotations
-
-from .applying import apply
+from .from_broker import take
 from .images import Snapshot
-from .taking import take
+from .to_broker import apply
 
 __all__ = ["Snapshot", "apply", "take"]

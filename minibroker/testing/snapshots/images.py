@@ -40,7 +40,7 @@ class Row(NamedTuple):
     acquired: int
 
 
-class Held(NamedTuple):
+class HeldMessages(NamedTuple):
     """What an exchange holds."""
 
     rows: list[tuple[int, int, Message]]
@@ -124,10 +124,10 @@ class Deadline(NamedTuple):
     due: Due
     number: int
     when: int
-    what: Row | Held | None = None
+    what: Row | HeldMessages | None = None
 
 
-class Returned(NamedTuple):
+class ReturnedEntries(NamedTuple):
     """What comes back to a queue when the connections are gone; nothing, if only consumers left."""
 
     number: int
@@ -152,7 +152,7 @@ class Snapshot:
     """In the order in which they fall due, those of one time in the order of their setting."""
     left: list[int]
     """Queues that expire unused from now on, as their consumers are gone."""
-    returned: list[Returned]
+    returned: list[ReturnedEntries]
     """In the order in which it happens."""
 
     def __repr__(self) -> str:

@@ -31,22 +31,14 @@ CODES = {
     for each in vars(errors).values()
     if isinstance(each, type) and issubclass(each, AMQPError) and "reply_code" in vars(each)
 }
-CALLS = {
-    "publish": False,
-    "ack": False,
-    "nack": False,
-    "reject": False,
-    **dict.fromkeys(
-        (
-            *("declare_exchange", "delete_exchange", "bind_exchange", "unbind_exchange"),
-            *("declare_queue", "delete_queue", "purge_queue", "bind_queue", "unbind_queue"),
-            *("consume", "cancel", "get", "qos", "recover"),
-            *("confirm_select", "tx_select", "tx_commit", "tx_rollback"),
-        ),
-        True,
-    ),
-}
-"""What clients ask of a channel, and whether they wait for the answer."""
+UNANSWERED = ("publish", "ack", "nack", "reject")
+"""The methods of a channel for which a client waits for no answer."""
+ANSWERED = (
+    "declare_exchange", "delete_exchange", "bind_exchange", "unbind_exchange",
+    "declare_queue", "delete_queue", "purge_queue", "bind_queue", "unbind_queue",
+    "consume", "cancel", "get", "qos", "recover",
+    "confirm_select", "tx_select", "tx_commit", "tx_rollback",
+)  # fmt: skip
 
 
 @dataclass(slots=True, eq=False)
@@ -94,7 +86,7 @@ def _client_of(connection: Connection) -> str:
     return connection.name.partition(" (")[2]
 
 
-class ErrorsSent:
+class ErrorLog:
     """The errors that one broker has sent. Not thread-safe: its lock is held around every call."""
 
     def __init__(self, now: Callable[[], int]) -> None:
@@ -123,10 +115,10 @@ class ErrorsSent:
 
     def on_channel(self, channel: Channel, error: AMQPError, awaited: bool) -> SentError:
         """A channel is closed by an error, or would be over a socket."""
-        name = name_of_channel(channel)
-        return self._add(
-            channel.connection, name, error.reply_code, error.reply_text, awaited, error
-        )
+        to = name_of_channel(channel)
+        sent = self._add(channel.connection, to, error.reply_code, error.reply_text, awaited)
+        sent.by_test = error in self.by_test
+        return sent
 
     def raised(self, channel: Channel, error: AMQPError, awaited: bool) -> None:
         """A call on a channel was refused; a server tells its client so."""
@@ -151,19 +143,11 @@ class ErrorsSent:
         self._add(connection, who, code, text, awaited=connection is None)
 
     def _add(
-        self,
-        connection: Connection | None,
-        to: str,
-        code: int,
-        text: str,
-        awaited: bool,
-        error: AMQPError | None = None,
+        self, connection: Connection | None, to: str, code: int, text: str, awaited: bool
     ) -> SentError:
-        vhost = "" if connection is None else connection.vhost.name
-        by_test = error is not None and error in self.by_test
-        opened = 0 if connection is None else connection.opened
-        made = SentError(self._now(), vhost, code, text, to, awaited, by_test)
-        made.connection, made.opened = connection, opened
+        made = SentError(self._now(), "", code, text, to, awaited, connection=connection)
+        if connection is not None:
+            made.vhost, made.opened = connection.vhost.name, connection.opened
         self._sent.append(made)
         return made
 
@@ -173,8 +157,8 @@ Kind = TypeVar("Kind", bound=type)
 
 def tells_errors(kind: Kind) -> Kind:
     """A class of channels with a `recorder` that is told what their clients are refused."""
-    for name, awaited in CALLS.items():
-        setattr(kind, name, _telling(getattr(kind, name), awaited))
+    for name in UNANSWERED + ANSWERED:
+        setattr(kind, name, _telling(getattr(kind, name), awaited=name in ANSWERED))
     return kind
 
 

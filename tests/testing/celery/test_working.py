@@ -10,6 +10,7 @@ import pytest
 
 from minibroker.testing.celery import follow_clock
 from minibroker.testing.settling import NotSettled
+from minibroker.testing.waiting import deadline
 
 if TYPE_CHECKING:
     from .conftest import Application

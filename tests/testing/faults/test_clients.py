@@ -74,7 +74,3 @@ def test_those_who_cannot_be_told_are_cut_by_a_reset(
         silent.process_data_events(20)
     with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="reset by its test"):
         other.process_data_events(20)
-
-
-def test_each_socket_has_a_number_of_its_own(faults: Faults) -> None:
-    assert [faults.clients.number() for _ in range(3)] == [1, 2, 3]

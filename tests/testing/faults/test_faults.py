@@ -10,7 +10,7 @@ import pytest
 
 from minibroker.errors import AccessRefused, ConnectionForced
 from minibroker.testing import TestBroker
-from minibroker.testing.faults.sockets import Split
+from minibroker.testing.faults.transport import Split
 
 from .looking import bodies, confirms
 

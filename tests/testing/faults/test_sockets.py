@@ -9,7 +9,8 @@ from urllib.parse import urlsplit
 
 import pika
 
-from minibroker.testing.faults.sockets import FaultySocket, Wire
+from minibroker.testing.faults.sockets import FaultySocket
+from minibroker.testing.faults.transport import FaultyTransport
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -23,7 +24,7 @@ def test_a_broker_under_test_has_sockets_that_fail(broker: TestBroker, dial: Any
     connection = dial()
     (made,) = broker.server.ask(lambda server: list(server.connections))
     assert isinstance(made, FaultySocket)
-    assert isinstance(made.transport, Wire)
+    assert isinstance(made.transport, FaultyTransport)
     assert list(broker.faults.clients.sockets) == [made]
     connection.close()
     broker.settle()

@@ -69,7 +69,7 @@ def test_chances_are_the_same_for_the_same_seed(case: Case) -> None:
     ],
 )
 def test_a_filter_accepts_what_is_as_described(filters: Filters, case: Case) -> None:
-    assert filters.accept(case)
+    assert not filters.misses(case)
 
 
 @pytest.mark.parametrize(
@@ -85,7 +85,7 @@ def test_a_filter_accepts_what_is_as_described(filters: Filters, case: Case) -> 
     ],
 )
 def test_a_filter_leaves_the_rest_alone_and_uncounted(filters: Filters, case: Case) -> None:
-    assert not filters.accept(case)
+    assert filters.misses(case)
     trigger = Trigger("publish", filters)
     assert hits(trigger, case) == []
     assert trigger.seen == 0

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from minibroker.testing.faults.clients import RefusingUsers
+from minibroker.testing.faults.faults import RefusingUsers
 
 
 def test_whoever_is_refused_has_the_wrong_password_however_right_it_is() -> None:

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from random import Random
 
-from minibroker.testing.faults.sockets import Split, Wire
+from minibroker.testing.faults.transport import FaultyTransport, Split
 
 
 class Far:
@@ -49,12 +49,12 @@ class Near(asyncio.Protocol):
 
 
 @asynccontextmanager
-async def wired(split: Split | None = None) -> AsyncIterator[tuple[Wire, Near, Far]]:
+async def wired(split: Split | None = None) -> AsyncIterator[tuple[FaultyTransport, Near, Far]]:
     near, far = socket.socketpair()
     loop = asyncio.get_running_loop()
     inner, protocol = await loop.connect_accepted_socket(Near, near)
     with far:
-        yield Wire(inner, loop, 1, lambda: split), protocol, Far(far)
+        yield FaultyTransport(inner, loop, 1, lambda: split), protocol, Far(far)
         inner.abort()
         await protocol.lost.wait()
 

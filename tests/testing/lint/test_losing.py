@@ -65,6 +65,16 @@ def test_a_reject_with_requeue_or_a_dead_letter_exchange_loses_nothing(
     assert [text for text in found() if "leaked-connection" not in text] == []
 
 
+@pytest.mark.parametrize("flag", ["auto_delete", "exclusive"])
+def test_a_queue_that_ends_with_its_clients_may_let_messages_expire(
+    channel: Channel, found: Found, clock: ManualClock, flag: str
+) -> None:
+    channel.declare_queue("q", arguments={"x-message-ttl": 10}, **{flag: True})
+    channel.publish("", "q", b"")
+    clock.advance(1)
+    assert found("expired-without-dlx") == []
+
+
 @pytest.mark.parametrize(("arguments", "passing"), [({}, False), ({"x-expires": 60_000}, True)])
 def test_what_expires_is_lost_unless_the_queue_goes_away_by_itself(
     channel: Channel, found: Found, clock: ManualClock, arguments: Table, passing: bool

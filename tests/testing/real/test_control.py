@@ -10,7 +10,7 @@ import pytest
 
 from minibroker import Broker
 from minibroker.errors import ConnectionForced
-from minibroker.testing.real.control import Control
+from minibroker.testing.real.control_connection import ControlConnection
 from minibroker_client.exceptions import NotFound, ResourceLocked
 
 if TYPE_CHECKING:
@@ -18,9 +18,9 @@ if TYPE_CHECKING:
 
 
 @pytest.fixture
-def control(there_url: str) -> Iterator[Control]:
+def control(there_url: str) -> Iterator[ControlConnection]:
     """Connected when it is first needed."""
-    made = Control(there_url)
+    made = ControlConnection(there_url)
     yield made
     made.close()
 
@@ -31,11 +31,11 @@ def channel(there: Broker) -> Channel:
     return there.connect(user="bob").channel()
 
 
-def test_it_says_which_broker_that_is(control: Control) -> None:
+def test_it_says_which_broker_that_is(control: ControlConnection) -> None:
     assert control.product().startswith("RabbitMQ ")
 
 
-def test_it_tells_what_there_is(control: Control, channel: Channel) -> None:
+def test_it_tells_what_there_is(control: ControlConnection, channel: Channel) -> None:
     channel.declare_queue("q")
     channel.declare_exchange("e", "fanout")
     channel.publish("", "q", b"1")
@@ -47,7 +47,7 @@ def test_it_tells_what_there_is(control: Control, channel: Channel) -> None:
 
 
 def test_to_look_into_a_queue_leaves_everything_there_in_order(
-    control: Control, channel: Channel
+    control: ControlConnection, channel: Channel
 ) -> None:
     channel.declare_queue("q")
     for body in (b"1", b"2", b"3"):
@@ -61,7 +61,9 @@ def test_to_look_into_a_queue_leaves_everything_there_in_order(
     assert control.state("q").message_count == 3
 
 
-def test_to_delete_what_is_not_there_does_nothing(control: Control, channel: Channel) -> None:
+def test_to_delete_what_is_not_there_does_nothing(
+    control: ControlConnection, channel: Channel
+) -> None:
     channel.declare_queue("q")
     channel.declare_exchange("e", "fanout")
     for _ in range(2):
@@ -72,11 +74,11 @@ def test_to_delete_what_is_not_there_does_nothing(control: Control, channel: Cha
 
 
 def test_a_queue_of_another_connection_is_waited_for_and_then_refused(
-    control: Control, channel: Channel, monkeypatch: pytest.MonkeyPatch
+    control: ControlConnection, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     channel.declare_queue("mine", exclusive=True)
     assert control.has_queue("mine")
-    monkeypatch.setattr("minibroker.testing.real.control.PATIENCE", 0)
+    monkeypatch.setattr("minibroker.testing.real.control_connection.PATIENCE", 0)
     with pytest.raises(ResourceLocked, match="'mine'"):
         control.delete_queue("mine")
 
@@ -85,7 +87,7 @@ def test_a_broker_that_does_not_take_the_login_is_an_error_without_the_password(
     there: Broker,
 ) -> None:
     with there.listen(port=0) as server:
-        control = Control(server.url.replace("//", "//bob:hunter23@", 1))
+        control = ControlConnection(server.url.replace("//", "//bob:hunter23@", 1))
         with pytest.raises(OSError, match="ACCESS_REFUSED") as refused:
             control.product()
     with pytest.raises(OSError, match="cannot connect") as gone:
@@ -95,7 +97,9 @@ def test_a_broker_that_does_not_take_the_login_is_an_error_without_the_password(
         assert error.value.__cause__ is None
 
 
-def test_it_connects_again_when_the_connection_was_lost(control: Control, there: Broker) -> None:
+def test_it_connects_again_when_the_connection_was_lost(
+    control: ControlConnection, there: Broker
+) -> None:
     assert not control.has_queue("q")
     for vhost in there.vhosts.values():
         for connection in list(vhost.connections):

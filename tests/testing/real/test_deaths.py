@@ -9,7 +9,7 @@ import pytest
 
 from minibroker import Properties
 from minibroker.model.message import Message
-from minibroker.testing.real.sightings import Arrival, given_up
+from minibroker.testing.real.dead_letters import Arrival, given_up
 
 Row = tuple[str, str, int]
 

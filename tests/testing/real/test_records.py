@@ -7,7 +7,8 @@ import pytest
 from minibroker import Properties
 from minibroker.model.message import Message
 from minibroker.recording.events import Published
-from minibroker.testing.real.control import FetchedEntry, SentMessage
+from minibroker.testing.real.control_connection import FetchedEntry
+from minibroker.testing.real.traffic import SentMessage
 from minibroker.testing.seen import QueuedMessage
 
 

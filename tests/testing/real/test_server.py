@@ -6,6 +6,7 @@ import pytest
 
 from minibroker import Broker
 from minibroker.testing.real import RealServer
+from minibroker.testing.real.server import ClientProxy
 from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker_client import Connection
 
@@ -20,7 +21,7 @@ def test_the_virtual_host_is_that_of_the_url(there: Broker, there_url: str) -> N
     there.add_vhost("my tests")
     there.users.get("bob").permissions["my tests"] = there.users.get("bob").permissions["/"]
     server = RealServer(there_url.rstrip("/") + "/my%20tests")
-    front = server.front()
+    front = ClientProxy(server)
     assert server.vhost == "my tests"
     with Connection(front.url) as connection:
         connection.channel().raw.call(QueueDeclare("q"))
@@ -31,7 +32,7 @@ def test_the_virtual_host_is_that_of_the_url(there: Broker, there_url: str) -> N
 
 
 def test_a_proxy_that_is_closed_is_not_reached_any_more(server: RealServer) -> None:
-    front = server.front()
+    front = ClientProxy(server)
     for _ in range(2):
         front.close()
     with pytest.raises(OSError, match="cannot connect"):

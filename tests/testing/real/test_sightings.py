@@ -25,20 +25,20 @@ from minibroker.recording.events import (
     Settled,
     Transacted,
 )
-from minibroker.testing.real.sightings import ProxyRecord
+from minibroker.testing.real.traffic import Traffic
 
 Tell = Callable[..., None]
 ON = "channel 1 of connection 1"
 
 
 @pytest.fixture
-def seen() -> ProxyRecord:
+def seen() -> Traffic:
     """Of the virtual host "/"."""
-    return ProxyRecord("/")
+    return Traffic("/")
 
 
 @pytest.fixture
-def tell(seen: ProxyRecord) -> Tell:
+def tell(seen: Traffic) -> Tell:
     """`tell(Kind, ...)`: an event on channel 1 of connection 1."""
 
     def telling(kind: type[Event], *values: Any, channel: int = 1, vhost: str = "/") -> None:
@@ -57,7 +57,7 @@ def deliver(tell: Tell, number: int, tag: str = "t", **more: Any) -> None:
     tell(Delivered, "q", tag, number, False, "", "q", 1, "", Properties(), body, no_ack)
 
 
-def test_a_delivery_is_unacked_until_it_is_settled(seen: ProxyRecord, tell: Tell) -> None:
+def test_a_delivery_is_unacked_until_it_is_settled(seen: Traffic, tell: Tell) -> None:
     for number in range(1, 6):
         deliver(tell, number)
     deliver(tell, 6, no_ack=True)
@@ -76,7 +76,7 @@ def test_a_delivery_is_unacked_until_it_is_settled(seen: ProxyRecord, tell: Tell
     assert seen.in_flight() == []
 
 
-def test_a_publish_with_confirms_waits_for_its_own(seen: ProxyRecord, tell: Tell) -> None:
+def test_a_publish_with_confirms_waits_for_its_own(seen: Traffic, tell: Tell) -> None:
     publish(tell, b"0")
     publish(tell, b"1", 1)
     publish(tell, b"2", 2)
@@ -96,7 +96,7 @@ def test_a_publish_with_confirms_waits_for_its_own(seen: ProxyRecord, tell: Tell
     ],
 )
 def test_nothing_is_open_on_what_was_closed(
-    seen: ProxyRecord, tell: Tell, end: tuple[Any, ...], channel: int
+    seen: Traffic, tell: Tell, end: tuple[Any, ...], channel: int
 ) -> None:
     deliver(tell, 1)
     tell(*end, channel=2)
@@ -105,9 +105,7 @@ def test_nothing_is_open_on_what_was_closed(
     assert seen.in_flight() == []
 
 
-def test_what_is_in_a_transaction_happens_when_it_is_committed(
-    seen: ProxyRecord, tell: Tell
-) -> None:
+def test_what_is_in_a_transaction_happens_when_it_is_committed(seen: Traffic, tell: Tell) -> None:
     deliver(tell, 1)
     tell(Selected, "tx")
     publish(tell, b"no")
@@ -124,7 +122,7 @@ def test_what_is_in_a_transaction_happens_when_it_is_committed(
     assert seen.in_flight() == []
 
 
-def test_it_knows_the_queues_that_clients_use(seen: ProxyRecord, tell: Tell) -> None:
+def test_it_knows_the_queues_that_clients_use(seen: Traffic, tell: Tell) -> None:
     declaration: tuple[Any, ...] = (True, False, False, {}, False, False)
     tell(Consuming, "theirs", "t", False, False, {})
     tell(QueueDeclared, "q", *declaration)
@@ -134,7 +132,7 @@ def test_it_knows_the_queues_that_clients_use(seen: ProxyRecord, tell: Tell) -> 
     assert list(seen.queues) == ["theirs", "q"]
 
 
-def test_who_waits_is_told_when_something_happens(seen: ProxyRecord, tell: Tell) -> None:
+def test_who_waits_is_told_when_something_happens(seen: Traffic, tell: Tell) -> None:
     telling = threading.Timer(0, publish, (tell, b"1"))
     before = seen.changes
     telling.start()

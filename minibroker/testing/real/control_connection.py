@@ -1,19 +1,17 @@
-"""What is asked of a real broker behind the back of the clients under test.
-
-What only the broker knows skips the test that wants to know it.
-"""
+"""The kit's own connection to a real broker, which asks and cleans up beside the clients."""
 
 from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from minibroker_client import Connection
 from minibroker_client.exceptions import (
+    ChannelException,
     ConnectionException,
     MiniBrokerClientError,
     NotFound,
@@ -30,14 +28,12 @@ from ...wire.amqp.spec import (
     QueueDelete,
     QueuePurge,
 )
-from ..seen import PublishedMessage, QueuedMessage
+from ..seen import QueuedMessage
 from ..waiting.deadline import Deadline
 from .skipping import skip
 
 if TYPE_CHECKING:
     from minibroker_client.transport.base import TransportChannel
-
-    from ...recording.events import Published
 
 
 @dataclass(slots=True, eq=False)
@@ -48,28 +44,9 @@ class FetchedEntry:
 
     @property
     def expires(self) -> NoReturn:
-        """Nobody is told."""
+        """Skips the test: a real broker does not tell."""
         __tracebackhide__ = True
         skip("QueuedMessage.expires")
-
-
-class SentMessage(PublishedMessage):
-    """A message that a client published, as it went through the proxy."""
-
-    __slots__ = ()
-
-    def __init__(self, event: Published) -> None:
-        """`at` of the event is in milliseconds since the epoch."""
-        message = Message(event.exchange, event.routing_key, event.properties, event.body or b"")
-        by = f"channel {event.channel} of connection {event.connection}"
-        heard = bool(event.number)
-        super().__init__(message, int(event.at), event.vhost, (), False, event.mandatory, heard, by)
-
-    def __getattribute__(self, name: str) -> Any:
-        __tracebackhide__ = True
-        if name in {"queues", "refused", "unroutable"}:
-            skip(f"PublishedMessage.{name}")  # nobody is told
-        return super().__getattribute__(name)
 
 
 PATIENCE = 10.0
@@ -77,8 +54,8 @@ PATIENCE = 10.0
 PAUSE = 0.01
 
 
-class Control:
-    """A connection of its own to the broker. Thread-safe.
+class ControlConnection:
+    """A connection to the broker that no client of the test uses. Thread-safe.
 
     All methods raise OSError, without a password in its text, when the broker cannot be reached.
     """
@@ -124,14 +101,21 @@ class Control:
             declared: QueueDeclareOk = channel.call(QueueDeclare(queue, passive=True))
             return declared
 
+    def states(self, queues: Iterable[str]) -> dict[str, QueueDeclareOk]:
+        """The same of several queues, without those that are gone or exclusive."""
+        found = {}
+        for name in list(queues):
+            with suppress(ChannelException):
+                found[name] = self.state(name)
+        return found
+
     def has_queue(self, name: str) -> bool:
         """Whether there is such a queue."""
         try:
-            self.state(name)
+            with suppress(ResourceLocked):
+                self.state(name)
         except NotFound:
             return False
-        except ResourceLocked:
-            return True
         return True
 
     def has_exchange(self, name: str) -> bool:

@@ -1,16 +1,11 @@
-"""What went between the clients of one test and a real broker, so far: told by their proxy.
-
-A dead letter tells all its deaths in its `x-death` header, the latest first, each with how often it
-happened. It is seen again when it dies once more, and what is only told again must not count twice.
-"""
+"""What went between the clients of one test and a real broker, as their proxy reports it."""
 
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
-from datetime import datetime
-from typing import Any, TypeAlias
+from typing import Any
 
 from ...common.real_time import monotonic
 from ...model.message import Message
@@ -30,93 +25,29 @@ from ...recording.events import (
     Transacted,
 )
 from ...wire.properties import PLAIN
-from ..seen import DeadMessage, QueuedMessage
+from ..seen import PublishedMessage, QueuedMessage
 from ..texts import samples
-from .control import FetchedEntry, SentMessage
-
-ADDED = ("x-death", "x-first-death-", "x-last-death-")
-"""How the headers begin that dead-lettering adds."""
-
-
-@dataclass(slots=True)
-class Arrival:
-    """A message that a queue handed out for the first time."""
-
-    queue: str
-    message: Message
+from .control_connection import FetchedEntry
+from .dead_letters import Arrival
+from .skipping import skip
 
 
-@dataclass(slots=True, frozen=True)
-class _Row:
-    """A row of `x-death`."""
+class SentMessage(PublishedMessage):
+    """A message that a client published, as it went through the proxy."""
 
-    queue: str
-    reason: str
-    count: int
-    time: int
-    """Milliseconds since the epoch, of the first one."""
-    exchange: str
-    routing_key: str
+    __slots__ = ()
 
+    def __init__(self, event: Published) -> None:
+        """`at` of the event is in milliseconds since the epoch."""
+        message = _message_of(event)
+        heard, by = bool(event.number), _name_of_channel(event)
+        super().__init__(message, int(event.at), event.vhost, (), False, event.mandatory, heard, by)
 
-History: TypeAlias = tuple[_Row, ...]
-Content: TypeAlias = tuple[bytes, str | None, str | None]
-
-
-def given_up(arrivals: Iterable[Arrival], vhost: str) -> list[DeadMessage]:
-    """The deaths, oldest first.
-
-    Messages with the same body and ids are told from each other only where they came to the same
-    queue after the same deaths: one that died twice and one that died once may count as one.
-    """
-    alike: dict[tuple[Content, str, History], list[Message]] = {}
-    for arrival in arrivals:
-        if history := _history(arrival.message):
-            key = _content(arrival.message), arrival.queue, history
-            alike.setdefault(key, []).append(arrival.message)
-    deaths: dict[tuple[Content, str, str, int], list[DeadMessage]] = {}
-    for (content, queue, history), letters in alike.items():
-        ways = (queue, *(row.queue for row in history))
-        for to, row in reversed(list(zip(ways, history, strict=False))):
-            for number in range(1, row.count + 1):
-                found = deaths.setdefault((content, row.queue, row.reason, number), [])
-                found += [_death(row, each, vhost) for each in letters[len(found) :]]
-                for death in found[: len(letters)]:
-                    if to not in death.to:
-                        death.to += (to,)
-    return sorted((each for found in deaths.values() for each in found), key=lambda it: it.time)
-
-
-def _content(message: Message) -> Content:
-    properties = message.properties
-    return message.body, properties.message_id, properties.correlation_id
-
-
-def _history(message: Message) -> History:
-    rows = message.headers.get("x-death")
-    if not isinstance(rows, Sequence) or isinstance(rows, str | bytes):
-        return ()
-    return tuple(_row(row) for row in rows if isinstance(row, Mapping))
-
-
-def _row(row: Mapping[str, object]) -> _Row:
-    count, when, keys = row.get("count"), row.get("time"), row.get("routing-keys")
-    return _Row(
-        str(row.get("queue", "")),
-        str(row.get("reason", "")),
-        int(count) if isinstance(count, int) else 1,
-        round(when.timestamp() * 1000) if isinstance(when, datetime) else 0,
-        str(row.get("exchange", "")),
-        str(keys[0]) if isinstance(keys, list | tuple) and keys else "",
-    )
-
-
-def _death(row: _Row, letter: Message, vhost: str) -> DeadMessage:
-    """One death; the message is as it was in that queue, but for an expiration."""
-    headers = {name: value for name, value in letter.headers.items() if not name.startswith(ADDED)}
-    properties = letter.properties.replace(headers=headers or None)
-    message = Message(row.exchange, row.routing_key, properties, letter.body)
-    return DeadMessage(message, row.time, vhost, row.queue, row.reason, letter)
+    def __getattribute__(self, name: str) -> Any:
+        __tracebackhide__ = True
+        if name in {"queues", "refused", "unroutable"}:
+            skip(f"PublishedMessage.{name}")  # nobody is told
+        return super().__getattribute__(name)
 
 
 @dataclass(slots=True)
@@ -130,11 +61,11 @@ class _Channel:
     """What waits for its commit; None outside of transactions."""
 
 
-class ProxyRecord:
-    """Takes events of one virtual host. Thread-safe."""
+class Traffic:
+    """Follows the events of one virtual host. Thread-safe."""
 
     def __init__(self, vhost: str) -> None:
-        self.vhost = vhost
+        self._vhost = vhost
         self.published: list[SentMessage] = []
         self.arrivals: list[Arrival] = []
         """Each time that a message was handed out for the first time by a queue."""
@@ -149,26 +80,19 @@ class ProxyRecord:
         self._changed = threading.Condition()
 
     def take(self, event: Event) -> None:
-        """Take one event."""
-        if event.vhost != self.vhost:
+        """Follow one event of the proxy."""
+        if event.vhost != self._vhost:
             return
         with self._changed:
             self.changes += 1
             self._last = monotonic()
-            channel = self._channel(event)
+            key = event.connection, event.channel
+            channel = self._channels.setdefault(key, _Channel(_name_of_channel(event)))
             if channel.transaction is not None and isinstance(event, Published | Settled):
                 channel.transaction.append(event)
             else:
                 self._take(event, channel)
             self._changed.notify_all()
-
-    def _channel(self, event: Event) -> _Channel:
-        key = event.connection, event.channel
-        found = self._channels.get(key)
-        if found is None:
-            name = f"channel {event.channel} of connection {event.connection}"
-            found = self._channels[key] = _Channel(name)
-        return found
 
     def _take(self, event: Event, channel: _Channel) -> None:
         match event:
@@ -182,7 +106,7 @@ class ProxyRecord:
                 if not event.no_ack:
                     channel.unacked[event.delivery_tag] = event
                 if not event.redelivered:
-                    self.arrivals.append(Arrival(event.queue, message_of(event)))
+                    self.arrivals.append(Arrival(event.queue, _message_of(event)))
             case Settled():
                 _settle(channel.unacked, event.delivery_tag, event.multiple)
             case Recovered():
@@ -214,6 +138,11 @@ class ProxyRecord:
             if key[0] == event.connection and event.channel in (0, key[1]):
                 del self._channels[key]
 
+    def is_stream(self, queue: str) -> bool:
+        """Whether a client has declared this queue as a stream."""
+        declared = self.queues.get(queue)
+        return declared is not None and declared.arguments.get("x-queue-type") == "stream"
+
     def looked(self, queue: str, there: Iterable[QueuedMessage]) -> None:
         """Somebody looked into a queue: next time the same messages will be redelivered."""
         with self._changed:
@@ -242,7 +171,7 @@ class ProxyRecord:
         """What clients hold of a queue."""
         with self._changed:
             return [
-                QueuedMessage(message_of(each), FetchedEntry(each.redelivered))
+                QueuedMessage(_message_of(each), FetchedEntry(each.redelivered))
                 for channel in self._channels.values()
                 for each in channel.unacked.values()
                 if each.queue == queue
@@ -254,6 +183,10 @@ class ProxyRecord:
             return [text for each in self._channels.values() for text in _open_on(each)]
 
 
+def _name_of_channel(event: Event) -> str:
+    return f"channel {event.channel} of connection {event.connection}"
+
+
 def _settle(waiting: dict[int, Any], number: int, multiple: bool) -> None:
     """Forget one; with `multiple` all up to it, and all for 0."""
     if not multiple:
@@ -263,8 +196,7 @@ def _settle(waiting: dict[int, Any], number: int, multiple: bool) -> None:
         del waiting[each]
 
 
-def message_of(event: Delivered) -> Message:
-    """What was delivered."""
+def _message_of(event: Delivered | Published) -> Message:
     properties = event.properties or PLAIN
     return Message(event.exchange, event.routing_key, properties, event.body or b"")
 

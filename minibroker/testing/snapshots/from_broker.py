@@ -24,9 +24,9 @@ from .images import (
     Deadline,
     Due,
     ExchangeImage,
-    Held,
+    HeldMessages,
     QueueImage,
-    Returned,
+    ReturnedEntries,
     Row,
     Snapshot,
     VHostImage,
@@ -36,7 +36,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
     from ...broker.broker import Broker
-    from ...model.channel import Channel
     from ...model.connection import Connection
     from ...model.exchanges import Destination
     from ...model.queues import BaseQueue, Entry
@@ -59,22 +58,22 @@ def take(broker: Broker, killed: bool = False, keep: bool = True) -> Snapshot:
     """
     host = broker.host
     with host.guard:
-        taking = _SnapshotBuilder(host.now(), killed, keep)
-        vhosts = [taking.vhost(vhost) for vhost in host.vhosts.values()]
+        builder = _SnapshotBuilder(host.now(), killed, keep)
+        vhosts = [builder.vhost(vhost) for vhost in host.vhosts.values()]
         for vhost in host.vhosts.values():
-            taking.lose_connections(vhost)
-        deadlines = [taking.due[timer] for timer in host.timers if timer in taking.due]
+            builder.lose_connections(vhost)
+        deadlines = [builder.due[timer] for timer in host.timers if timer in builder.due]
         users = {name: user.copy() for name, user in broker.users.by_name.items()}
         return Snapshot(
             broker.profile,
-            taking.now,
+            builder.now,
             replace(host.limits),
             dict(host.parameters),
             users,
             vhosts,
             deadlines,
-            taking.left,
-            taking.returned,
+            builder.left,
+            builder.returned,
         )
 
 
@@ -89,13 +88,13 @@ class _SnapshotBuilder:
         """Of the queues and exchanges that stay."""
         self.due: dict[Timer, Deadline] = {}
         self.left: list[int] = []
-        self.returned: list[Returned] = []
+        self.returned: list[ReturnedEntries] = []
         self._queues = 0
         self._exchanges = 0
 
     def vhost(self, vhost: VHost) -> VHostImage:
         """A virtual host, without what ends with its connections."""
-        gone = ending(vhost)
+        gone = _ending(vhost)
         if self.killed:
             gone |= {each for each in vhost.queues.values() if not (self.keep and each.lasting)}
             gone |= {
@@ -112,12 +111,14 @@ class _SnapshotBuilder:
 
     def lose_connections(self, vhost: VHost) -> None:
         """What becomes of queues that consumers had entries of."""
-        for queue in consumed(vhost):
+        for queue in _consumed(vhost):
             if queue in self.numbers and queue.settings.expires is not None:
                 self.left.append(self.numbers[queue])
-        for queue, entries in coming_back(vhost):
+        for queue, entries in _coming_back(vhost):
             if queue in self.numbers and isinstance(queue, Queue) and (entries or queue.expiring):
-                self.returned.append(Returned(self.numbers[queue], self._rows(queue, entries)))
+                self.returned.append(
+                    ReturnedEntries(self.numbers[queue], self._rows(queue, entries))
+                )
 
     # -- exchanges
 
@@ -131,7 +132,9 @@ class _SnapshotBuilder:
                 if not self.killed or (self.keep and message.persistent)
             ]
             if held:
-                self._note(exchange.timer, Due.RELEASE, number, Held(held, exchange.arrivals))
+                self._note(
+                    exchange.timer, Due.RELEASE, number, HeldMessages(held, exchange.arrivals)
+                )
         declaration = ExchangeDeclaration(
             exchange.name,
             exchange.type,
@@ -195,11 +198,7 @@ class _SnapshotBuilder:
         return Row(message, entry.seq, time, entry.redelivered, entry.deliveries, acquired)
 
     def _note(
-        self,
-        timer: Timer | None,
-        due: Due,
-        number: int,
-        what: Row | Held | None = None,
+        self, timer: Timer | None, due: Due, number: int, what: Row | HeldMessages | None = None
     ) -> None:
         if timer is not None and timer.when is not None:
             self.due[timer] = Deadline(due, number, timer.when - self.now, what)
@@ -217,10 +216,7 @@ def _entries(queue: BaseQueue, piece: Piece) -> list[Entry]:
     return queue.place.load(piece)
 
 
-_tag = attrgetter("tag")
-
-
-def ending(vhost: VHost) -> set[Destination]:
+def _ending(vhost: VHost) -> set[Destination]:
     """The queues and exchanges that end with the connections."""
     gone: set[Destination] = {
         queue
@@ -239,7 +235,7 @@ def ending(vhost: VHost) -> set[Destination]:
     return gone
 
 
-def consumed(vhost: VHost) -> Iterable[BaseQueue]:
+def _consumed(vhost: VHost) -> Iterable[BaseQueue]:
     """The queues that have consumers, each once: they are unused from the moment of the loss."""
     return dict.fromkeys(
         consumer.queue
@@ -249,14 +245,14 @@ def consumed(vhost: VHost) -> Iterable[BaseQueue]:
     )
 
 
-def coming_back(vhost: VHost) -> Iterator[tuple[BaseQueue, list[Entry]]]:
+def _coming_back(vhost: VHost) -> Iterator[tuple[BaseQueue, list[Entry]]]:
     """What goes back to which queue, in the order in which a lost connection gives it back.
 
     Nothing goes back to a queue that only loses consumers, which looks at its entries then.
     """
     for connection in _in_order(vhost):
         for channel in connection.channels:
-            entries = sorted(channel.handed_out(), key=_tag)
+            entries = sorted(channel.handed_out(), key=attrgetter("tag"))
             for group in groups(Settlement(entries, "lost", requeue=True)):
                 yield group[0].queue, group
             for consumer in channel.consumers.values():
@@ -272,11 +268,7 @@ def _first_held(connection: Connection) -> list[tuple[str, int]]:
     """The earliest entry that a connection holds of each queue."""
     first: dict[str, int] = {}
     for channel in connection.channels:
-        _note_first(channel, first)
+        for entry in channel.handed_out():
+            name = entry.queue.name
+            first[name] = min(entry.seq, first.get(name, entry.seq))
     return sorted(first.items())
-
-
-def _note_first(channel: Channel, first: dict[str, int]) -> None:
-    for entry in channel.handed_out():
-        name = entry.queue.name
-        first[name] = min(entry.seq, first.get(name, entry.seq))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from itertools import groupby
-from operator import itemgetter
+from operator import attrgetter
 from typing import TYPE_CHECKING, cast
 
 from ...errors import ConnectionForced
@@ -14,7 +14,7 @@ from ...model.queues.entry import KeptEntry
 from ...model.queues.offsets import StreamEntry
 from ...model.queues.ready import TwoLevels
 from ...model.vhost import PREDECLARED, VHost
-from .images import Due, Held, Row
+from .images import Due, HeldMessages, Row
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -49,12 +49,12 @@ def apply(broker: Broker, snapshot: Snapshot) -> None:
         host.limits = replace(snapshot.limits)
         host.parameters = dict(snapshot.parameters)
         broker.users.by_name = {name: user.copy() for name, user in snapshot.users.items()}
-        applying = _Applying(host, unused)
+        builder = _BrokerBuilder(host, unused)
         for image in snapshot.vhosts:
-            applying.add_vhost(image)
+            builder.add_vhost(image)
         for deadline in snapshot.deadlines:
-            applying.set_deadline(deadline)
-        applying.lose_connections(snapshot)
+            builder.set_deadline(deadline)
+        builder.lose_connections(snapshot)
 
 
 def _check_fit(broker: Broker, snapshot: Snapshot) -> None:
@@ -92,11 +92,7 @@ def _is_new(vhost: VHost) -> bool:
     )
 
 
-_source = itemgetter(0)
-"""The number of the exchange that a binding is of."""
-
-
-class _Applying:
+class _BrokerBuilder:
     """One broker that becomes what a snapshot is."""
 
     def __init__(self, host: Host, unused: dict[str, VHost]) -> None:
@@ -118,7 +114,7 @@ class _Applying:
             self._add_exchange(vhost, exchange)
         for queue in image.queues:
             self._add_queue(vhost, queue)
-        for number, bindings in groupby(image.bindings, _source):
+        for number, bindings in groupby(image.bindings, attrgetter("source")):
             source = self.exchanges[number]
             vhost.bind_later(source, self._bindings(source, tuple(bindings)))
         # Not before: all settings are merged with them already.
@@ -199,30 +195,23 @@ class _Applying:
         """Let something fall due as it would have where the snapshot was taken."""
         due, number, when, what = deadline
         when += self.now
-        if due is Due.RELEASE:
-            self._hold(self.exchanges[number], what)
+        if isinstance(what, HeldMessages):
+            exchange = self.exchanges[number]
+            assert isinstance(exchange, DelayedExchange)
+            held = [(time + self.now, arrival, message) for time, arrival, message in what.rows]
+            exchange.restore(held, what.arrivals)
             return
         queue = self.queues[number]
-        if due is Due.HEAD:
+        if isinstance(what, Row):
+            assert isinstance(queue, QuorumQueue)
+            entry = _quorum_entry(queue, what, self.now)
+            self._count([entry])
+            queue.hold(entry, when)
+        elif due is Due.HEAD:
             assert isinstance(queue, Queue)
             queue.look_at(when)
-        elif due is Due.UNUSED:
-            _set_anew(queue.expiry, when)
         else:
-            self._retry(queue, what, when)
-
-    def _retry(self, queue: BaseQueue, what: Row | Held | None, when: int) -> None:
-        assert isinstance(queue, QuorumQueue)
-        assert isinstance(what, Row)
-        entry = _quorum_entry(queue, what, self.now)
-        self._count([entry])
-        queue.hold(entry, when)
-
-    def _hold(self, exchange: Exchange, what: Row | Held | None) -> None:
-        assert isinstance(exchange, DelayedExchange)
-        assert isinstance(what, Held)
-        held = [(due + self.now, arrival, message) for due, arrival, message in what.rows]
-        exchange.restore(held, what.arrivals)
+            _set_anew(queue.expiry, when)
 
     def lose_connections(self, snapshot: Snapshot) -> None:
         """What was unacked comes back, as from a connection that is lost now."""

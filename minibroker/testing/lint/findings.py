@@ -1,4 +1,4 @@
-"""The run through all rules, and what it tells.
+"""Asks all rules, and words what they find.
 
 Every rule is silenced by its code, or for one queue, exchange or connection by its code and a
 pattern for the name: `ignore=["unread-queue", "unroutable-publish:celeryev*"]`.
@@ -7,13 +7,28 @@ pattern for the name: `ignore=["unread-queue", "unroutable-publish:celeryev*"]`.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass
 from fnmatch import fnmatchcase
 
 from ...model.vhost import VHost
 from ..matching import a_list
 from ..watching import Recorder
-from .finding import Case, Finding
-from .rules import RULES
+from .rules import RULES, Usage
+
+
+@dataclass(slots=True)
+class Finding:
+    """One thing that is wrong."""
+
+    code: str
+    """The rule that found it: `unread-queue`."""
+    subject: str
+    """The queue, exchange or connection that it is about, or the reply code of an error."""
+    text: str
+    """What is wrong, in a sentence with names and numbers."""
+
+    def __str__(self) -> str:
+        return f"{self.code}: {self.text}"
 
 
 def lint(
@@ -40,12 +55,12 @@ def lint(
     """
     silenced = [_parsed(text) for text in a_list("ignore", ignore)]
     wanted = {_known(code) for code in a_list("also", also)}
-    case = Case.of(vhost, recorder, plugins)
+    usage = Usage(vhost, recorder, plugins)
     found = [
         Finding(rule.code, subject, text)
         for rule in RULES.values()
         if rule.code in wanted or not rule.optional
-        for subject, text in rule.check(case)
+        for subject, text in rule.check(usage)
     ]
     return [finding for finding in found if not _is_silenced(finding, silenced)]
 

@@ -1,0 +1,344 @@
+"""Turns what happens in a broker into the steps that its recorder remembers.
+
+The model (`Watcher` and `Ledger`), the channels and the outboxes report here.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from ...model.dead_letter import is_cycle
+from ...model.exchanges.delayed import X_DELAY, milliseconds_in
+from ...model.naming import (
+    exchange_name,
+    name_of_channel,
+    name_of_consumer,
+    number_of_channel,
+    queue_names,
+)
+from ...model.routing import HELD
+from ..seen import DeadMessage, PublishedMessage, original_of
+from .recorder import Recorder, place_of
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from ...events import Returned
+    from ...model.channel import Channel
+    from ...model.exchanges import Exchange
+    from ...model.message import Message
+    from ...model.queues import BaseQueue, Entry
+    from ...model.settlement import Settlement
+    from .trail import Trail
+
+WAYS = {
+    "expired": "expired in queue {queue!r}",
+    "rejected": "{by} without requeue, out of queue {queue!r}",
+    "maxlen": "dropped by queue {queue!r}, which was too full",
+    "delivery_limit": "dropped by queue {queue!r}, as it came back too often",
+}
+ANSWERS = {"ack": "acked", "nack": "nacked", "reject": "rejected"}
+ENDS = {
+    "lost": "ended",
+    "recover": "asked for all of its own",
+    "unseen": "ended a consumer that had not seen it",
+}
+GONE = "no queue: it is gone"
+
+
+class RecordingWatcher:
+    """The watcher of a broker under test. Not thread-safe: it is called under the broker's lock."""
+
+    def __init__(self, recorder: Recorder) -> None:
+        self.recorder = recorder
+        self.getter: Channel | None = None
+        """The channel that gets the head of a queue just now."""
+        self._cause = self._by = ""
+        """Why deliveries are settled just now, where it is no single ack, and the same in words."""
+        self._coming: Message | None = None
+        """What went into its queues last, or is about to."""
+        self._leaving: Entry | None = None
+        """What was given up, and is about to leave its queue."""
+        self._given_up: dict[tuple[BaseQueue, Message], DeadMessage] = {}
+        """What is about to be dead-lettered."""
+
+    # -- publishing
+
+    def published(
+        self,
+        channel: Channel,
+        message: Message,
+        queues: tuple[BaseQueue, ...],
+        mandatory: bool,
+    ) -> None:
+        """A channel published a message, which is going into these queues."""
+        self._coming = message
+        vhost, by = channel.vhost.name, name_of_channel(channel)
+        names = tuple(queue.name for queue in queues)
+        heard = channel.confirms or channel.transaction is not None
+        trail = self.recorder.trail(message, vhost)
+        before = list(trail.steps)
+        trail.published = PublishedMessage(
+            message, self.recorder.now(), vhost, names, queues is HELD, mandatory, heard, by
+        )
+        to = _to(message, queues, names, "no queue: it is unroutable")
+        if any(step.what == "delivered" for step in before):
+            to = "went to a direct reply-to address at once"
+        text = (
+            f"published to {exchange_name(message.exchange)} with routing key "
+            f"{message.routing_key!r} by {by}; {to}"
+        )
+        self.recorder.add(trail, "published", text)
+        if before:  # a direct reply of RabbitMQ 3, or a fault of the test: told already
+            trail.steps.insert(0, trail.steps.pop())
+            trail.steps[0].number = before[0].number
+
+    def returned(self, event: Returned) -> None:
+        """A mandatory message goes back to its publisher."""
+        text = f"returned to its publisher: {event.reply_code} {event.reply_text}"
+        self.recorder.note(event.message, event.channel.vhost.name, "returned", text)
+
+    def refused(self, queue: BaseQueue, message: Message) -> None:
+        """A full queue did not take a message."""
+        text = f"refused by queue {queue.name!r}, which is full"
+        trail = self.recorder.trail(message, queue.vhost.name)
+        self._keep_out(trail, queue.name, text)
+        self.recorder.add(trail, "refused", text, queue.name)
+
+    def dropped(self, message: Message, vhost: str, how: str) -> None:
+        """What was published enters none of its queues: a fault of the test has `refused` it, or
+        it is `lost`.
+        """
+        trail = self.recorder.trail(message, vhost)
+        text = f"{how} by a fault of the test"
+        for name in () if trail.published is None else trail.published.queues:
+            self._keep_out(trail, name, f"{text}, on its way to queue {name!r}")
+        self.recorder.add(trail, "lost", f"{text}: it entered no queue")
+
+    def _keep_out(self, trail: Trail, queue: str, why: str) -> None:
+        """A queue did not take a message that was routed to it."""
+        if any(step.what == "entered" and step.queue == queue for step in trail.steps):
+            return  # one that came twice, by a fault, is there once
+        if trail.published is not None:
+            trail.published.queues = _without(queue, trail.published.queues)
+            trail.published.refusals[queue] = why
+        elif trail.death is not None:
+            trail.death.to = _without(queue, trail.death.to)
+            trail.death.refusals[queue] = why
+
+    def released(
+        self,
+        vhost: str,
+        exchange: Exchange,
+        held: Message,
+        message: Message,
+        to: Sequence[BaseQueue],
+    ) -> None:
+        """An exchange lets go of a message that it held."""
+        self._coming = message
+        names = tuple(queue.name for queue in to)
+        trail = self.recorder.trail(held, vhost)
+        self.recorder.name(trail, message)
+        if trail.published is not None:
+            trail.published.held = False
+            trail.published.queues += names
+        elif trail.death is not None:
+            trail.death.held = False
+            trail.death.to += names
+        text = f"let go by {exchange_name(exchange.name)}; {_to(message, to, names, GONE)}"
+        self.recorder.add(trail, "released", text)
+
+    def moved(self, entry: Entry, message: Message, to: Sequence[BaseQueue], stays: bool) -> None:
+        """A message was moved, copied or deleted by hand."""
+        queue, trail = entry.queue, self._trail_in(entry)
+        what = "copied" if stays else "moved" if to else "deleted"
+        where = f" to {queue_names([each.name for each in to])}" if to else ""
+        self.recorder.add(
+            trail, what, f"{what} from queue {queue.name!r}{where} by hand", queue.name
+        )
+        if not stays:
+            self._leaving = entry
+        self._coming = message
+        self.recorder.name(trail, message)
+
+    def annotated(self, entry: Entry, message: Message) -> None:
+        """An entry goes on with a changed copy of its message."""
+        self.recorder.name(self._trail_in(entry), message)
+
+    def lost(self, vhost: str, exchange: str, held: Sequence[Message]) -> None:
+        """An exchange was deleted that held messages."""
+        for message in held:
+            trail = self.recorder.trail(message, vhost)
+            if trail.published is not None:
+                trail.published.held = False
+            text = f"gone with {exchange_name(exchange)}, which held it and was deleted"
+            self.recorder.add(trail, "removed", text)
+
+    # -- in queues
+
+    def _trail_in(self, entry: Entry) -> Trail:
+        known = self.recorder.known_in(entry)
+        return known or self.recorder.trail(original_of(entry), entry.queue.vhost.name)
+
+    def _note(self, entry: Entry, what: str, text: str) -> None:
+        """One more step of the message in an entry."""
+        self.recorder.add(self._trail_in(entry), what, text, entry.queue.name)
+
+    def entered(self, entry: Entry) -> None:
+        """A message came into a queue."""
+        queue, coming = entry.queue, self._coming
+        message = original_of(entry)
+        if coming is not None and message.body is coming.body and not self.recorder.known(message):
+            self.recorder.name(
+                self.recorder.trail(coming, queue.vhost.name), message
+            )  # the log keeps a copy
+        trail = self.recorder.trail(message, queue.vhost.name)
+        if queue.place is not None:
+            self.recorder.name(trail, place_of(entry))
+        self.recorder.add(trail, "entered", f"entered queue {queue.name!r}", queue.name)
+
+    def handed(self, entry: Entry) -> None:
+        """An entry is handed out; of a consumer `delivered` tells more."""
+        if self.getter is not None and entry.consumer is None:
+            self._taken(self.getter, entry, "")
+
+    def delivered(self, entry: Entry) -> None:
+        """A consumer gets an entry."""
+        queue, consumer = entry.queue, entry.consumer
+        assert consumer is not None
+        self.recorder.was_read(queue.vhost.name, queue.name)
+        text = f"delivered from queue {queue.name!r} to {name_of_consumer(consumer)}"
+        if consumer.no_ack:
+            text += ", which does not ack"
+        if entry.redelivered:
+            text += ", redelivered"
+        self._note(entry, "delivered", text)
+
+    def _taken(self, channel: Channel, entry: Entry, how: str) -> None:
+        queue = entry.queue
+        self.recorder.was_read(queue.vhost.name, queue.name)
+        text = f"got from queue {queue.name!r} by {name_of_channel(channel)}{how}"
+        text += ", redelivered" if entry.redelivered else ""
+        self._note(entry, "delivered", text)
+
+    # -- out of queues
+
+    def settling(self, channel: Channel, settlement: Settlement) -> None:
+        """Deliveries of a channel are about to be settled, until `settled`.
+
+        `left` and `given_up` tell what comes of those that do not go back.
+        """
+        self._cause = cause = settlement.cause
+        who = number_of_channel(channel)
+        self._by = by = f"{ANSWERS[cause]} by {who}" if cause in ANSWERS else f"{who} {ENDS[cause]}"
+        for entry in settlement.entries:
+            queue = entry.queue
+            if queue.kind == "stream":
+                self.answered(channel, entry, cause)
+            elif settlement.requeue and not queue.deleted:
+                self._note(entry, "requeued", f"{by}: back in queue {queue.name!r}")
+
+    def settled(self) -> None:
+        """The deliveries of `settling` are settled."""
+        self._cause = self._by = ""
+
+    def answered(self, channel: Channel, entry: Entry, cause: str) -> None:
+        """A delivery of a stream is settled, which changes nothing for the stream."""
+        if cause in ANSWERS:
+            by = f"{ANSWERS[cause]} by {number_of_channel(channel)}"
+            self._note(entry, "acked", f"{by}; stream {entry.queue.name!r} keeps it")
+
+    def given_up(self, entry: Entry, reason: str) -> None:
+        """A queue gives up an entry, for one of the reasons of `x-death`."""
+        queue = entry.queue
+        trail = self._trail_in(entry)
+        death = self._died(trail, queue, original_of(entry), reason)
+        self._leaving = entry
+        text = WAYS[reason].format(queue=queue.name, by=self._by)
+        if death.wanted is None:
+            text += "; there is no dead-letter exchange: it is gone"
+        else:
+            self._given_up[queue, death.message] = death
+        self.recorder.add(trail, reason, text, queue.name)
+
+    def left(self, entry: Entry) -> None:
+        """An entry has left its queue for good."""
+        queue, consumer = entry.queue, getattr(entry, "consumer", None)
+        if entry is self._leaving:
+            self._leaving = None
+        elif not hasattr(entry, "tag"):  # it was never handed out
+            text = f"{'deleted with' if queue.deleted else 'removed from'} queue {queue.name!r}"
+            if not queue.deleted:
+                text += ", which was purged" if queue.kind != "stream" else ": purged, or too old"
+            self._note(entry, "removed", text)
+        elif consumer is None and self.getter is not None:
+            self._taken(self.getter, entry, ", which does not ack")
+        elif consumer is not None and consumer.no_ack:
+            self.recorder.changed()  # `delivered` tells of it
+        elif queue.deleted and self._cause not in {"", "ack"}:
+            text = f"{self._by}: gone with queue {queue.name!r}, which was deleted"
+            self._note(entry, "removed", text)
+        else:
+            self._note(entry, "acked", f"acked, and out of queue {queue.name!r}")
+
+    # -- dead letters
+
+    def _died(self, trail: Trail, queue: BaseQueue, message: Message, reason: str) -> DeadMessage:
+        wanted, vhost = queue.settings.dead_letter_exchange, queue.vhost.name
+        death = DeadMessage(
+            message,
+            self.recorder.now(),
+            vhost,
+            queue.name,
+            reason,
+            wanted=wanted,
+            number=self.recorder.changes,
+        )
+        trail.deaths.append(death)
+        return death
+
+    def _death_of(self, trail: Trail, queue: BaseQueue, message: Message) -> DeadMessage:
+        death = self._given_up.pop((queue, message), None)
+        # Without one a full queue dead-letters what it refuses.
+        return self._died(trail, queue, message, "maxlen") if death is None else death
+
+    def dead_lettered(
+        self, queue: BaseQueue, message: Message, letter: Message, to: Sequence[BaseQueue]
+    ) -> None:
+        """A message that was given up travels on as a dead letter."""
+        self._coming = letter
+        vhost = queue.vhost.name
+        trail = self.recorder.trail(message, vhost)
+        death = self._death_of(trail, queue, message)
+        death.letter, death.held = letter, to is HELD
+        names = [target.name for target in to]
+        death.cycle = tuple(name for name in names if is_cycle(name, letter.deaths))
+        death.to = tuple(name for name in names if name not in death.cycle)
+        made = self.recorder.trail(letter, vhost)
+        made.death = death
+        trail.letters.append(made)
+        text = (
+            f"dead-lettered to {exchange_name(letter.exchange)} with routing key "
+            f"{letter.routing_key!r}; {_to(letter, to, death.to, GONE)}"
+        )
+        if death.cycle:
+            text += f" ({queue_names(death.cycle)} had it already, and nobody rejected it since)"
+        self.recorder.add(made, "dead-lettered", text, queue.name)
+
+    def undeliverable(self, queue: BaseQueue, message: Message, exchange: str) -> None:
+        """The dead-letter exchange that a queue asks for is not there."""
+        vhost = queue.vhost.name
+        self._death_of(self.recorder.trail(message, vhost), queue, message)
+        text = f"gone: there is no dead-letter exchange {exchange!r}"
+        self.recorder.note(message, vhost, "gone", text, queue.name)
+
+
+def _without(name: str, names: tuple[str, ...]) -> tuple[str, ...]:
+    return tuple(each for each in names if each != name)
+
+
+def _to(message: Message, queues: Sequence[BaseQueue], names: Sequence[str], nowhere: str) -> str:
+    """Where a message goes now, in words."""
+    if queues is HELD:
+        return f"an exchange holds it for {milliseconds_in(message.headers[X_DELAY])} ms"
+    return f"goes to {queue_names(names) or nowhere}"
