@@ -9,29 +9,12 @@ import pytest
 
 from minibroker.wire.amqp.spec import QueueBind, QueueDeclare, QueueDeclareOk
 from minibroker_client.exceptions import ConnectionLost, NotFound
-from minibroker_client.resilience.recovery import recovered, run
+from minibroker_client.resilience.recovery import restore, run
 from minibroker_client.resilience.topology import Topology
 
 
 def test_without_channels_or_declarations_there_is_nothing_to_do() -> None:
-    run(recovered(Topology(), None, []))
-
-
-def test_a_driver_hands_results_and_errors_to_the_steps() -> None:
-    seen: list[Any] = []
-
-    def steps() -> Any:
-        seen.append((yield int, ("5",), {}))
-        try:
-            yield int, ("x",), {}
-        except ValueError as error:
-            seen.append(str(error))
-        seen.append((yield dict, (), {"a": 1}))
-
-    run(steps())
-    assert seen[0] == 5
-    assert "invalid literal" in seen[1]
-    assert seen[2] == {"a": 1}
+    run(restore(Topology(), None, []))
 
 
 def test_an_error_that_the_steps_do_not_expect_ends_it() -> None:
@@ -43,7 +26,7 @@ def test_an_error_that_the_steps_do_not_expect_ends_it() -> None:
 
     raw = SimpleNamespace(call=lost, close=lambda: None)
     with pytest.raises(ConnectionLost):
-        run(recovered(topology, SimpleNamespace(channel=lambda _: raw), []))
+        run(restore(topology, SimpleNamespace(channel=lambda _: raw), []))
 
 
 def test_a_binding_that_is_refused_does_not_keep_the_next_from_coming() -> None:
@@ -62,6 +45,6 @@ def test_a_binding_that_is_refused_does_not_keep_the_next_from_coming() -> None:
         opened.append(1)
         return SimpleNamespace(call=call, close=lambda: None)
 
-    run(recovered(topology, SimpleNamespace(channel=channel), []))
+    run(restore(topology, SimpleNamespace(channel=channel), []))
     assert bound == ["there"]
     assert len(opened) == 2

@@ -23,7 +23,7 @@ from ..exceptions import (
 )
 from ..message import returned_error
 from ..protocol.fields import content
-from ..resilience.recovery import given_back, left, nothing, reopened, rolled_back
+from ..resilience.recovery import give_back, left, nothing, reopened, resolve, rolled_back
 from ..transport.base import Listener
 from ..transport.properties import table_of
 from .handling import ConsumerCallback
@@ -32,7 +32,6 @@ from .producer import Exchange
 from .queue import Queue
 from .resting import ConsumersWithoutQueue, PausedConsumers
 from .returns import Returns
-from .waiting import drive, resolve
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable
@@ -169,7 +168,7 @@ class Channel:
 
     async def _reopen(self) -> None:
         self.connection.channels.add(self)
-        await drive(reopened(self, self.connection.shell))
+        await reopened(self, self.connection.shell)
         self.opened()
 
     def _comes_back(self, raw: TransportChannel, error: Exception) -> bool:
@@ -437,7 +436,7 @@ class Channel:
 
         async def undo(given: str) -> None:
             last = receive if no_ack else None
-            await drive(left(self.raw, given, last, no_ack, lambda: [*held(), *unwanted]))
+            await left(self.raw, given, last, no_ack, lambda: [*held(), *unwanted])
 
         def ask(raw: Any) -> Any:
             return raw.consume(
@@ -489,7 +488,7 @@ class Channel:
         if not (hand_over or no_ack):
             callback = None
         ended = partial(self._ended, tag)
-        leaving = drive(left(self.raw, tag, callback, no_ack, held, ended))
+        leaving = left(self.raw, tag, callback, no_ack, held, ended)
         back = await self.connection.undoing.finish(leaving)
         if self.transactional:
             self.given_back += back
@@ -523,7 +522,7 @@ class Channel:
 
     async def _not_got(self, fetched: Fetched | None) -> None:
         if fetched is not None:
-            await drive(given_back(self.raw, [fetched.delivery]))
+            await give_back(self.raw, [fetched.delivery])
 
     def ack(self, tag: int, multiple: bool = False) -> None:
         """Settle a delivery; what a message calls. A thread without a loop may do so, too."""
@@ -579,7 +578,7 @@ class Channel:
     async def tx_rollback(self) -> None:
         """Forget what was held since the last commit."""
         await self.call(spec.TxRollback())
-        await drive(rolled_back(self.raw, self.given_back))
+        await rolled_back(self.raw, self.given_back)
 
     # -- the end
 

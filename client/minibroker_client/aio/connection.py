@@ -15,14 +15,14 @@ from minibroker.wire.amqp.spec import ConfirmSelect
 
 from ..exceptions import ConnectionLost
 from ..parameters import MASK, Parameters
-from ..resilience.recovery import recovered
+from ..resilience.recovery import resolve, restore
 from ..resilience.topology import Topology
 from ..serialization import prepare_accept_content
 from ..transport import get_transport
 from .channel import Channel
 from .producer import Producer
 from .reconnecting import RECOVERABLE, Reconnecting, Shell
-from .waiting import UndoTasks, drive, resolve
+from .waiting import UndoTasks
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
@@ -217,7 +217,7 @@ class Connection:
     async def restore(self) -> None:
         """Bring back what was declared, and the channels with their consumers."""
         lost = [each for each in self.channels if each.raw.lost]
-        await drive(recovered(self.topology, self.shell, lost))
+        await restore(self.topology, self.shell, lost)
         for each in lost:
             each.opened()
             if each not in self.channels:  # it was closed meanwhile

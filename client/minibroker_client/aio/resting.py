@@ -15,10 +15,9 @@ from typing import TYPE_CHECKING, Any
 from minibroker.wire.amqp.spec import QueueDeclare
 
 from ..exceptions import AMQPError, ChannelException
-from ..resilience.recovery import left, restarted
+from ..resilience.recovery import left, resolve, restart_consumer
 from ..transport.base import Listener
 from .reconnecting import waits
-from .waiting import drive, resolve
 
 if TYPE_CHECKING:
     from ..channel import Started
@@ -70,7 +69,7 @@ class ConsumersWithoutQueue:
         prefetch = channel.consumers[tag].prefetch
         channel.watched = False  # an error is for this consumer alone
         try:
-            if not await drive(restarted(channel, tag, channel.prefetch)):
+            if not await restart_consumer(channel, tag, channel.prefetch):
                 await channel.open_again()
             elif channel.prefetch is not None and prefetch not in {None, channel.prefetch}:
                 await resolve(raw.call(channel.prefetch))
@@ -115,7 +114,7 @@ class PausedConsumers:
         self.consumers[tag] = channel.consumers.pop(tag)
         # Its callback gets what is on its way.
         leaving = left(channel.raw, tag, started.callback, started.no_ack)
-        channel.connection.undoing.undo(drive(leaving))
+        channel.connection.undoing.undo(leaving)
         return True
 
     def _may(self, started: Started) -> bool:

@@ -122,26 +122,3 @@ class Answer:
             ) from None
         finally:
             self._asked(-1)
-
-
-async def resolve(value: Any) -> Any:
-    """The value, awaited if it has to be."""
-    return await value if isawaitable(value) else value
-
-
-async def drive(steps: Generator[Any, Any, T]) -> T:
-    """Take the steps of `recovery` and `leaving` in an event loop; what they return."""
-    result: Any = None
-    failed: Exception | None = None
-    while True:
-        try:
-            step = steps.send(result) if failed is None else steps.throw(failed)
-        except StopIteration as end:
-            returned: T = end.value
-            return returned
-        function, arguments, named = step
-        result, failed = None, None
-        try:
-            result = await resolve(function(*arguments, **named))
-        except Exception as error:  # noqa: BLE001 -- the steps decide what it means
-            failed = error

@@ -24,7 +24,7 @@ from ..options import checked_options
 from ..transport import get_transport
 from ..transport.kombu import KombuTransport
 from .buffering import AbsentConnection, Buffer
-from .recovery import recovered, run
+from .recovery import restore, run
 from .retry import retry_over_time
 from .topology import Topology
 
@@ -300,7 +300,7 @@ class Link:
         self.is_closed = False
         try:
             if lost or self.buffer is not None:
-                run(recovered(self.topology, link, lost))
+                run(restore(self.topology, link, lost))
             if self.buffer is not None:
                 self.buffer.connected()
         except BaseException:

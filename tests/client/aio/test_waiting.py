@@ -1,12 +1,12 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any
 
 import pytest
 
-from minibroker_client.aio.waiting import Answer, drive, resolve
+from minibroker_client.aio.waiting import Answer
 from minibroker_client.protocol.shell import Pending
+from minibroker_client.resilience.recovery import resolve
 
 
 def test_an_answer_is_awaited_or_there_already() -> None:
@@ -41,20 +41,3 @@ def test_who_stops_waiting_does_not_disturb_the_answer() -> None:
         assert pending.result() == 1
 
     asyncio.run(main())
-
-
-def test_steps_are_driven_with_results_and_errors() -> None:
-    seen: list[Any] = []
-
-    async def double(value: int) -> int:
-        return 2 * value
-
-    def steps() -> Any:
-        seen.append((yield double, (4,), {}))
-        try:
-            yield int, ("x",), {}
-        except ValueError:
-            seen.append("refused")
-
-    asyncio.run(drive(steps()))
-    assert seen == [8, "refused"]

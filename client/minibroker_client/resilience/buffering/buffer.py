@@ -35,7 +35,7 @@ from ...exceptions import (
 from ...message import copied
 from ...transport.background import background
 from ...transport.base import Listener
-from ..recovery import recovered, run
+from ..recovery import restore, run
 from ..retry import intervals
 from .kept import Kept, MemoryStore, Refusals, Refused
 from .spool import SpoolStore
@@ -536,7 +536,7 @@ class Buffer:
             return
         earlier = self.store.earlier
         if earlier is not None:
-            run(recovered(earlier, self._connection.link, ()))
+            run(restore(earlier, self._connection.link))
         try:
             self._resend()
         except self._connection.recoverable_connection_errors as error:
