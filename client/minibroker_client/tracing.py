@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Any
 from opentelemetry import propagate, trace
 from opentelemetry.trace import SpanKind
 
+from .aio.backlog import ConsumerCallback
 from .aio.channel import Channel as AsyncChannel
-from .aio.handling import ConsumerCallback
 from .aio.producer import Producer as AsyncProducer
 from .aio.queue import QueueIterator
 from .channel import Channel
@@ -109,7 +109,7 @@ def _publishing(method: Method, *args: Any, **options: Any) -> Iterator[Any]:
     """A span around a publish. Gives its arguments, with the context in the headers."""
     given = signature(method).bind(*args, **options)
     said = given.arguments
-    producer = getattr(said["self"], "_prepares", said["self"])
+    producer = getattr(said["self"], "_encoder", said["self"])
     exchange = said.get("exchange") or producer.exchange
     key = said.get("routing_key")
     key = producer.routing_key if key is None else key

@@ -15,22 +15,21 @@ Objects belong to the event loop in which they were made.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, cast
+from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
+from typing import Any, cast
 
 from minibroker.common.urls import split_urls
 
 from ..options import checked_options
 from ..parameters import Parameters, Password
+from ..transport import get_transport
+from ..transport.base import EmbeddedBroker
 from .channel import Channel
-from .connection import Connecting, Connection
+from .connection import Connection, PendingConnection
 from .message import IncomingMessage
 from .producer import Exchange, Producer
 from .queue import Queue, QueueIterator
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
-
-    from ..transport.base import EmbeddedBroker
 
 __all__ = [
     "Channel", "Connection", "Exchange", "IncomingMessage", "Producer", "Queue", "QueueIterator",
@@ -51,7 +50,7 @@ def connect(  # noqa: PLR0913 -- as minibroker_client.Connection
     recover: bool = False,
     accept: Iterable[str] | None = None,
     transport_options: Mapping[str, Any] | None = None,
-) -> Connecting:
+) -> PendingConnection:
     """A connection, to be awaited or entered: `async with aio.connect(url) as connection`.
 
     The arguments are those of `minibroker_client.Connection`; of several URLs (a list, or separated
@@ -72,4 +71,6 @@ def connect(  # noqa: PLR0913 -- as minibroker_client.Connection
         urls: Any = split_urls(hostname) if isinstance(hostname, str) else hostname
         places = [parameters.with_url(url) for url in urls]
     options = checked_options(transport_options, [each.transport for each in places])
-    return Connecting(places, options, recover, accept)
+    for each in places:
+        get_transport(each.transport)  # an unknown scheme fails now
+    return PendingConnection(partial(Connection, places, options, recover, accept))

@@ -6,6 +6,8 @@ The calls are those of `minibroker_client.Channel`.
 from __future__ import annotations
 
 import asyncio
+import logging
+from collections.abc import Callable, Coroutine, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self
 
@@ -15,6 +17,7 @@ from ..ahead import FEW
 from ..channel import Started
 from ..exceptions import (
     AMQPError,
+    ChannelException,
     MessageNacked,
     MessageReturned,
     PublisherBlocked,
@@ -23,26 +26,33 @@ from ..exceptions import (
 )
 from ..message import returned_error
 from ..protocol.fields import content
-from ..resilience.recovery import give_back, left, nothing, reopened, resolve, rolled_back
-from ..transport.base import Listener
+from ..resilience import recovery
+from ..resilience.recovery import nothing, resolve
+from ..resilience.retry import reconnect_intervals
+from ..transport.base import (
+    Arguments,
+    Declared,
+    Delivery,
+    Fetched,
+    Listener,
+    Returned,
+    TransportChannel,
+)
 from ..transport.properties import table_of
-from .handling import ConsumerCallback
+from .backlog import Backlog, ConsumerCallback
 from .message import IncomingMessage, SettledIncomingMessage
 from .producer import Exchange
-from .queue import Queue
-from .resting import ConsumersWithoutQueue, PausedConsumers
+from .queue import Queue, QueueIterator
 from .returns import Returns
+from .shells import Shell
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Iterable
-
-    from ..transport.base import Arguments, Declared, Delivery, Fetched, Returned, TransportChannel
     from .connection import Connection
-    from .reconnecting import Shell
 
+logger = logging.getLogger(__name__)
 ERRORS = (AMQPError, OSError)
-GONE = (RecoverableConnectionError, OSError)
-"""What a call raises that the connection was lost under."""
+LOST = (RecoverableConnectionError, OSError)
+"""What a call raises when the connection is lost, or cannot be made at present."""
 
 
 class Channel:
@@ -55,7 +65,7 @@ class Channel:
 
     raw: TransportChannel
     shell: Shell
-    """What carries its connection at present."""
+    """The connection's shell that `raw` was opened on."""
 
     def __init__(self, connection: Connection, confirm: bool) -> None:
         """Use `Connection.channel`."""
@@ -63,39 +73,55 @@ class Channel:
         self.confirming = confirm
         self.transactional = False
         self.prefetch: spec.BasicQos | None = None
-        self.consumers: dict[str, Started] = {}
-        self.missing = ConsumersWithoutQueue(self)
-        self.resting = PausedConsumers(self)
         self.on_return: Callable[[MessageReturned], object] | None = None
         """Told of a mandatory message that came back, instead of `publish` raising it."""
+        self.iterators: set[QueueIterator] = set()
+        self.consumers: dict[str, Started] = {}
+        self.paused: dict[str, Started] = {}
+        """Consumers that are cancelled at the broker until their backlogs have room again."""
+        self._missing: dict[str, Started] = {}
+        """Consumers whose queues were not there after a reconnect."""
+        self._awaiting_queues: asyncio.Task[None] | None = None
         self._on_cancel: dict[str, Callable[[str], object]] = {}
-        self._returns = Returns()
-        self._handling: dict[str, ConsumerCallback] = {}
-        """The callbacks of consumers, by their tags."""
-        self.alone = False
-        """Whether it is for one publish only, so that an error there is the error of that."""
-        self._left = False
-        """Whether the application has closed it."""
-        self.watched = False
-        """Whether those who wait for messages are to hear when an error closes it."""
-        self._opening: asyncio.Task[None] | None = None
-        self.given_back: list[int] = []
+        self._backlogs: dict[str, Backlog] = {}
+        """Those of consumers with callbacks, by their tags."""
+        self._given_back: list[int] = []
         """What the transaction holds of deliveries that nobody has seen."""
+        self._returns = Returns()
+        self._for_one_publish = False
+        """Whether it was opened for a single publish, so that any error on it is about that."""
+        self._closed_here = False
+        self._watched = False
+        """Whether its consumers are told when an error closes it: not while it is being opened."""
+        self._reopening: asyncio.Task[None] | None = None
+
+    async def open(self) -> None:
+        """Open it for the first time."""
+        await self.attach(self.connection.shell)
+        try:
+            if self.confirming:
+                await resolve(self.raw.call(spec.ConfirmSelect()))
+        except BaseException:
+            self.connection.undoing.undo(self.close())
+            raise
+        self.connection.channels.add(self)
+        self.opened()
 
     async def attach(self, shell: Shell) -> None:
-        """Open it on a connection: the first one, or a new one after a loss."""
-        listener = Listener(self._came_back, self.on_cancelled, closed=self.ended)
-        raw = await self.connection.undoing.claim(shell.channel(listener), _unwanted)
+        """Open a transport's channel for it: the first one, or a new one after a loss."""
+        listener = Listener(self._on_returned, self._on_cancelled, closed=self.ended)
+        raw = await self.connection.undoing.claim(shell.channel(listener), _close)
         old: TransportChannel | None = getattr(self, "raw", None)
         if old is not None:
             await resolve(raw.go_on_from(old))
         self.raw, self.shell = raw, shell
-        self.watched = False
+        self._watched = False
 
     def opened(self) -> None:
-        """All is there again after `attach`, or for the first time."""
-        self.watched = True
-        self.missing.look()
+        """Its modes and consumers are in place after `attach`."""
+        self._watched = True
+        if self._missing and (self._awaiting_queues is None or self._awaiting_queues.done()):
+            self._awaiting_queues = self.connection.loop.create_task(self._await_queues())
         if self.raw.closed and not self.raw.lost:
             self.ended(RecoverableConnectionError("the channel is closed"))
 
@@ -107,9 +133,7 @@ class Channel:
     # -- calling
 
     async def call(self, method: spec.MethodRecord) -> Any:
-        """Do what a record of AMQP's asks for; that of its answer. What it declares comes back
-        after a reconnect.
-        """
+        """Send a method and return its answer. What it declares comes back after a reconnect."""
         answer = await self._ask(lambda raw: raw.call(method))
         self.connection.topology.note(method, answer)
         return answer
@@ -119,7 +143,7 @@ class Channel:
         ask: Callable[[Any], Any],
         undo: Callable[[Any], Coroutine[Any, Any, object]] | None = None,
     ) -> Any:
-        """Call it, again when the connection was lost meanwhile and is back.
+        """Call `ask` with the transport's channel, and again after each reconnect.
 
         If this is cancelled `undo` gets the answer when it comes.
         """
@@ -150,33 +174,38 @@ class Channel:
         connection.check_loop()
         if connection.undoing.tasks:
             await connection.undoing.finished()
-        while self.raw.closed and connection.recovers and not self._left:
+        while self.raw.closed and connection.recovers and not self._closed_here:
             await connection.available()
             if self.raw.closed:
-                await self.open_again()
+                await self._open_again()
         return self.raw
 
-    async def open_again(self) -> None:
+    async def _open_again(self) -> None:
         """Open it on the connection, after an error has closed it."""
-        if self._opening is None or self._opening.done():
-            self._opening = self.connection.undoing.start(self._reopen())
+        if self._reopening is None or self._reopening.done():
+            self._reopening = self.connection.undoing.start(self._reopen())
         try:
-            await self.connection.undoing.end_of(self._opening)
-        except GONE:
+            await self.connection.undoing.end_of(self._reopening)
+        except LOST:
             if not self.connection.shell.closed:
                 raise
 
     async def _reopen(self) -> None:
         self.connection.channels.add(self)
-        await reopened(self, self.connection.shell)
+        await recovery.reopened(self, self.connection.shell)
         self.opened()
 
     def _comes_back(self, raw: TransportChannel, error: Exception) -> bool:
         """Whether a call failed because the connection was lost, and that is made again."""
-        return self.connection.recovers and raw.lost and not self._left and isinstance(error, GONE)
+        return (
+            self.connection.recovers
+            and raw.lost
+            and not self._closed_here
+            and isinstance(error, LOST)
+        )
 
     def _failed(self, raw: TransportChannel, error: Exception) -> None:
-        """A call failed: if that has closed the channel, who waits for messages hears why."""
+        """A call failed: if that has closed the channel, its consumers are told why."""
         if raw is self.raw and raw.closed and not raw.lost:
             self.ended(error)
 
@@ -298,25 +327,25 @@ class Channel:
                 self._failed(raw, error)
                 if self._comes_back(raw, error):
                     continue
-                if not self._is_others(raw, error):
+                if not self._may_be_others_fault(raw, error):
                     raise
             else:
                 return
             async with connection.apart, await connection.channel() as channel:
-                channel.alone = True
+                channel._for_one_publish = True
                 channel.on_return = self.on_return
                 await channel.publish(exchange, routing_key, body, values, mandatory, timeout)
             return
 
-    def _is_others(self, raw: Any, error: Exception) -> bool:
+    def _may_be_others_fault(self, raw: Any, error: Exception) -> bool:
         """Whether a publish may have failed for what another call on the channel did.
 
-        What the broker has closed a channel for, it says to the channel: who alone published is
-        meant. Where several did, each finds out on a channel of its own.
+        The broker does not say which publish it closed a channel for. If there were several, each
+        is tried again on a channel of its own.
         """
         if not (self.connection.recovers and self.confirming and raw.closed):
             return False
-        if self.alone or self._left:
+        if self._for_one_publish or self._closed_here:
             return False
         return raw.unconfirmed > 1 or getattr(error, "method", "") != "basic.publish"
 
@@ -364,7 +393,7 @@ class Channel:
                 number,
             )
 
-    def _came_back(self, returned: Returned) -> None:
+    def _on_returned(self, returned: Returned) -> None:
         error = returned_error(returned)
         if self.on_return is not None:
             self.on_return(error)
@@ -396,13 +425,18 @@ class Channel:
         """
         if not callable(callback):
             raise TypeError(f"the callback is {callback!r}, which cannot be called")
-        handling = ConsumerCallback(callback, limit, self)
-        given = await self.start(
-            queue, handling, tag, no_ack, exclusive, arguments, on_cancel, handling.waiting.unseen
+        backlog = self.new_backlog()
+        handler = ConsumerCallback(callback, limit, backlog)
+        tag = await self.start(
+            queue, handler, tag, no_ack, exclusive, arguments, on_cancel, backlog
         )
-        self._handling[given] = handling
-        handling.waiting.tag = given
-        return given
+        self._backlogs[tag] = backlog
+        return tag
+
+    def new_backlog(self) -> Backlog:
+        """A backlog for a consumer of this channel, under the connection's flow control."""
+        connection = self.connection
+        return Backlog(partial(connection.is_full, self), partial(connection.has_room, self))
 
     async def start(  # noqa: PLR0913 -- as consume
         self,
@@ -413,16 +447,16 @@ class Channel:
         exclusive: bool,
         arguments: Arguments,
         on_cancel: Callable[[str], object] | None,
-        held: Callable[[], Iterable[Delivery]],
+        backlog: Backlog,
         few: bool = False,
     ) -> str:
-        """`consume` for a callback that keeps messages for later: `held` returns them then.
+        """Start a consumer whose callback may put messages into a backlog, and return its tag.
 
-        It is called if this is cancelled, and they go back with the others. With `few` only some
-        come ahead where the channel has no prefetch limit.
+        If this is cancelled they go back to the queue with the others. With `few` only a few
+        messages come ahead where the channel has no prefetch limit.
         """
-        prefetch = self.prefetch
-        few = few and prefetch is None and not (no_ack or self.shell.at_once)
+        few = few and self.prefetch is None and not (no_ack or self.shell.at_once)
+        prefetch = spec.BasicQos(0, FEW, False) if few else self.prefetch
         build = SettledIncomingMessage if no_ack else IncomingMessage
         accept = self.connection.accept
         wanted = True
@@ -436,7 +470,9 @@ class Channel:
 
         async def undo(given: str) -> None:
             last = receive if no_ack else None
-            await left(self.raw, given, last, no_ack, lambda: [*held(), *unwanted])
+            await recovery.left(
+                self.raw, given, last, no_ack, lambda: [*backlog.take_unacked(), *unwanted]
+            )
 
         def ask(raw: Any) -> Any:
             return raw.consume(
@@ -444,13 +480,11 @@ class Channel:
             )
 
         async def ask_for_few(raw: Any) -> Any:
-            await resolve(raw.call(spec.BasicQos(0, FEW, False)))
+            await resolve(raw.call(prefetch))
             started = await resolve(ask(raw))
             await resolve(raw.call(spec.BasicQos(0, 0, False)))
             return started
 
-        if few:
-            prefetch = spec.BasicQos(0, FEW, False)
         try:
             given: str = await self._ask(ask_for_few if few else ask, undo)
         except asyncio.CancelledError:
@@ -458,6 +492,7 @@ class Channel:
             raise
         self.consumers[given] = Started(queue, receive, no_ack, exclusive, arguments, prefetch)
         self.connection.weigh()
+        backlog.tag = given
         if on_cancel is not None:
             self._on_cancel[given] = on_cancel
         return given
@@ -468,9 +503,8 @@ class Channel:
         Its callback gets what came before the broker answered; if it raises, the rest is back in
         its queue when this returns.
         """
-        handling = self._handling.pop(tag, None)
-        held = nothing if handling is None else handling.waiting.unseen
-        await self.leave(tag, held, hand_over=True)
+        backlog = self._backlogs.pop(tag, None)
+        await self.leave(tag, nothing if backlog is None else backlog.take_unacked, hand_over=True)
 
     async def leave(
         self,
@@ -481,25 +515,32 @@ class Channel:
     ) -> None:
         """Stop a consumer. What came for it is back in its queue, in order, when this returns.
 
-        As that of the synchronous channel; it goes on to its end if it is cancelled.
+        As `leave` of the blocking channel; it goes on to its end if it is cancelled.
         """
         started = self.consumers.get(tag)
         callback, no_ack = (None, False) if started is None else (started.callback, started.no_ack)
         if not (hand_over or no_ack):
             callback = None
-        ended = partial(self._ended, tag)
-        leaving = left(self.raw, tag, callback, no_ack, held, ended)
+        leaving = recovery.left(self.raw, tag, callback, no_ack, held, partial(self._forget, tag))
         back = await self.connection.undoing.finish(leaving)
         if self.transactional:
-            self.given_back += back
+            self._given_back += back
 
-    def _ended(self, tag: str) -> None:
+    def _forget(self, tag: str) -> None:
         """A consumer was cancelled from here, or ended with its connection."""
         self._on_cancel.pop(tag, None)
-        places = self.consumers, self.missing.consumers, self.resting.consumers
-        started = next((found for each in places if (found := each.pop(tag, None))), None)
+        for consumers in (self.consumers, self._missing, self.paused):
+            if tag in consumers:
+                self.connection.topology.consumer_left(consumers.pop(tag).queue)
+
+    def _on_cancelled(self, tag: str) -> None:
+        """The broker ended a consumer."""
+        started = self.consumers.pop(tag, None)
         if started is not None:
-            self.connection.topology.consumer_left(started.queue)
+            self.connection.topology.forget_queue(started.queue)
+        callback = self._on_cancel.pop(tag, None)
+        if callback is not None:
+            callback(tag)
 
     async def get(
         self, queue: str, no_ack: bool = False
@@ -510,7 +551,9 @@ class Channel:
         """
         # Without acks the broker would forget what a cancelled call does not return.
         acks = no_ack and not self.transactional
-        fetched = await self._ask(lambda raw: raw.get(queue, no_ack and not acks), self._not_got)
+        fetched = await self._ask(
+            lambda raw: raw.get(queue, no_ack and not acks), self._give_back_fetched
+        )
         if fetched is None:
             return None
         if acks:
@@ -520,9 +563,9 @@ class Channel:
         message.left = fetched.message_count
         return message
 
-    async def _not_got(self, fetched: Fetched | None) -> None:
+    async def _give_back_fetched(self, fetched: Fetched | None) -> None:
         if fetched is not None:
-            await give_back(self.raw, [fetched.delivery])
+            await recovery.give_back(self.raw, [fetched.delivery])
 
     def ack(self, tag: int, multiple: bool = False) -> None:
         """Settle a delivery; what a message calls. A thread without a loop may do so, too."""
@@ -573,12 +616,82 @@ class Channel:
     async def tx_commit(self) -> None:
         """Publish and settle what was held since the last commit."""
         await self.call(spec.TxCommit())
-        self.given_back.clear()
+        self._given_back.clear()
 
     async def tx_rollback(self) -> None:
         """Forget what was held since the last commit."""
         await self.call(spec.TxRollback())
-        await rolled_back(self.raw, self.given_back)
+        await recovery.rolled_back(self.raw, self._given_back)
+
+    # -- consumers that get nothing for a while
+
+    def pause(self, tag: str) -> bool:
+        """Cancel a consumer at the broker until `resume`; it keeps what came. Whether it may be."""
+        started = self.consumers.get(tag)
+        if started is None or started.exclusive:
+            return False
+        if _notices_a_pause(self.connection.topology.queues.get(started.queue)):
+            return False
+        self.paused[tag] = self.consumers.pop(tag)
+        # Its callback gets what is on its way.
+        self.connection.undoing.undo(recovery.left(self.raw, tag, started.callback, started.no_ack))
+        return True
+
+    def resume(self, tag: str) -> None:
+        """Start a consumer again, if it is paused."""
+        if tag in self.paused:
+            self.connection.undoing.undo(self._resume(tag))
+
+    async def _resume(self, tag: str) -> None:
+        there = await self._succeeds(spec.QueueDeclare(self.paused[tag].queue, passive=True))
+        if tag not in self.paused:  # it was stopped, or lost, meanwhile
+            return
+        self.consumers[tag] = self.paused.pop(tag)
+        if there:
+            await self._restart(tag)
+        else:
+            self._on_cancelled(tag)
+
+    def missed(self, tag: str) -> None:
+        """A consumer could not be started again: it waits for its queue."""
+        self._missing[tag] = self.consumers.pop(tag)
+
+    async def _await_queues(self) -> None:
+        """Look for missing queues, as often as for a broker that is away."""
+        pauses = reconnect_intervals(self.connection.options)
+        try:
+            while self._missing:
+                await asyncio.sleep(next(pauses))
+                for tag, started in list(self._missing.items()):
+                    declarations = self.connection.topology.declarations_of(started.queue)
+                    if await self._succeeds(*declarations) and tag in self._missing:
+                        self.consumers[tag] = self._missing.pop(tag)
+                        await self._restart(tag)
+        except ERRORS as error:  # a lost connection comes back with them
+            logger.warning("consumers of %s wait: %s", self, error)
+
+    async def _succeeds(self, *methods: spec.MethodRecord) -> bool:
+        """Whether the broker takes these methods. They get a channel that an error may close."""
+        raw: Any = await resolve(self.connection.shell.channel(Listener()))
+        try:
+            for method in methods:
+                await resolve(raw.call(method))
+        except ChannelException:
+            return False
+        finally:
+            await _close(raw)
+        return True
+
+    async def _restart(self, tag: str) -> None:
+        raw, prefetch = self.raw, self.consumers[tag].prefetch
+        self._watched = False  # an error is for this consumer alone
+        try:
+            if not await recovery.restart_consumer(self, tag, self.prefetch):
+                await self._open_again()
+            elif self.prefetch is not None and prefetch not in {None, self.prefetch}:
+                await resolve(raw.call(self.prefetch))
+        finally:
+            self.opened()
 
     # -- the end
 
@@ -588,48 +701,40 @@ class Channel:
         It goes on to its end if it is cancelled.
         """
         self.connection.check_loop()
-        self._left = True
+        self._closed_here = True
         self.ended(RecoverableConnectionError("the channel is closed"))
-        await self.connection.undoing.finish(_unwanted(self.raw))
+        await self.connection.undoing.finish(_close(self.raw))
 
     def interrupted(self) -> None:
-        """Its connection or itself has ended: what callbacks have not seen comes again."""
-        self.consumers.update(self.missing.stop())
-        self.consumers.update(self.resting.stop())
-        for each in self._handling.values():
-            each.waiting.unseen()
+        """It has ended, or its connection has: consumers that wait are restored with the others."""
+        if self._awaiting_queues is not None:
+            self._awaiting_queues.cancel()
+            self._awaiting_queues = None
+        self.consumers |= self._missing | self.paused
+        self._missing, self.paused = {}, {}
+        for backlog in self._backlogs.values():
+            backlog.take_unacked()  # the broker delivers them again
 
     def ended(self, error: Exception) -> bool:
-        """It is closed: who waits for messages is told why. Returns whether there is anybody."""
-        if not self.watched:
+        """It is closed: tell its consumers why. Returns whether anybody deals with the error."""
+        if not self._watched:
             return True
-        self.watched = False
-        connection = self.connection
-        connection.channels.discard(self)
+        self._watched = False
+        self.connection.channels.discard(self)
         self.interrupted()
         self.consumers.clear()
-        self._handling.clear()
-        told, self._on_cancel = self._on_cancel, {}
-        for tag, callback in told.items():
-            connection.loop.call_soon(callback, tag)
+        self._backlogs.clear()
+        callbacks, self._on_cancel = self._on_cancel, {}
+        for tag, callback in callbacks.items():
+            self.connection.loop.call_soon(callback, tag)
+        self.tell_iterators(error)
+        return bool(callbacks)
+
+    def tell_iterators(self, error: Exception | None) -> None:
+        """Tell its iterators of a loss; with an error it is for good."""
         # A copy: an iterator that the garbage collector finds leaves the set at any moment.
-        for each in list(connection.iterators):
-            if each.channel is self:
-                each.lost(error)
-        return bool(told)
-
-    def on_cancelled(self, tag: str) -> None:
-        """The broker ended a consumer."""
-        started = self.consumers.pop(tag, None)
-        if started is not None:
-            self.connection.topology.forget_queue(started.queue)
-        callback = self._on_cancel.pop(tag, None)
-        if callback is not None:
-            callback(tag)
-
-    def missed(self, tag: str) -> None:
-        """The queue of a consumer is not there after a reconnect: it waits for it."""
-        self.missing.consumers[tag] = self.consumers.pop(tag)
+        for each in list(self.iterators):
+            each.lost(error)
 
     async def __aenter__(self) -> Self:
         return self
@@ -638,6 +743,15 @@ class Channel:
         await self.close()
 
 
-async def _unwanted(raw: Any) -> None:
-    """A channel is to be closed."""
+async def _close(raw: Any) -> None:
     await resolve(raw.close())
+
+
+def _notices_a_pause(queue: spec.QueueDeclare | None) -> bool:
+    """Whether a queue may be deleted, go to another consumer, or lose the consumer's place in it.
+
+    That is not known of a queue that was not declared here.
+    """
+    if queue is None or queue.auto_delete or queue.arguments.get("x-queue-type") == "stream":
+        return True
+    return any(queue.arguments.get(name) for name in ("x-single-active-consumer", "x-expires"))

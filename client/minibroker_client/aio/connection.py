@@ -1,37 +1,30 @@
-"""A connection as the user of an event loop holds it: opens channels, and knows who waits on them.
-
-How it is made, and made again, is for `reconnecting`.
-"""
+"""A connection for an event loop: it opens channels, and reconnects after a loss if asked to."""
 
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
-from collections.abc import Coroutine
+from collections import deque
+from collections.abc import Callable, Coroutine, Generator
+from functools import cached_property
 from itertools import count
-from typing import TYPE_CHECKING, Any, Self
-
-from minibroker.wire.amqp.spec import ConfirmSelect
+from typing import Any, Self
 
 from ..exceptions import ConnectionLost
 from ..parameters import MASK, Parameters
-from ..resilience.recovery import resolve, restore
+from ..resilience.recovery import restore
+from ..resilience.retry import reconnect_intervals
 from ..resilience.topology import Topology
 from ..serialization import prepare_accept_content
-from ..transport import get_transport
-from .channel import Channel
+from .backlog import Backlog
+from .channel import LOST, Channel
 from .producer import Producer
-from .reconnecting import RECOVERABLE, Reconnecting, Shell
-from .waiting import UndoTasks
+from .shells import Shell, open_shell
+from .undo import UndoTasks
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Generator
-
-    from .handling import Backlog
-    from .queue import QueueIterator
-
-
-ELSEWHERE = (
+logger = logging.getLogger(__name__)
+WRONG_LOOP = (
     "this connection belongs to another event loop: make one here, or call "
     "asyncio.run_coroutine_threadsafe(…, connection.loop)"
 )
@@ -40,10 +33,12 @@ ELSEWHERE = (
 class Connection:
     """An open connection, of one event loop. Made by `aio.connect`."""
 
+    shell: Shell
+    """The connection to the broker; a new one after each reconnect."""
+
     def __init__(
         self, urls: list[Parameters], options: dict[str, Any], recover: bool, accept: Any
     ) -> None:
-        """Use `aio.connect`."""
         self.loop = asyncio.get_running_loop()
         """The event loop that it belongs to."""
         self.recovers = recover
@@ -53,38 +48,32 @@ class Connection:
         self.topology = Topology()
         self.channels: set[Channel] = set()
         """Those that are open, or come back when the connection does."""
-        self.iterators: set[QueueIterator] = set()
-        self._full: set[Backlog] = set()
-        """Of consumers that have enough messages for now, and get more."""
-        self._held = False
         self.undoing = UndoTasks()
         self.apart = asyncio.Lock()
         """Held by a publish that is tried again on a channel of its own."""
-        self._line = Reconnecting(urls, options, recover, self)
-        self._end: asyncio.Task[None] | None = None
+        self._urls = deque(urls)
+        """The first is the one in use."""
+        self._full: dict[Backlog, Channel] = {}
+        """The backlogs that are full and still get messages."""
+        self._held = False
+        """Whether reading has stopped because of them."""
+        self._reconnecting: asyncio.Task[None] | None = None
+        self._failure: Exception | None = None
+        """Why reconnecting was given up."""
+        self._closed_here = False
+        self._closing: asyncio.Task[None] | None = None
         self._ids = count(1)
         self._prefix = os.urandom(8).hex()
         self._process = os.getpid()
 
-    async def open(self) -> None:
-        """Connect to the first URL that answers. Raises the last one's error."""
-        await self._line.open()
-
-    @property
-    def shell(self) -> Shell:
-        """What carries it at present."""
-        return self._line.shell
-
     def as_uri(self, mask: str = MASK) -> str:
         """The URL in use, its password masked."""
-        return self._line.as_uri(mask)
+        return self._urls[0].as_uri(mask=mask)
 
     @property
     def connected(self) -> bool:
         """Whether it is open at present."""
         return not self.shell.closed
-
-    # -- channels
 
     async def channel(self, confirm: bool = True) -> Channel:
         """Open a channel; with `confirm`, `publish` returns when the broker has the message."""
@@ -92,24 +81,11 @@ class Connection:
             await self.available()
             channel = Channel(self, confirm)
             try:
-                await self._open(channel)
-            except RECOVERABLE:
+                await channel.open()
+                return channel
+            except LOST:
                 if not (self.recovers and self.shell.closed):
                     raise
-            else:
-                self.channels.add(channel)
-                channel.opened()
-                return channel
-
-    async def _open(self, channel: Channel) -> None:
-        await channel.attach(self.shell)
-        raw: Any = channel.raw
-        try:
-            if channel.confirming:
-                await resolve(raw.call(ConfirmSelect()))
-        except BaseException:
-            self.undoing.undo(channel.close())
-            raise
 
     async def producer(
         self,
@@ -121,70 +97,152 @@ class Connection:
         """A `Producer` on a new channel; arguments as there."""
         return Producer(await self.channel(), exchange, routing_key, serializer, compression)
 
+    def new_id(self) -> str:
+        """A `message_id` for a message that may be published twice."""
+        return f"{self._prefix}-{next(self._ids)}"
+
+    # -- connecting, and reconnecting
+
+    async def open(self) -> Self:
+        """Connect to the first URL that answers. Raises the last one's error."""
+        for _ in range(len(self._urls) - 1):
+            try:
+                await self._connect()
+                return self
+            except LOST:
+                self._urls.rotate(-1)
+        await self._connect()
+        return self
+
+    async def _connect(self) -> None:
+        address = self._urls[0].address(self.options)
+        self.shell = await open_shell(address, self._dispatch, self._on_lost)
+
     async def available(self) -> None:
-        """Wait until a lost connection is open again, if it comes back by itself."""
+        """With `recover`, wait until a lost connection is back. Raises what ended the attempts."""
         self.check_loop()
-        if self.recovers and (self._line.away or self._line.closing or self.shell.closed):
-            await self._line.recovered()
+        if not self.recovers:
+            return
+        while self._reconnecting is not None and not self._closed_here:
+            await asyncio.wait([self._reconnecting])
+        if self._closed_here:
+            raise ConnectionLost("the connection is closed")
+        if self._failure is not None:
+            raise self._failure
+
+    def _on_lost(self) -> None:
+        """The shell has ended, from either side."""
+        if self._closed_here or not self.recovers:
+            text = f"the connection {'is closed' if self._closed_here else 'was lost'}"
+            self._interrupt(self.shell.reason or ConnectionLost(text))
+            return
+        self._interrupt(None)
+        if self._reconnecting is None:
+            logger.warning("the connection to %s was lost, making it again", self.as_uri())
+            self._reconnecting = self.loop.create_task(self._reconnect())
+
+    def _interrupt(self, error: Exception | None) -> None:
+        """Tell all who consume of a loss; with an error it is for good."""
+        for channel in self.channels:
+            channel.interrupted()
+        for channel in self.channels:
+            channel.tell_iterators(error)
+
+    async def _reconnect(self) -> None:
+        pauses, retries = reconnect_intervals(self.options), self.options.get("max_retries")
+        for attempt in count(1):
+            failure = await self._reconnect_once()
+            if failure is None:
+                break
+            if retries is not None and attempt > retries:
+                self._failure = failure
+                self._interrupt(failure)
+                break
+            self._urls.rotate(-1)
+            await asyncio.sleep(next(pauses))
+        self._reconnecting = None
+
+    async def _reconnect_once(self) -> Exception | None:
+        """Connect, and restore declarations, channels and consumers. Returns why that failed."""
+        try:
+            await self._connect()
+            lost = [each for each in self.channels if each.raw.lost]
+            await restore(self.topology, self.shell, lost)
+            for each in lost:
+                each.opened()
+                if each not in self.channels:  # it was closed meanwhile
+                    await each.close()
+        except Exception as error:  # noqa: BLE001 -- a login may be refused, and taken a moment later
+            logger.warning("the connection to %s did not come back: %s", self.as_uri(), error)
+            if not self.shell.closed:
+                await self.shell.close()
+            return error
+        return ConnectionLost("the connection was lost again") if self.shell.closed else None
+
+    # -- calls from other loops, threads and processes
 
     def check_loop(self) -> None:
-        """`RuntimeError` where it is not the connection's event loop that runs."""
+        """Raise `RuntimeError` unless this is the connection's event loop."""
         if asyncio._get_running_loop() is self.loop:
             return
         if os.getpid() == self._process:
-            raise RuntimeError(ELSEWHERE)
+            raise RuntimeError(WRONG_LOOP)
         if not self.shell.at_once:  # a broker in the process says itself where it is
-            raise self._parents()
+            raise self._forked_error()
 
-    def _parents(self) -> ConnectionLost:
+    def hand_over(self, call: Callable[..., None], *args: Any) -> None:
+        """Have the connection's loop settle a message for a thread that has no loop."""
+        if os.getpid() != self._process:
+            raise self._forked_error()
+        if asyncio._get_running_loop() is not None:
+            raise RuntimeError(WRONG_LOOP)
+        if self.loop.is_closed():
+            raise RuntimeError("the event loop of this connection has ended")
+        self.loop.call_soon_threadsafe(call, *args)
+
+    def _forked_error(self) -> ConnectionLost:
         return ConnectionLost(
             f"the connection is that of the parent process {self._process}: a forked child makes "
             "its own"
         )
 
-    def hand_over(self, call: Callable[..., None], *args: Any) -> None:
-        """A thread without an event loop settles a message: that of the connection does it."""
-        if os.getpid() != self._process:
-            raise self._parents()
-        if asyncio._get_running_loop() is not None:
-            raise RuntimeError(ELSEWHERE)
-        if self.loop.is_closed():
-            raise RuntimeError("the event loop of this connection has ended")
-        self.loop.call_soon_threadsafe(call, *args)
+    # -- flow control
 
-    def new_id(self) -> str:
-        """A `message_id` for what may be published twice."""
-        return f"{self._prefix}-{next(self._ids)}"
-
-    def is_full(self, backlog: Backlog) -> None:
+    def is_full(self, channel: Channel, backlog: Backlog) -> None:
         """A consumer has enough messages for now."""
-        if backlog.tag not in backlog.channel.resting.consumers:
-            self._full.add(backlog)
+        if backlog.tag not in channel.paused:
+            self._full[backlog] = channel
             self.weigh()
 
-    def has_room(self, backlog: Backlog) -> None:
-        """A consumer wants more messages, or none any more."""
-        backlog.channel.resting.end(backlog.tag)
-        if backlog in self._full:
-            self._full.discard(backlog)
+    def has_room(self, channel: Channel, backlog: Backlog) -> None:
+        """A consumer wants more messages, or has ended."""
+        channel.resume(backlog.tag)
+        if self._full.pop(backlog, None) is not None:
             self.weigh()
 
     def weigh(self) -> None:
-        """Read nothing while all who consume have enough; while others have not, those rest."""
+        """Stop reading while all consumers are full. While some are not, pause the full ones.
+
+        All messages come over one connection, so those for a full consumer without a prefetch limit
+        would pile up here as long as it is read for the others.
+        """
         if not (self._full or self._held):
             return
         consumers = sum(len(each.consumers) for each in self.channels)
         if consumers > len(self._full):
-            self._full -= {each for each in self._full if each.channel.resting.begin(each.tag)}
+            for backlog, channel in list(self._full.items()):
+                if channel.pause(backlog.tag):
+                    del self._full[backlog]
         self._held = 0 < consumers <= len(self._full) or any(each.overflows for each in self._full)
         self.shell.hold(self._held)
 
     # -- events
 
-    def dispatch(self) -> None:
-        """Deal with all that came. An error of a callback goes to the loop's exception handler.
+    def _dispatch(self) -> None:
+        """Handle all events that have arrived.
 
-        That which closed a channel goes to those who iterate there, if there are any.
+        An error that closed a channel goes to its consumers. Any other, or one that nobody there
+        listens for, goes to the loop's exception handler.
         """
         shell = self.shell
         while True:
@@ -192,36 +250,12 @@ class Connection:
                 if not shell.dispatch():
                     return
             except Exception as error:  # noqa: BLE001 -- one callback must not stop the others
-                if not self._ended_by(error):
-                    self.tell(error)
-
-    def _ended_by(self, error: Exception) -> bool:
-        """Whether an error has closed a channel, and somebody there was told."""
-        ended = [each for each in self.channels if each.closed and not each.raw.lost]
-        return sum(each.ended(error) for each in ended) > 0
-
-    @staticmethod
-    def tell(error: BaseException) -> None:
-        """Report an error that nobody waits for."""
-        asyncio.get_running_loop().call_exception_handler({
-            "message": "an event of the connection", "exception": error,
-        })  # fmt: skip
-
-    def lost(self, error: Exception, final: bool) -> None:
-        """The connection has ended, from either side."""
-        for channel in self.channels:
-            channel.interrupted()
-        for each in list(self.iterators):
-            each.lost(error if final else None)
-
-    async def restore(self) -> None:
-        """Bring back what was declared, and the channels with their consumers."""
-        lost = [each for each in self.channels if each.raw.lost]
-        await restore(self.topology, self.shell, lost)
-        for each in lost:
-            each.opened()
-            if each not in self.channels:  # it was closed meanwhile
-                await each.close()
+                closed = [each for each in self.channels if each.closed and not each.raw.lost]
+                told = [each.ended(error) for each in closed]
+                if not any(told):
+                    self.loop.call_exception_handler({
+                        "message": "an event of the connection", "exception": error,
+                    })  # fmt: skip
 
     # -- the end
 
@@ -231,10 +265,16 @@ class Connection:
         It goes on to its end if it is cancelled.
         """
         self.check_loop()
-        self._line.closing = True
-        if self._end is None:
-            self._end = self.undoing.start(self._line.close())
-        await self.undoing.end_of(self._end)
+        self._closed_here = True
+        if self._closing is None:
+            self._closing = self.undoing.start(self._close())
+        await self.undoing.end_of(self._closing)
+
+    async def _close(self) -> None:
+        if self._reconnecting is not None:
+            self._reconnecting.cancel()
+            await asyncio.wait([self._reconnecting])
+        await self.shell.close()
 
     async def __aenter__(self) -> Self:
         return self
@@ -246,53 +286,40 @@ class Connection:
         return f"<aio.Connection {self.as_uri()}>"
 
 
-class Connecting(Coroutine[Any, Any, Connection]):
+class PendingConnection(Coroutine[Any, Any, Connection]):
     """What `aio.connect` returns: await it, make a task of it, or enter it with `async with`."""
 
-    def __init__(
-        self,
-        places: list[Parameters],
-        options: dict[str, Any],
-        recover: bool,
-        accept: Any,
-    ) -> None:
-        for each in places:
-            get_transport(each.transport)  # an unknown scheme fails now
-        self._make = places, options, recover, accept
-        self._connection: Connection | None = None
-        self._steps: Coroutine[Any, Any, Connection] | None = None
+    _connection: Connection
+
+    def __init__(self, make: Callable[[], Connection]) -> None:
+        self._make = make
+
+    async def _connect(self) -> Connection:
+        return await self._make().open()
 
     def __await__(self) -> Generator[Any, None, Connection]:
         return self._connect().__await__()
-
-    async def _connect(self) -> Connection:
-        connection = Connection(*self._make)
-        await connection.open()
-        return connection
-
-    # -- as a task takes it
-
-    def send(self, value: Any) -> Any:
-        """See `Coroutine`."""
-        if self._steps is None:
-            self._steps = self._connect()
-        return self._steps.send(value)
-
-    def throw(self, *error: Any) -> Any:
-        """See `Coroutine`."""
-        if self._steps is None:
-            self._steps = self._connect()
-        return self._steps.throw(*error)
-
-    def close(self) -> None:
-        """See `Coroutine`."""
-        if self._steps is not None:
-            self._steps.close()
 
     async def __aenter__(self) -> Connection:
         self._connection = await self._connect()
         return self._connection
 
     async def __aexit__(self, *_: object) -> None:
-        if self._connection is not None:
-            await self._connection.close()
+        await self._connection.close()
+
+    @cached_property
+    def _coroutine(self) -> Coroutine[Any, Any, Connection]:
+        """What a task runs through the next three methods."""
+        return self._connect()
+
+    def send(self, value: Any) -> Any:
+        """Run it up to its next await."""
+        return self._coroutine.send(value)
+
+    def throw(self, *error: Any) -> Any:
+        """Raise an error where it waits."""
+        return self._coroutine.throw(*error)
+
+    def close(self) -> None:
+        """Give up connecting."""
+        self._coroutine.close()

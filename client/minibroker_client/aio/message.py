@@ -4,23 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Generator
+from dataclasses import dataclass
 from datetime import datetime
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import Generic, TypeVar
 
 from ..exceptions import AMQPError, LeaseLost
 from ..message import ReceivedMessage, SettledMessage
-
-if TYPE_CHECKING:
-    from collections.abc import Generator
-
-    from ..transport.base import Delivery
+from ..transport.base import Delivery
 
 logger = logging.getLogger(__name__)
 T = TypeVar("T")
 
 
-class Done:
-    """What `ack` and its like return: it has happened, and who awaits it goes on at once."""
+class CompletedCall:
+    """What `ack` and its like return: they have finished, so awaiting this is optional."""
 
     __slots__ = ()
 
@@ -28,7 +26,7 @@ class Done:
         yield from ()
 
 
-DONE = Done()
+COMPLETED = CompletedCall()
 
 
 class PropertyField(Generic[T]):
@@ -37,14 +35,14 @@ class PropertyField(Generic[T]):
     def __set_name__(self, owner: type, name: str) -> None:
         self._name = name
 
-    def __get__(self, message: Fields | None, _: object) -> T | None:
+    def __get__(self, message: AMQPAttributes | None, _: object) -> T | None:
         if message is None:  # asked of the class
             return self  # type: ignore[return-value]  # only for who looks at classes
         value: T | None = getattr(message._delivery.message.properties, self._name)
         return value
 
 
-class Fields:
+class AMQPAttributes:
     """What AMQP says of a message, None where its publisher has said nothing."""
 
     _delivery: Delivery
@@ -86,20 +84,20 @@ class Fields:
     """The program that published it."""
 
 
-class IncomingMessage(Fields, ReceivedMessage):
+class IncomingMessage(AMQPAttributes, ReceivedMessage):
     """A message that is to be settled: by `ack`, `reject`, `requeue`, or `process`."""
 
-    def ack(self, multiple: bool = False) -> Done:  # type: ignore[override]  # awaited or not
+    def ack(self, multiple: bool = False) -> CompletedCall:  # type: ignore[override]  # awaitable
         """Settle it; with `multiple` also all before it. Need not be awaited."""
         super().ack(multiple)
-        return DONE
+        return COMPLETED
 
-    def reject(self, requeue: bool = False) -> Done:  # type: ignore[override]  # awaited or not
+    def reject(self, requeue: bool = False) -> CompletedCall:  # type: ignore[override]  # awaitable
         """Refuse it: dead-lettered, or with `requeue` back in its place. Need not be awaited."""
         super().reject(requeue)
-        return DONE
+        return COMPLETED
 
-    def requeue(self) -> Done:  # type: ignore[override]  # awaited or not
+    def requeue(self) -> CompletedCall:  # type: ignore[override]  # awaitable
         """Put it back into its place. Need not be awaited."""
         return self.reject(requeue=True)
 
@@ -108,56 +106,48 @@ class IncomingMessage(Fields, ReceivedMessage):
         requeue: bool = False,
         reject_on_redelivered: bool = False,
         ignore_processed: bool = False,
-    ) -> Processing:
+    ) -> ProcessBlock:
         """`async with message.process()`: acks it at the end of the block.
 
         It is refused when the block raises: dead-lettered or dropped, or with `requeue` back in its
         queue, but with `reject_on_redelivered` not a second time. A block that is cancelled puts it
         back. With `ignore_processed` the block may settle it itself.
         """
-        return Processing(self, requeue, reject_on_redelivered, ignore_processed)
+        return ProcessBlock(self, requeue, reject_on_redelivered, ignore_processed)
 
 
-class SettledIncomingMessage(Fields, SettledMessage):
+class SettledIncomingMessage(AMQPAttributes, SettledMessage):
     """A message that was delivered without acks."""
 
-    def ack(self, multiple: bool = False) -> Done:  # type: ignore[override]  # awaited or not
+    def ack(self, multiple: bool = False) -> CompletedCall:  # type: ignore[override]  # awaitable
         """Do nothing."""
-        return DONE
+        return COMPLETED
 
     def process(
         self,
         requeue: bool = False,
         reject_on_redelivered: bool = False,
         ignore_processed: bool = False,
-    ) -> Processing:
-        """As that of others: there is nothing to settle."""
-        return Processing(self, requeue, reject_on_redelivered, True)
+    ) -> ProcessBlock:
+        """As `IncomingMessage.process`, with nothing to settle."""
+        return ProcessBlock(self, requeue, reject_on_redelivered, True)
 
 
-class Processing:
-    """The block of `process`."""
+@dataclass(slots=True, eq=False)
+class ProcessBlock:
+    """The `async with` block of `process`, and its arguments."""
 
-    __slots__ = ("_ignores", "_message", "_once", "_requeue")
-
-    def __init__(
-        self,
-        message: IncomingMessage | SettledIncomingMessage,
-        requeue: bool,
-        once: bool,
-        ignores: bool,
-    ) -> None:
-        self._message = message
-        self._requeue = requeue
-        self._once = once
-        self._ignores = ignores
+    message: IncomingMessage | SettledIncomingMessage
+    requeue: bool
+    reject_on_redelivered: bool
+    ignore_processed: bool
 
     async def __aenter__(self) -> IncomingMessage | SettledIncomingMessage:
-        return self._message
+        return self.message
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        message = self._message
-        if self._ignores and message.acknowledged:
+        message = self.message
+        if self.ignore_processed and message.acknowledged:
             return
         try:
             if kind is None:
@@ -165,7 +155,8 @@ class Processing:
             elif issubclass(kind, asyncio.CancelledError):
                 message.reject(requeue=True)
             else:
-                message.reject(self._requeue and not (self._once and message.redelivered))
+                last_try = self.reject_on_redelivered and message.redelivered
+                message.reject(self.requeue and not last_try)
         except (AMQPError, LeaseLost, OSError) as error:
-            # Its connection is lost: nobody can do more about it, and who consumes goes on.
+            # Its connection is lost: the broker delivers it again, and the consumer goes on.
             logger.warning("a message that was processed comes again: %s", error)

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 from ..exchange import maybe_delivery_mode
-from ..producer import Producer as Prepares
+from ..producer import Producer as BlockingProducer
+from ..transport.base import Arguments
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-    from datetime import datetime
-
-    from ..transport.base import Arguments
     from .channel import Channel
 
 
@@ -26,9 +25,9 @@ class Producer:
         serializer: str | None = None,
         compression: str | None = None,
     ) -> None:
-        """The defaults of `publish`."""
+        """The arguments are the defaults of `publish`."""
         self.channel = channel
-        self._prepares = Prepares(
+        self._encoder = BlockingProducer(
             None, exchange, routing_key, serializer, auto_declare=False, compression=compression
         )
 
@@ -62,7 +61,7 @@ class Producer:
         may be names or objects, `expiration` is in seconds. Raises as `Channel.publish`, and
         `EncodeError`.
         """
-        outgoing = self._prepares.prepare(
+        outgoing = self._encoder.prepare(
             body, routing_key, exchange=exchange, mandatory=mandatory, timeout=timeout,
             serializer=serializer, compression=compression, content_type=content_type,
             content_encoding=content_encoding, headers=headers, delivery_mode=delivery_mode,
@@ -70,13 +69,13 @@ class Producer:
             reply_to=reply_to, message_id=message_id, type=type, timestamp=timestamp,
             user_id=user_id, app_id=app_id,
         )  # fmt: skip
-        place: Any = outgoing.exchange
-        properties = dict(outgoing.properties)
+        target: Any = outgoing.exchange
+        properties = outgoing.properties
         properties["delivery_mode"] = maybe_delivery_mode(
-            properties["delivery_mode"] or getattr(place, "delivery_mode", None)
+            properties["delivery_mode"] or getattr(target, "delivery_mode", None)
         )
         await self.channel.publish(
-            getattr(place, "name", place), outgoing.routing_key, outgoing.body,
+            getattr(target, "name", target), outgoing.routing_key, outgoing.body,
             properties, outgoing.mandatory, outgoing.timeout,
         )  # fmt: skip
 

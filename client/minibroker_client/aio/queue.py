@@ -4,20 +4,18 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import AsyncIterator, Callable
 from typing import TYPE_CHECKING, Any, Self, TypeAlias
 
 from ..ahead import acked_when_asked_for, counts_returns, patient, settled
-from .handling import Backlog
+from ..transport.base import Arguments, Declared
 from .message import IncomingMessage, SettledIncomingMessage
+from .producer import Exchange, name_of
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Coroutine
-
-    from ..transport.base import Arguments, Declared
     from .channel import Channel
-    from .producer import Exchange
 
-Incoming: TypeAlias = "IncomingMessage | SettledIncomingMessage"
+Incoming: TypeAlias = IncomingMessage | SettledIncomingMessage
 
 TURN = 100
 """Messages that are taken in one turn of the loop."""
@@ -33,7 +31,7 @@ class Queue:
         """The broker's answer, with the counts of messages and consumers at that time."""
 
     def __aiter__(self) -> AsyncIterator[Incoming]:
-        return Loop(self.iterator())
+        return ForLoopIterator(self.iterator())
 
     def iterator(
         self, *, no_ack: bool = False, exclusive: bool = False, arguments: Arguments = None
@@ -49,15 +47,13 @@ class Queue:
         self, exchange: Exchange | str, routing_key: str = "", arguments: Arguments = None
     ) -> None:
         """Route from an exchange to this queue."""
-        name = exchange if isinstance(exchange, str) else exchange.name
-        await self.channel.bind_queue(self.name, name, routing_key, arguments)
+        await self.channel.bind_queue(self.name, name_of(exchange), routing_key, arguments)
 
     async def unbind(
         self, exchange: Exchange | str, routing_key: str = "", arguments: Arguments = None
     ) -> None:
         """Undo `bind`."""
-        name = exchange if isinstance(exchange, str) else exchange.name
-        await self.channel.unbind_queue(self.name, name, routing_key, arguments)
+        await self.channel.unbind_queue(self.name, name_of(exchange), routing_key, arguments)
 
     async def consume(  # noqa: PLR0913 -- as Channel.consume
         self,
@@ -113,9 +109,10 @@ class QueueIterator:
             (False, exclusive, patient(arguments)) if self._acks else (no_ack, exclusive, arguments)
         )
         self._few = declared is not None and counts_returns(declared.arguments)
-        self._messages = Backlog(channel)
+        self._messages = channel.new_backlog()
         self._waiters: deque[asyncio.Future[None]] = deque()
         self._tag: str | None = None
+        """Of the consumer, as long as that has to be cancelled."""
         self._turn = TURN
         self._begun = False
         self._starting = asyncio.Lock()
@@ -126,19 +123,17 @@ class QueueIterator:
     async def __aenter__(self) -> Self:
         no_ack, exclusive, arguments = self._options
         channel = self.channel
-        channel.connection.iterators.add(self)
+        channel.iterators.add(self)
         try:
             self._tag = await channel.start(
-                self._queue.name, self._came, "", no_ack, exclusive, arguments, self._cancelled,
-                self._messages.unseen, self._few,
+                self._queue.name, self._came, "", no_ack, exclusive, arguments, self._end,
+                self._messages, self._few,
             )  # fmt: skip
         except BaseException:
-            channel.connection.iterators.discard(self)
+            channel.iterators.discard(self)
             raise
-        self._messages.tag = self._tag
         self._begun = True
         if self._ended:  # it was closed meanwhile
-            self._ended = False
             await self.close()
         return self
 
@@ -147,16 +142,16 @@ class QueueIterator:
 
     async def close(self) -> None:
         """Cancel the consumer. What was not asked for is back in the queue when this returns."""
-        leaving = self._leaving()
+        leaving = self._start_leaving()
         if leaving is not None:
-            await self.channel.connection.undoing.finish(leaving)
+            await self.channel.connection.undoing.end_of(leaving)
 
     async def aclose(self) -> None:
         """`close`, by the name that `contextlib.aclosing` calls."""
         await self.close()
 
     def abandon(self) -> None:
-        """`close`, for who cannot wait for it: what the connection is asked for next does."""
+        """Begin to `close`, from any thread. The connection's next call waits for the end."""
         loop = self._loop
         if self._tag is None or loop.is_closed():
             return
@@ -165,21 +160,18 @@ class QueueIterator:
         else:
             loop.call_soon_threadsafe(self._start_leaving)
 
-    def _start_leaving(self) -> None:
-        leaving = self._leaving()
-        if leaving is not None:
-            self.channel.connection.undoing.start(leaving)
-
-    def _leaving(self) -> Coroutine[Any, Any, None] | None:
-        """What `close` has to do, None if that is nothing."""
+    def _start_leaving(self) -> asyncio.Task[None] | None:
+        """End the iteration. Returns the task that cancels the consumer, if there still is one."""
+        channel = self.channel
         tag, self._tag = self._tag, None
-        self._ended = True
-        self._wake(len(self._waiters))
-        self.channel.connection.iterators.discard(self)
-        return None if tag is None else self.channel.leave(tag, self._messages.unseen)
+        self._end()
+        channel.iterators.discard(self)
+        if tag is None:
+            return None
+        return channel.connection.undoing.start(channel.leave(tag, self._messages.take_unacked))
 
     def __aiter__(self) -> AsyncIterator[Incoming]:
-        return self if self._begun else Loop(self)
+        return self if self._begun else ForLoopIterator(self)
 
     async def __anext__(self) -> Incoming:
         """The next message. Ends when the broker cancels the consumer; raises what ended the
@@ -188,7 +180,9 @@ class QueueIterator:
         if asyncio._get_running_loop() is not self._loop:
             self.channel.connection.check_loop()
         if not self._begun and not self._ended:
-            await self._begin()
+            async with self._starting:  # several tasks may ask first
+                if not self._begun:
+                    await self.__aenter__()
         self._turn -= 1
         if self._turn < 0:  # a loop over what is there already would hold up all others
             self._turn = TURN
@@ -202,12 +196,6 @@ class QueueIterator:
         message: IncomingMessage = self._messages.take()
         return settled(message, SettledIncomingMessage) if self._acks else message  # type: ignore[return-value]  # of that kind
 
-    async def _begin(self) -> None:
-        """Start the consumer: whoever of those who ask first comes to it."""
-        async with self._starting:
-            if not self._begun:
-                await self.__aenter__()
-
     async def _wait(self) -> None:
         waiter = asyncio.get_running_loop().create_future()
         self._waiters.append(waiter)
@@ -215,7 +203,7 @@ class QueueIterator:
             await waiter
         except asyncio.CancelledError:
             if not waiter.cancelled():
-                self._wake(1)  # what it was woken for is another's
+                self._wake(1)  # the message that it was woken for goes to the next
             elif waiter in self._waiters:
                 self._waiters.remove(waiter)
             raise
@@ -231,26 +219,26 @@ class QueueIterator:
                 waiter.set_result(None)
                 count -= 1
 
-    def _cancelled(self, _: str) -> None:
+    def _end(self, _tag: str = "") -> None:
         self._ended = True
         self._wake(len(self._waiters))
 
     def lost(self, error: Exception | None) -> None:
-        """The connection was lost, or the channel closed: what came before comes again.
+        """The connection was lost, or the channel closed: unacked messages will come again.
 
-        With an error that is for good, and raised to who asks for more.
+        With an error the loss is for good, and the error is raised when a message is asked for.
         """
-        self._messages.unseen()
+        self._messages.take_unacked()
         if error is not None and self._error is None:
             self._error = error
             self._wake(len(self._waiters))
 
 
-class Loop:
+class ForLoopIterator:
     """`async for message in queue`: a consumer that begins and ends with the loop.
 
-    A loop that is left with `break` tells nobody but the memory of Python. What the connection is
-    asked for next then waits until the consumer is cancelled and everything is back in the queue.
+    After a `break` Python calls nothing but `__del__`. That cancels the consumer, and the next call
+    on the connection waits until the messages are back in the queue.
     """
 
     def __init__(self, messages: QueueIterator) -> None:
@@ -259,7 +247,7 @@ class Loop:
         self._shared = False
         """Whether several tasks ask for messages: one that is cancelled does not end it then."""
 
-    def __aiter__(self) -> Loop:
+    def __aiter__(self) -> ForLoopIterator:
         return self
 
     async def __anext__(self) -> Incoming:

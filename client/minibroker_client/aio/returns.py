@@ -1,37 +1,34 @@
-"""Which of the mandatory messages that were published came back. They have no number."""
+"""Matches returned messages to their publishes by content: AMQP gives a return no number."""
 
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
 
-if TYPE_CHECKING:
-    from ..exceptions import MessageReturned
+from ..exceptions import MessageReturned
 
-Published: TypeAlias = "tuple[str, str, bytes]"
+Content: TypeAlias = tuple[str, str, bytes]
 """Exchange, routing key and body."""
 
 
 class Returns:
     """The mandatory messages of one channel."""
 
-    __slots__ = ("_awaited", "_returned", "_unclaimed")
-
     def __init__(self) -> None:
-        self._awaited: dict[int, Published] = {}
+        self._awaited: dict[int, Content] = {}
         """What was published as mandatory and is not confirmed, by sequence number."""
         self._returned: dict[int, MessageReturned] = {}
-        self._unclaimed: deque[tuple[Published, MessageReturned]] = deque(maxlen=256)
+        self._unclaimed: deque[tuple[Content, MessageReturned]] = deque(maxlen=256)
         """What came back, and is not known yet to be one of these."""
 
-    def expect(self, number: int, published: Published) -> None:
+    def expect(self, number: int, content: Content) -> None:
         """A mandatory message was published: on a thread it may have come back before that."""
-        self._awaited[number] = published
+        self._awaited[number] = content
         self._claim(number)
 
-    def came(self, published: Published, error: MessageReturned) -> None:
+    def came(self, content: Content, error: MessageReturned) -> None:
         """A message came back."""
-        self._unclaimed.append((published, error))
+        self._unclaimed.append((content, error))
         for number in self._awaited:
             if self._claim(number):
                 return

@@ -9,6 +9,7 @@ import random
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import count
 from math import inf
 from typing import Any, TypeVar
 
@@ -72,11 +73,17 @@ def intervals(
 
     `jitter` is the part of each (0 to 1) that is multiplied by `chance()`, a number from 0 to 1.
     """
-    n = 0
-    while True:
+    for n in count():
         wait = float(min(start + n * step, maximum))
         yield wait * (1 - jitter + jitter * chance()) if jitter else wait
-        n += 1
+
+
+def reconnect_intervals(options: Mapping[str, Any]) -> Iterator[float]:
+    """The waits of a connection that comes back by itself, as its transport options say."""
+    return intervals(
+        options.get("interval_start", 0.1), options.get("interval_step", 0.5),
+        options.get("interval_max", 10), options.get("jitter", 0),
+    )  # fmt: skip
 
 
 def retry_over_time(  # noqa: PLR0913 -- Kombu's signature, and the injected time

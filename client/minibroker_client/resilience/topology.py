@@ -6,23 +6,19 @@ auto-delete queue also when its last consumer here is cancelled, as the broker d
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any, TypeAlias
 
 from minibroker.wire.amqp.spec import (
     ExchangeBind,
     ExchangeDeclare,
     ExchangeDelete,
     ExchangeUnbind,
+    MethodRecord,
     QueueBind,
     QueueDeclare,
     QueueDelete,
     QueueUnbind,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from minibroker.wire.amqp.spec import MethodRecord
 
 Bind: TypeAlias = QueueBind | ExchangeBind
 
@@ -57,16 +53,14 @@ class Topology:
             case QueueUnbind() | ExchangeUnbind():
                 self._bindings.pop(_key(method), None)
             case ExchangeDelete():
-                self.forget_exchange(method.exchange)
+                self._forget_exchange(method.exchange)
             case QueueDelete():
                 self.forget_queue(method.queue)
             case _:
                 return
         self.changes += 1
 
-    def forget_exchange(self, name: str) -> None:
-        """An exchange was deleted."""
-        self.changes += 1
+    def _forget_exchange(self, name: str) -> None:
         self.exchanges.pop(name, None)
         for key, each in list(self._bindings.items()):
             if each[1] == name or (isinstance(each, ExchangeBind) and each.destination == name):
@@ -76,12 +70,17 @@ class Topology:
         """A queue was deleted, or is going to be."""
         self.changes += 1
         self.queues.pop(name, None)
-        for each in list(self.bindings_of(name)):
+        for each in self._bindings_of(name):
             del self._bindings[_key(each)]
 
-    def bindings_of(self, queue: str) -> Iterator[QueueBind]:
-        """Those of a queue."""
-        return (each for each in self.bindings if isinstance(each, QueueBind) and each[0] == queue)
+    def _bindings_of(self, queue: str) -> list[QueueBind]:
+        return [each for each in self.bindings if isinstance(each, QueueBind) and each[0] == queue]
+
+    def declarations_of(self, queue: str) -> list[MethodRecord]:
+        """What brings a queue back. One that was not declared here can only be looked for."""
+        if queue not in self.queues:
+            return [QueueDeclare(queue, passive=True)]
+        return [self.queues[queue], *self._bindings_of(queue)]
 
     def consumer_left(self, queue: str) -> None:
         """The last consumer of a queue on this connection was cancelled."""

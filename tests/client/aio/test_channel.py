@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from minibroker_client.aio.threaded import ThreadedShell
+from minibroker_client.aio.shells.threaded import ThreadedShell
 from minibroker_client.exceptions import (
     ChannelException,
     MessageNacked,

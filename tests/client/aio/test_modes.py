@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from minibroker_client.aio.threaded import ThreadedShell
+from minibroker_client.aio.shells.threaded import ThreadedShell
 from minibroker_client.exceptions import NotSupported
 
 if TYPE_CHECKING:

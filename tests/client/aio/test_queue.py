@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker_client import aio
-from minibroker_client.aio import handling as module
+from minibroker_client.aio import backlog as module
 from minibroker_client.exceptions import AMQPError, NotFound, RecoverableConnectionError
 
 if TYPE_CHECKING:
@@ -187,7 +187,7 @@ def test_who_rests_may_leave(run: Run) -> None:
         async with (await other.declare_queue("other")).iterator():
             async with queue.iterator() as messages:
                 await until_full(messages)
-                while not queue.channel.resting.consumers:
+                while not queue.channel.paused:
                     await asyncio.sleep(0.001)
             declared = (await other.declare_queue("q", passive=True)).declared
             assert (declared.message_count, declared.consumer_count) == (100, 0)
@@ -204,7 +204,7 @@ def test_who_rests_hears_that_its_queue_is_gone(run: Run) -> None:
         async with (await other.declare_queue("other")).iterator():
             async with queue.iterator(no_ack=True) as messages:
                 await until_full(messages)
-                while not queue.channel.resting.consumers:
+                while not queue.channel.paused:
                     await asyncio.sleep(0.001)
                 await other.delete_queue("q")
                 async for _ in messages:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from minibroker_client.aio.sockets import Reading
+from minibroker_client.aio.shells.sockets import ReadingSwitch
 
 
 class Transport(asyncio.ReadTransport):
@@ -26,7 +26,7 @@ class Transport(asyncio.ReadTransport):
 
 
 def test_it_goes_on_for_as_long_as_somebody_waits_for_an_answer() -> None:
-    reading, transport = Reading(lambda: 7.0), Transport()
+    reading, transport = ReadingSwitch(lambda: 7.0), Transport()
     reading.transport = transport
     reading.ask(1)
     reading.hold(True)
@@ -44,7 +44,7 @@ def test_it_goes_on_for_as_long_as_somebody_waits_for_an_answer() -> None:
 
 
 def test_nothing_is_said_to_a_socket_that_is_not_there_or_closed() -> None:
-    reading, transport = Reading(lambda: 0.0), Transport()
+    reading, transport = ReadingSwitch(lambda: 0.0), Transport()
     reading.hold(True)
     reading.hold(False)
     reading.transport = transport
@@ -54,7 +54,7 @@ def test_nothing_is_said_to_a_socket_that_is_not_there_or_closed() -> None:
 
 
 def test_it_waits_while_what_was_read_is_to_be_dealt_with() -> None:
-    reading, transport = Reading(lambda: 0.0), Transport()
+    reading, transport = ReadingSwitch(lambda: 0.0), Transport()
     reading.transport = transport
     reading.behind(True)
     reading.hold(True)

@@ -11,7 +11,7 @@ import trustme
 from minibroker.model.gate import MEMORY
 from minibroker.server.tls import server_context
 from minibroker_client import aio
-from minibroker_client.aio import sockets
+from minibroker_client.aio.shells import sockets
 from minibroker_client.exceptions import (
     ConnectionLost,
     PublisherBlocked,

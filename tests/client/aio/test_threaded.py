@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker_client import aio
-from minibroker_client.aio import threaded
-from minibroker_client.aio.threaded import ThreadedShell
+from minibroker_client.aio.shells import threaded
+from minibroker_client.aio.shells.threaded import ThreadedShell
 from minibroker_client.exceptions import ConnectionForced, LeaseLost, RecoverableConnectionError
 
 from ...external.servers import RedisServer
@@ -76,13 +76,13 @@ def test_a_publish_and_its_confirm_are_one_turn_of_the_thread(url: str) -> None:
             await channel.declare_queue("q")
             shell: Any = connection.shell
             turns: list[Any] = []
-            submit = shell._turns._submit
+            submit = shell._queue._submit
 
             def counted(turn: Any) -> Any:
                 turns.append(turn)
                 return submit(turn)
 
-            shell._turns._submit = counted
+            shell._queue._submit = counted
             for _ in range(5):
                 await channel.publish("", "q", b"x")
             assert len(turns) == 5
@@ -97,7 +97,7 @@ def test_a_publish_is_sent_although_the_next_one_is_cancelled(url: str) -> None:
             await channel.declare_queue("q")
             shell: Any = connection.shell
             free = threading.Event()
-            shell._calls.submit(free.wait, SECONDS)
+            shell._thread.submit(free.wait, SECONDS)
             first = asyncio.create_task(channel.publish("", "q", b"1"))
             second = asyncio.create_task(channel.publish("", "q", b"2"))
             await asyncio.sleep(0)
@@ -174,7 +174,7 @@ def test_acks_that_wait_for_the_thread_go_to_the_system_together(url: str) -> No
 
             driver.ack = counted
             free = threading.Event()
-            shell._calls.submit(free.wait, SECONDS)
+            shell._thread.submit(free.wait, SECONDS)
             for message in messages:
                 assert message is not None
                 message.ack()
@@ -203,7 +203,7 @@ def test_acks_are_sent_although_the_last_of_them_fails(url: str) -> None:
             held = list(shell._inner.remote.held.values())
             held[-1].deadline = 0.0
             free = threading.Event()
-            shell._calls.submit(free.wait, SECONDS)
+            shell._thread.submit(free.wait, SECONDS)
             first.ack()
             late.ack()
             free.set()
@@ -289,9 +289,9 @@ def test_many_gets_are_one_question_and_each_has_its_message(url: str) -> None:
 
             driver.lease = counted
             free = threading.Event()
-            shell._calls.submit(free.wait, SECONDS)
+            shell._thread.submit(free.wait, SECONDS)
             gets = [asyncio.create_task(queue.get()) for _ in range(10)]
-            while len(shell._turns._asked) < 10:
+            while len(shell._queue._waiting) < 10:
                 await asyncio.sleep(0)
             free.set()
             got = await asyncio.gather(*gets)
@@ -326,7 +326,7 @@ def test_publishes_and_acks_that_alternate_are_sent_once(url: str) -> None:
             watch("put")
             watch("ack")
             free = threading.Event()
-            shell._calls.submit(free.wait, SECONDS)
+            shell._thread.submit(free.wait, SECONDS)
             published: list[Any] = []
             for message in messages:
                 assert message is not None
@@ -349,7 +349,7 @@ def test_gets_that_are_cancelled_leave_their_messages_to_others(url: str) -> Non
                 await channel.publish("", "q", b"x")
             shell: Any = connection.shell
             free = threading.Event()
-            shell._calls.submit(free.wait, SECONDS)
+            shell._thread.submit(free.wait, SECONDS)
             gets = [asyncio.create_task(queue.get()) for _ in range(5)]
             await asyncio.sleep(0)
             for each in gets[:4]:

@@ -7,17 +7,13 @@ comes from the thread that commits.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from ..exceptions import PublisherBlocked, RecoverableConnectionError
-from ..transport import get_transport
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from ..transport.base import Address, Listener, TransportChannel
+from ...exceptions import PublisherBlocked, RecoverableConnectionError
+from ...transport.base import Listener, TransportChannel
 
 MOST = 200
 """Events that are dealt with in one turn of the loop."""
@@ -29,29 +25,27 @@ class LocalShell:
     """One connection within the process, in one event loop."""
 
     at_once = True
-    """Whether what its channels return is the answer itself, not to be awaited."""
     reason: Exception | None = None
     """Why it was closed from the other side: that is not known here."""
 
     def __init__(
-        self, address: Address, on_event: Callable[[], None], on_lost: Callable[[], None]
+        self, inner: Any, on_event: Callable[[], None], on_lost: Callable[[], None]
     ) -> None:
-        """Raises as the transport's `connect`."""
+        """`inner` is a connection of `transport.memory`."""
         self._loop = asyncio.get_running_loop()
         self._on_event = on_event
         self._on_lost = on_lost
-        transport: Any = get_transport(address.transport)
-        self._inner = transport.connect(address)
+        self._inner = inner
         self._woken = False
         self._held = False
-        self._told = False
-        self._next: asyncio.Future[None] | None = None
-        self._opened: asyncio.Future[None] | None = None
+        self._ended = False
+        self._next_event: asyncio.Future[None] | None = None
+        self._unblocked: asyncio.Future[None] | None = None
         """Done when the broker takes messages again, or the connection is closed."""
         self._gate = self._inner.inner.vhost.host.gate
         self._left = MOST
         """Events that the loop deals with before others have their turn."""
-        self._inner.watch(self._wake)  # of MemoryConnection
+        self._inner.watch(self._wake)
         self._inner.relieve(ROOM)
 
     @property
@@ -74,8 +68,7 @@ class LocalShell:
     def _look(self) -> None:
         self._woken = False
         self._left = MOST
-        if self._next is not None and not self._next.done():
-            self._next.set_result(None)
+        _finish(self._next_event)
         if self._inner.closed:
             self._end()
         else:
@@ -105,39 +98,38 @@ class LocalShell:
         `PublisherBlocked` when it does not within `timeout` seconds.
         """
         while self._gate.on and (blocked := self._blocked()) is not None:
-            opened = self._opened
-            assert opened is not None
+            assert self._unblocked is not None
             try:
                 async with asyncio.timeout(timeout):
-                    await asyncio.shield(opened)
+                    await asyncio.shield(self._unblocked)
             except TimeoutError:
                 text = f"the broker takes no messages: {blocked}"
                 raise PublisherBlocked(text) from None
-            if self._told:
+            if self._ended:
                 raise RecoverableConnectionError("the connection is closed", "basic.publish")
 
     def _blocked(self) -> str | None:
-        """Why the broker takes no messages; `_opened` is done when it does."""
-        if self._opened is not None and not self._opened.done():
+        """Why the broker takes no messages; `_unblocked` is done when it does."""
+        if self._unblocked is not None and not self._unblocked.done():
             still: str | None = self._inner.blocked
             return still
-        opened = self._loop.create_future()
-        blocked: str | None = self._inner.when_unblocked(partial(self._tell, opened))
-        self._opened = None if blocked is None else opened
+        unblocked = self._loop.create_future()
+        blocked: str | None = self._inner.when_unblocked(partial(self._on_unblocked, unblocked))
+        self._unblocked = None if blocked is None else unblocked
         return blocked
 
-    def _tell(self, opened: asyncio.Future[None]) -> None:
+    def _on_unblocked(self, unblocked: asyncio.Future[None]) -> None:
         with suppress(RuntimeError):  # the loop is closed
-            self._loop.call_soon_threadsafe(_done, opened)
+            self._loop.call_soon_threadsafe(_finish, unblocked)
 
     async def confirmed(self, raw: TransportChannel, number: int) -> bool:
         """Whether a publish was acked, once that is known. Raises what ended the channel."""
         while (ok := raw.answer(number)) is None:
             if raw.closed:
                 raise RecoverableConnectionError("the channel is closed", "basic.publish")
-            if self._next is None or self._next.done():
-                self._next = self._loop.create_future()
-            waiting = self._next
+            if self._next_event is None or self._next_event.done():
+                self._next_event = self._loop.create_future()
+            waiting = self._next_event
             self._on_event()
             if raw.unconfirmed and not raw.closed:
                 await asyncio.shield(waiting)
@@ -157,13 +149,12 @@ class LocalShell:
             self._end()
 
     def _end(self) -> None:
-        if not self._told:
-            self._told = True
-            if self._opened is not None:
-                _done(self._opened)
+        if not self._ended:
+            self._ended = True
+            _finish(self._unblocked)
             self._on_lost()
 
 
-def _done(future: asyncio.Future[None]) -> None:
-    if not future.done():
+def _finish(future: asyncio.Future[None] | None) -> None:
+    if future is not None and not future.done():
         future.set_result(None)

@@ -9,22 +9,20 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections import deque
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from itertools import groupby
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 
-from ..exceptions import MiniBrokerClientError, RecoverableConnectionError
-from ..remote.getting import BatchedGets
-from ..transport import get_transport
+from ...exceptions import MiniBrokerClientError, RecoverableConnectionError
+from ...remote.getting import BatchedGets
+from ...transport.base import Address, Listener, Transport
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from ..remote.connection import RemoteConnection
-    from ..transport.base import Address, Listener
+    from ...remote.connection import RemoteConnection
 
 CALL, SEND, GET = "call", "send", "get"
 """A call for itself; what can wait for another of its kind to be sent; `basic.get`."""
@@ -34,9 +32,11 @@ SETTLING = frozenset({"ack", "nack", "reject"})
 """Calls that nobody awaits: what goes wrong with them is reported to the loop."""
 LOOK = 1.0
 """Seconds that one look for messages waits for them: closing waits for it, and each may be paid."""
+Outcome: TypeAlias = "tuple[asyncio.Future[Any] | None, Any, Exception | None]"
+"""Of a call: its `answer`, and its result or its error."""
 
 
-class Asked(NamedTuple):
+class Call(NamedTuple):
     """A call that waits for its turn."""
 
     kind: str
@@ -44,65 +44,65 @@ class Asked(NamedTuple):
     """Of a `get`."""
     call: Callable[[], Any]
     answer: asyncio.Future[Any] | None
-    """Who waits for what it returns, if anybody does."""
+    """Gets its result; None if nobody awaits that."""
 
 
-class Turns:
+class CallQueue:
     """The calls of one connection that wait for its thread, in one event loop."""
 
     def __init__(
         self,
-        loop: asyncio.AbstractEventLoop,
+        remote: RemoteConnection,
         submit: Callable[[Callable[[], None]], object],
         on_turn: Callable[[list[Exception]], None],
     ) -> None:
-        """`submit` has something done elsewhere, in order. `on_turn` is called in the loop when
-        calls were made, with what went wrong and has nobody who waits for it.
+        """`submit` runs a function on the thread. `on_turn` is called in the loop when calls were
+        made, with the errors of those that nobody awaits.
         """
-        self._loop = loop
+        self._loop = asyncio.get_running_loop()
+        self._remote = remote
         self._submit = submit
         self._on_turn = on_turn
-        self._asked: list[Asked] = []
+        self._waiting: list[Call] = []
         self._lock = threading.Lock()
-        """For `_asked`, which is taken elsewhere."""
-        self.remote: RemoteConnection
+        """For `_waiting`, which the thread empties."""
 
     def ask(self, kind: str, call: Callable[[], Any], queue: str = "") -> asyncio.Future[Any]:
         """Call it in the next turn. One that is cancelled before is not made."""
         answer = self._loop.create_future()
-        self._add(Asked(kind, queue, call, answer))
+        self._add(Call(kind, queue, call, answer))
         return answer
 
     def tell(self, call: Callable[[], Any]) -> None:
         """Call something that settles deliveries in the next turn; nobody waits for it."""
-        self._add(Asked(SEND, "", call, None))
+        self._add(Call(SEND, "", call, None))
 
-    def _add(self, asked: Asked) -> None:
+    def _add(self, call: Call) -> None:
         with self._lock:
-            self._asked.append(asked)
-            if len(self._asked) == 1:
+            self._waiting.append(call)
+            if len(self._waiting) == 1:
                 self._submit(self._take)
 
-    # -- elsewhere
+    # -- on the thread
 
     def _take(self) -> None:
         with self._lock:
-            taken, self._asked = self._asked, []
+            taken, self._waiting = self._waiting, []
         for kind, run in groupby(taken, attrgetter("kind")):
             wanted = [each for each in run if each.answer is None or not each.answer.cancelled()]
             if kind == SEND:
                 self._send(wanted)
             elif kind == GET:
-                with BatchedGets(self.remote, [each.queue for each in wanted]):
+                with BatchedGets(self._remote, [each.queue for each in wanted]):
                     self._make(wanted)
             else:
                 for each in wanted:
                     self._make([each])
-            self.remote.has_settled()  # or begun to consume
+            self._remote.has_settled()  # or begun to consume
 
-    def _send(self, run: Sequence[Asked]) -> None:
+    def _send(self, run: Sequence[Call]) -> None:
         """Make calls that wait for the last of them to be sent."""
-        remote = self.remote
+        remote = self._remote
         last = len(run) - 1
         try:
             failed = self._make(run, lambda place: setattr(remote, "more_follows", place < last))
@@ -111,14 +111,14 @@ class Turns:
         if failed and remote.waits:  # the last one, with which the others would have gone
             remote.renewer.send_soon()
 
-    def _make(self, run: Sequence[Asked], begin: Callable[[int], None] = lambda _: None) -> bool:
+    def _make(self, run: Sequence[Call], begin: Callable[[int], None] = lambda _: None) -> bool:
         """Make calls, then tell the loop what came of them; whether any of them failed."""
-        answers: list[tuple[asyncio.Future[Any] | None, Any, Exception | None]] = []
+        answers: list[Outcome] = []
         for place, each in enumerate(run):
             begin(place)
             try:
                 answers.append((each.answer, each.call(), None))
-            except Exception as error:  # noqa: BLE001 -- who asked is told
+            except Exception as error:  # noqa: BLE001 -- raised to the caller
                 answers.append((each.answer, None, error))
         with suppress(RuntimeError):  # the loop is closed
             self._loop.call_soon_threadsafe(self._made, answers)
@@ -126,9 +126,7 @@ class Turns:
 
     # -- in the loop
 
-    def _made(
-        self, answers: list[tuple[asyncio.Future[Any] | None, Any, Exception | None]]
-    ) -> None:
+    def _made(self, answers: list[Outcome]) -> None:
         errors: list[Exception] = []
         for future, answer, error in answers:
             if future is None:
@@ -139,7 +137,7 @@ class Turns:
                 future.set_result(answer)
             else:
                 future.set_exception(error)
-        # Not before who asked knows the answer: what came may be about it.
+        # The callers get their answers first: an event may be about one of them.
         self._loop.call_soon(self._on_turn, errors)
 
 
@@ -173,43 +171,47 @@ class ThreadedShell:
     """One connection, in one event loop."""
 
     at_once = False
-    """Whether what its channels return is the answer itself, not to be awaited."""
     reason: Exception | None = None
     """Why it was closed from the other side: that is not known here."""
 
-    def __init__(self, on_event: Callable[[], None], on_lost: Callable[[], None]) -> None:
-        """Use `connect`."""
+    def __init__(
+        self,
+        inner: Any,
+        thread: ThreadPoolExecutor,
+        on_event: Callable[[], None],
+        on_lost: Callable[[], None],
+    ) -> None:
         self._loop = asyncio.get_running_loop()
+        self._inner = inner
         self._on_event = on_event
         self._on_lost = on_lost
-        self._told = False
+        self._ended = False
         self._closing = False
-        self._calls = ThreadPoolExecutor(1, "minibroker-calls")
-        self._turns = Turns(self._loop, self._calls.submit, self._made)
+        self._thread = thread
+        self._queue = CallQueue(inner.remote, thread.submit, self._made)
         self._failures: deque[Exception] = deque()
         """Of settling, which nobody awaits."""
         self._fetching: threading.Thread | None = None
-        self._held = threading.Event()
-        self._held.set()  # set: not held
+        self._may_lease = threading.Event()
+        self._may_lease.set()
 
     @classmethod
     async def connect(
-        cls, address: Address, on_event: Callable[[], None], on_lost: Callable[[], None]
+        cls,
+        transport: Transport,
+        address: Address,
+        on_event: Callable[[], None],
+        on_lost: Callable[[], None],
     ) -> ThreadedShell:
         """Connect. Raises as the transport's `connect`."""
-        shell = cls(on_event, on_lost)
-        transport = get_transport(address.transport)
-        connecting = shell._calls.submit(transport.connect, address)
+        thread = ThreadPoolExecutor(1, "minibroker-calls")
+        connecting = thread.submit(transport.connect, address)
         try:
-            shell._inner = await asyncio.wrap_future(connecting)
-            shell._turns.remote = shell._inner.remote
+            return cls(await asyncio.wrap_future(connecting), thread, on_event, on_lost)
         except BaseException:
             connecting.add_done_callback(_close_unwanted)
-            shell._calls.shutdown(wait=False)
+            thread.shutdown(wait=False)
             raise
-        return shell
-
-    _inner: Any
 
     @property
     def closed(self) -> bool:
@@ -226,24 +228,24 @@ class ThreadedShell:
     async def call(
         self, function: Callable[..., Any], *args: Any, kind: str = CALL, **kwargs: Any
     ) -> Any:
-        """Call elsewhere, after all that was called before."""
+        """Call on the thread, after all that was called before."""
         self._check()
-        result = await self._turns.ask(kind, partial(function, *args, **kwargs))
+        result = await self._queue.ask(kind, partial(function, *args, **kwargs))
         self._fetch()
         return result
 
     async def get(self, raw: Any, queue: str, no_ack: bool) -> Any:
         """Fetch a message. Those who ask before the next turn are one question."""
         self._check()
-        return await self._turns.ask(GET, partial(raw.get, queue, no_ack), queue)
+        return await self._queue.ask(GET, partial(raw.get, queue, no_ack), queue)
 
     def later(self, function: Callable[..., Any], *args: Any) -> None:
         """Settle without waiting; an error is reported to the loop."""
         self._check()
-        self._turns.tell(partial(function, *args))
+        self._queue.tell(partial(function, *args))
 
     def _check(self) -> None:
-        if self._told:
+        if self._ended:
             raise RecoverableConnectionError("the connection is closed")
 
     def _made(self, errors: list[Exception]) -> None:
@@ -266,7 +268,7 @@ class ThreadedShell:
         remote.fetched_apart = True
         wait = min(LOOK, remote.driver.features.longest_wait / 2)
         while not self._closing and not self._inner.closed:
-            self._held.wait()
+            self._may_lease.wait()
             with suppress(MiniBrokerClientError):  # it is closed by that
                 self._inner.fetch(wait)
             with suppress(RuntimeError):  # the loop is closed
@@ -312,24 +314,24 @@ class ThreadedShell:
     def hold(self, held: bool) -> None:
         """Lease nothing for now, or go on."""
         if held:
-            self._held.clear()
+            self._may_lease.clear()
         else:
-            self._held.set()
+            self._may_lease.set()
 
     # -- the end
 
     async def close(self) -> None:
         """connection.close."""
         self._closing = True
-        self._held.set()
+        self._may_lease.set()
         try:
-            if not self._told:
-                await self._turns.ask(CALL, self._close)
+            if not self._ended:
+                await self._queue.ask(CALL, self._close)
         finally:
             self._end()
 
     def _close(self) -> None:
-        """On the thread: in one go, as who waits for it may be cancelled."""
+        """On the thread: in one go, as the task that waits for it may be cancelled."""
         if self._fetching is not None:
             with suppress(MiniBrokerClientError):  # it is closed by that
                 self._inner.remote.interrupt()
@@ -340,11 +342,11 @@ class ThreadedShell:
             self._inner.close()
 
     def _end(self) -> None:
-        if self._told:
+        if self._ended:
             return
-        self._told = True
-        self._held.set()
-        self._calls.shutdown(wait=False)
+        self._ended = True
+        self._may_lease.set()
+        self._thread.shutdown(wait=False)
         self._on_lost()
 
 

@@ -7,21 +7,19 @@ broker answers goes out together at the end of a turn of the loop.
 from __future__ import annotations
 
 import asyncio
-from contextlib import nullcontext
+from collections.abc import Callable, Generator
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from .. import exceptions
-from ..transport.dialling import explained, server_name, shown, tls_context
-from ..transport.wire import readable
-from .waiting import Answer
+from ... import exceptions
+from ...protocol.shell import Pending
+from ...transport.base import Address, Listener
+from ...transport.dialling import explained, server_name, shown, tls_context
+from ...transport.wire import readable
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from contextlib import AbstractContextManager
-
-    from ..protocol.common import ProtocolConnection
-    from ..protocol.shell import Pending
-    from ..transport.base import Address, Listener
+    from ...protocol.common import ProtocolConnection
 
 SILENT = 2
 """Intervals of heartbeats without a byte after which the broker is taken for gone."""
@@ -35,10 +33,11 @@ LOOKS = 5
 """Turns that the loop has at most to read what has come, before something is published."""
 
 
-class Reading:
-    """An application that has enough to do holds it; who waits for an answer lets it go on.
+class ReadingSwitch:
+    """Stops reading from a socket while the application has enough to do.
 
-    Answers come behind the deliveries that are on their way. `time` is the loop's.
+    It reads on as long as somebody waits for an answer, which comes behind the deliveries that are
+    on their way. `time` is the loop's.
     """
 
     def __init__(self, time: Callable[[], float]) -> None:
@@ -79,33 +78,60 @@ class Reading:
             self.transport.pause_reading()
 
 
+@dataclass(slots=True, eq=False)
+class Answer:
+    """Makes a `Pending` awaitable. A task that stops waiting changes nothing for the others."""
+
+    pending: Pending
+    timeout: float | None
+    reading: ReadingSwitch
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        if not self.pending.done:
+            yield from self._wait().__await__()
+        return self.pending.result()
+
+    async def _wait(self) -> None:
+        future = asyncio.get_running_loop().create_future()
+
+        def done() -> None:
+            if not future.done():
+                future.set_result(None)
+
+        self.pending.callback = done
+        self.reading.ask(1)
+        try:
+            async with asyncio.timeout(self.timeout):
+                await future
+        except TimeoutError:
+            raise TimeoutError(
+                f"{self.pending.method}: no answer within {self.timeout:g} seconds"
+            ) from None
+        finally:
+            self.reading.ask(-1)
+
+
 class SocketShell(asyncio.BufferedProtocol):
     """One connection over a socket, in one event loop."""
 
     at_once = False
-    """Whether what its channels return is the answer itself, not to be awaited."""
 
     transport: asyncio.Transport
 
     def __init__(
-        self,
-        address: Address,
-        make: Callable[[Address, Any], ProtocolConnection],
-        on_event: Callable[[], None],
-        on_lost: Callable[[], None],
+        self, address: Address, make: Callable[[Address, Any], ProtocolConnection]
     ) -> None:
-        """`on_event` is called when something lies in the inbox, `on_lost` once at the end."""
         self.guard: AbstractContextManager[Any] = nullcontext()
         self._loop = asyncio.get_running_loop()
         self._where = shown(address)
-        self._on_event = on_event
-        self._on_lost = on_lost
+        self._on_event: Callable[[], None] = _ignore
+        self._on_lost: Callable[[], None] = _ignore
         self._flushing = False
         self._writable = asyncio.Event()
         self._writable.set()
         self._heard = self._sent = self._loop.time()
         self._timer: asyncio.TimerHandle | None = None
-        self._reading = Reading(self._loop.time)
+        self._reading = ReadingSwitch(self._loop.time)
         self._gone = self._loop.create_future()
         self._buffer = memoryview(bytearray(CHUNK))
         self._left = MOST
@@ -123,24 +149,9 @@ class SocketShell(asyncio.BufferedProtocol):
         on_lost: Callable[[], None],
     ) -> SocketShell:
         """Connect, log in, and open the virtual host. Raises as `transport.socketed.connect`."""
-        shell = cls(address, make, _told, _told)
-        where = shown(address)
+        shell = cls(address, make)
         try:
-            async with asyncio.timeout(address.connect_timeout):
-                await shell._dial(address, default_port, tls)
-                await shell.perform(shell.protocol.opened)
-        except TimeoutError:
-            shell._end(None)
-            raise TimeoutError(
-                f"{where} did not answer within {address.connect_timeout:g} seconds"
-            ) from None
-        except OSError as error:
-            shell._end(None)
-            raise explained(error, f"cannot connect to {where}") from error
-        except exceptions.AMQPError as error:
-            shell._end(None)
-            error.reply_text = f"{error.reply_text} ({where})"
-            raise
+            await shell._open(address, default_port, tls)
         except BaseException:
             shell._end(None)
             raise
@@ -150,6 +161,21 @@ class SocketShell(asyncio.BufferedProtocol):
             shell._loop.call_soon(on_event)
         shell._watch()
         return shell
+
+    async def _open(self, address: Address, default_port: int, tls: bool) -> None:
+        try:
+            async with asyncio.timeout(address.connect_timeout):
+                await self._dial(address, default_port, tls)
+                await self.perform(self.protocol.opened)
+        except TimeoutError:
+            raise TimeoutError(
+                f"{self._where} did not answer within {address.connect_timeout:g} seconds"
+            ) from None
+        except OSError as error:
+            raise explained(error, f"cannot connect to {self._where}") from error
+        except exceptions.AMQPError as error:
+            error.reply_text = f"{error.reply_text} ({self._where})"
+            raise
 
     async def _dial(self, address: Address, default_port: int, tls: bool) -> None:
         context = tls_context(address.ssl) if tls or address.ssl else None
@@ -276,7 +302,7 @@ class SocketShell(asyncio.BufferedProtocol):
     def perform(self, pending: Pending, timeout: float | None = None) -> Any:
         """An answer, to be awaited."""
         self.push(confirmed=True)
-        return Answer(pending, timeout, self._reading.ask)
+        return Answer(pending, timeout, self._reading)
 
     def look(self) -> None:
         """Nothing: the loop reads. See `ready`."""
@@ -317,12 +343,8 @@ class SocketShell(asyncio.BufferedProtocol):
 
     def buffer_updated(self, nbytes: int) -> None:
         """Bytes came."""
-        self.data_received(bytes(self._buffer[:nbytes]))
-
-    def data_received(self, data: bytes) -> None:
-        """Bytes came."""
         self._heard = self._loop.time()
-        self.protocol.receive(data)
+        self.protocol.receive(bytes(self._buffer[:nbytes]))
         if self.protocol.closed:
             self._flush()
             self._end(None)
@@ -344,8 +366,7 @@ class SocketShell(asyncio.BufferedProtocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """The socket is gone."""
-        reason = str(exc) if exc is not None else "the broker closed it"
-        self._end(exceptions.ConnectionLost(f"the connection to {self._where} was lost: {reason}"))
+        self._lost(str(exc) if exc is not None else "the broker closed it")
         if not self._gone.done():
             self._gone.set_result(None)
 
@@ -359,17 +380,15 @@ class SocketShell(asyncio.BufferedProtocol):
         silent = now - max(self._heard, self._reading.since) >= beat * SILENT
         if silent and self._reading.on:
             self.transport.abort()
-            self._end(
-                exceptions.ConnectionLost(
-                    f"the connection to {self._where} was lost: nothing came for "
-                    f"{beat * SILENT:g} seconds, heartbeats were missed"
-                )
-            )
+            self._lost(f"nothing came for {beat * SILENT:g} seconds, heartbeats were missed")
             return
         if now - self._sent >= beat / 2:
             self.protocol.beat()
             self._flush()
         self._timer = self._loop.call_later(beat / 4, self._watch)
+
+    def _lost(self, reason: str) -> None:
+        self._end(exceptions.ConnectionLost(f"the connection to {self._where} was lost: {reason}"))
 
     def _end(self, error: Exception | None) -> None:
         if self._timer is not None:
@@ -379,14 +398,14 @@ class SocketShell(asyncio.BufferedProtocol):
             self.transport.close()
         elif not self._gone.done():
             self._gone.set_result(None)
-        already = self.protocol.closed and self._on_lost is _told
+        already = self.protocol.closed and self._on_lost is _ignore
         self.protocol.end(error)
         if not already:
-            on_lost, self._on_lost = self._on_lost, _told
+            on_lost, self._on_lost = self._on_lost, _ignore
             while self.protocol.inbox:  # what the broker has forgotten
                 self._go_on()
             on_lost()
 
 
-def _told() -> None:
+def _ignore() -> None:
     pass
