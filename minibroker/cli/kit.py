@@ -15,14 +15,15 @@ from ..clock import Clock, ManualClock, SystemClock
 from ..management.asked import Refused
 from ..server import Server
 from ..server.settings import OptionError, profile_of
-from ..testing import TestBroker, control
-from ..testing.control import BorrowedServer, Endpoint, Kit, keep_beating, serve_control
+from ..testing import TestBroker
+from ..testing.control import BorrowedServer, Endpoint, HttpError, Target, serve_control
+from ..testing.hearing import keep_beating
 
 MARK = "minibroker-test.json"
 
 
 class KitData:
-    """A mark in a directory.
+    """The file that marks a data directory as one for tests, and keeps the time of its clock.
 
     A test deletes everything, and has a time of its own: a directory that has something in it, and
     no mark, is somebody's real one. Raises OptionError for such a one.
@@ -92,19 +93,19 @@ class KitBroker:
         """Do what a route of the endpoint says, for the page."""
         try:
             return self._endpoint.answer(method, path, fields)
-        except control.Refused as refused:
-            raise Refused(refused.status, "bad_request", str(refused)) from None
+        except HttpError as error:
+            raise Refused(error.status, "bad_request", str(error)) from None
 
     def open_control(self, server: Server) -> Endpoint:
         """Open the endpoint. Called in the loop of the server. Raises OptionError."""
-        asked = BorrowedServer(server)
-        self.broker.hosted.append(asked)
+        borrowed = BorrowedServer(server)
+        self.broker.hosted.append(borrowed)
         keep_beating(server)
         moved = None if self._data is None else self._data.keep
-        kit = Kit(self.broker, asked, self._values["vhost"], moved)
+        target = Target(self.broker, borrowed, self._values["vhost"], moved)
         host, port = self._values["control"]
         try:
-            self._endpoint = serve_control(kit, host, port)
+            self._endpoint = serve_control(target, host, port)
             return self._endpoint
         except OSError as error:
             raise OptionError(

@@ -1,63 +1,56 @@
-"""A broker under test told what to do from another process: a small endpoint, HTTP and JSON.
+"""The HTTP endpoint by which tests in other languages control a test broker.
 
 `serve_control` opens it; see docs/testing-other-languages.md.
 """
 
 from __future__ import annotations
 
-from ..hearing import keep_beating
 from ..settling import NotSettled
 from .broker_routes import BROKER, CLOCK, SNAPSHOTS
 from .endpoint import Endpoint
 from .fault_routes import FAULTS
-from .kit import BorrowedServer, Kit
 from .question_routes import QUESTIONS
-from .routing import Asked, Refused, Route, Table
+from .request import HttpError, Request
+from .routing import Route, Table
+from .target import BorrowedServer, Target
 
-__all__ = [
-    "Asked",
-    "BorrowedServer",
-    "Endpoint",
-    "Kit",
-    "Refused",
-    "Route",
-    "keep_beating",
-    "routes",
-    "serve_control",
-]  # fmt: skip
+__all__ = ["BorrowedServer", "Endpoint", "HttpError", "Target", "routes", "serve_control"]
 
 
-def routes() -> Table[Kit]:
+def routes() -> Table:
     """Everything that can be asked for."""
-
-    def listed(_: Kit, __: Asked) -> object:
-        return {"minibroker": "test", "routes": table.listed()}
-
-    about = Route[Kit]("GET", "/", listed, "what there is")
-    table = Table([about, *CLOCK, *BROKER, *QUESTIONS, *FAULTS, *SNAPSHOTS])
-    return table
+    index = Route("GET", "/", _index, "what there is")
+    return Table([index, *CLOCK, *BROKER, *QUESTIONS, *FAULTS, *SNAPSHOTS])
 
 
-def serve_control(kit: Kit, host: str = "127.0.0.1", port: int = 0) -> Endpoint:
+def _index(_: Target, __: Request) -> object:
+    listed = [
+        {"method": each.method, "path": each.path, "does": each.said, "fields": each.fields}
+        for each in routes().routes
+    ]
+    return {"minibroker": "test", "routes": listed}
+
+
+def serve_control(target: Target, host: str = "127.0.0.1", port: int = 0) -> Endpoint:
     """Open the endpoint of a broker under test. Raises OSError when it cannot listen there."""
     table = routes()
 
     def answer(method: str, path: str, fields: dict[str, object]) -> object:
         try:
-            kit.barrier()
-            found = table.answer(kit, method, path, fields)
-            kit.barrier()
+            target.barrier()
+            found = table.answer(target, method, path, fields)
+            target.barrier()
         except NotSettled as error:
             holds = [line.strip() for line in str(error).splitlines()[1:]]
-            raise Refused(409, str(error), {"holds": holds}) from None
+            raise HttpError(409, str(error), {"holds": holds}) from None
         except AssertionError as error:
-            raise Refused(409, str(error)) from None
+            raise HttpError(409, str(error)) from None
         except ValueError as error:
-            raise Refused(400, str(error)) from None
+            raise HttpError(400, str(error)) from None
         except LookupError as error:
             if type(error) is not LookupError:
                 raise
-            raise Refused(404, str(error)) from None
+            raise HttpError(404, str(error)) from None
         return found
 
     return Endpoint(answer, host, port)

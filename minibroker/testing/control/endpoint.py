@@ -16,34 +16,37 @@ import time
 from collections.abc import Callable
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from typing import ClassVar, cast
+from typing import cast
 from urllib.parse import parse_qsl, urlsplit
 
 from ...common.failures import Failures
-from .routing import Refused
+from .request import HttpError
 
-LOOK = 0.05
+POLL = 0.05
 """Seconds between two looks whether it is to end, and until what failed is tried again."""
-LARGEST = 64 << 20
+MAX_BODY = 64 << 20
 """Bytes of a body."""
-NAMES = ("127.0.0.1", "localhost", "[::1]")
+OWN_NAMES = ("127.0.0.1", "localhost", "[::1]")
 """What a client may call this machine. A page of a browser that was led here by a name of its own
 (DNS rebinding) calls it by that name.
 """
 logger = logging.getLogger("minibroker.control")
 
 
-class Endpoint:
+class Endpoint(ThreadingHTTPServer):
     """Listens on a loopback address, until `close`. Thread-safe.
 
     Args:
         answer: called in any thread with the method, the path and the fields; what it returns is
-            sent as JSON. Raises Refused.
+            sent as JSON. Raises HttpError.
         host: 127.0.0.1 or ::1.
         port: 0 takes a free one.
 
     Raises OSError when it cannot listen there.
     """
+
+    timeout = POLL
+    request_queue_size = 64
 
     def __init__(
         self,
@@ -52,9 +55,11 @@ class Endpoint:
         port: int = 0,
     ) -> None:
         self.answer = answer
-        self._server = _Server(host, port, answer)
+        self._failures = Failures()
+        self.address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        super().__init__((host, port), _Handler)
         shown = f"[{host}]" if ":" in host else host
-        self.url = f"http://{shown}:{self._server.server_address[1]}"
+        self.url = f"http://{shown}:{self.server_port}"
         """Where it is, without a slash at the end."""
         self._closed = False
         self._thread = threading.Thread(target=self._run, name="minibroker-control", daemon=True)
@@ -63,30 +68,16 @@ class Endpoint:
     def _run(self) -> None:
         while not self._closed:
             try:
-                self._server.handle_request()  # or it is over after LOOK
+                self.handle_request()  # or it is over after POLL
             except Exception as error:  # noqa: BLE001 -- it is told, and the endpoint goes on
-                self._server.failures.tell("the endpoint", error)
-                time.sleep(LOOK)
+                self._failures.tell("the endpoint", error)
+                time.sleep(POLL)
 
     def close(self) -> None:
         """Listen no more. Who is being answered is not waited for. Twice does nothing."""
         self._closed = True
         self._thread.join()
-        self._server.server_close()
-
-
-class _Server(ThreadingHTTPServer):
-    timeout = LOOK
-    request_queue_size = 64
-    daemon_threads = True
-
-    def __init__(
-        self, host: str, port: int, answer: Callable[[str, str, dict[str, object]], object]
-    ) -> None:
-        self.answer = answer
-        self.failures = Failures()
-        self.address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        super().__init__((host, port), _Handler)
+        self.server_close()
 
     def server_bind(self) -> None:
         """As HTTPServer's, which asks for the name of the machine: that may take seconds."""
@@ -100,8 +91,8 @@ class _Server(ThreadingHTTPServer):
         try:
             return super().get_request()
         except OSError as error:
-            self.failures.tell("taking a request", error)
-            time.sleep(LOOK)
+            self._failures.tell("taking a request", error)
+            time.sleep(POLL)
             raise
 
     def handle_error(self, request: object, client_address: object) -> None:
@@ -110,7 +101,7 @@ class _Server(ThreadingHTTPServer):
         if isinstance(error, ConnectionError | TimeoutError) or error is None:
             logger.debug("%s", client_address, exc_info=True)  # noqa: LOG014 -- in a handler
         else:
-            self.failures.tell("answering a request", error)
+            self._failures.tell("answering a request", error)
 
 
 class _Handler(BaseHTTPRequestHandler):
@@ -119,16 +110,14 @@ class _Handler(BaseHTTPRequestHandler):
     sys_version = ""
     disable_nagle_algorithm = True  # or an answer waits for the client's delayed ACK: 40 ms
     wbufsize = -1
-    error_content_type = "application/json"
-    allowed: ClassVar[tuple[str, ...]] = ("GET", "POST", "DELETE")
 
     def _handle(self) -> None:
         try:
             self._guard()
-            answer = cast("_Server", self.server).answer(
+            answer = cast("Endpoint", self.server).answer(
                 self.command, urlsplit(self.path).path, self._fields()
             )
-        except Refused as error:
+        except HttpError as error:
             self._send(error.status, {"error": str(error), **error.more})
         except Exception as error:
             logger.exception("%s %s: an error of the broker", self.command, self.path)
@@ -141,13 +130,13 @@ class _Handler(BaseHTTPRequestHandler):
     def _guard(self) -> None:
         """Refuse what a page in a browser could send, and what may be meant for somebody else."""
         hosts = self.headers.get_all("Host", [])
-        port = cast("_Server", self.server).server_port
-        if len(hosts) != 1 or hosts[0].lower() not in [f"{name}:{port}" for name in NAMES]:
+        port = cast("Endpoint", self.server).server_port
+        if len(hosts) != 1 or hosts[0].lower() not in [f"{name}:{port}" for name in OWN_NAMES]:
             self.close_connection = True
-            raise Refused(403, f"Host is {hosts}: localhost:{port} is wanted")
+            raise HttpError(403, f"Host is {hosts}: localhost:{port} is wanted")
         if "Origin" in self.headers:
             self.close_connection = True
-            raise Refused(403, "this is for programs, and not for pages in a browser (Origin)")
+            raise HttpError(403, "this is for programs, and not for pages in a browser (Origin)")
 
     def _fields(self) -> dict[str, object]:
         content = self._content()
@@ -155,31 +144,29 @@ class _Handler(BaseHTTPRequestHandler):
         names = [name for name, _ in query]
         for name in names:
             if names.count(name) > 1:
-                raise Refused(400, f"{name!r} is in the query more than once")
-        if self.command != "POST":
-            if content:
-                raise Refused(400, f"a {self.command} has no body: put it into the query")
-            return dict(query)
+                raise HttpError(400, f"{name!r} is in the query more than once")
+        if content and self.command != "POST":
+            raise HttpError(400, f"a {self.command} has no body: put it into the query")
         for name in names:
             if name in content:
-                raise Refused(400, f"{name!r} is in the query and in the body")
+                raise HttpError(400, f"{name!r} is in the query and in the body")
         return {**dict(query), **content}
 
     def _content(self) -> dict[str, object]:
         """The body, read whatever comes of it: the next request begins behind it."""
         body = self._body()
         if self.command == "POST" and self.headers.get_content_type() != "application/json":
-            raise Refused(415, "Content-Type: application/json is wanted")
+            raise HttpError(415, "Content-Type: application/json is wanted")
         if not body:
             return {}
         try:
             content = json.loads(body)
         except (ValueError, RecursionError) as error:
-            raise Refused(400, f"the body is no JSON: {error}") from None
+            raise HttpError(400, f"the body is no JSON: {error}") from None
         if content is None:  # what Go makes of an empty map
             return {}
         if not isinstance(content, dict):
-            raise Refused(400, "the body has to be an object: {...}")
+            raise HttpError(400, "the body has to be an object: {...}")
         return cast("dict[str, object]", content)
 
     def _body(self) -> bytes:
@@ -187,10 +174,10 @@ class _Handler(BaseHTTPRequestHandler):
         length = lengths[0].strip()
         if "Transfer-Encoding" in self.headers or len(lengths) > 1 or not _is_number(length):
             self.close_connection = True
-            raise Refused(411, "one Content-Length is wanted, and no Transfer-Encoding")
-        if int(length) > LARGEST:
+            raise HttpError(411, "one Content-Length is wanted, and no Transfer-Encoding")
+        if int(length) > MAX_BODY:
             self.close_connection = True
-            raise Refused(413, f"the body has {length} bytes; {LARGEST} are the most")
+            raise HttpError(413, f"the body has {length} bytes; {MAX_BODY} are the most")
         return self.rfile.read(int(length))
 
     def _send(self, status: int, content: object) -> None:
@@ -209,7 +196,7 @@ class _Handler(BaseHTTPRequestHandler):
         """What http.server itself refuses, in JSON, too."""
         self.close_connection = True
         if code == HTTPStatus.NOT_IMPLEMENTED:
-            code, message = 405, f"{self.command} is not known: {', '.join(self.allowed)} are"
+            code, message = 405, f"{self.command} is not known: GET, POST, DELETE are"
         self._send(code, {"error": message or HTTPStatus(code).phrase})
 
     def log_message(self, format: str, *args: object) -> None:  # noqa: A002 -- http.server's

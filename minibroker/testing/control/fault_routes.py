@@ -7,168 +7,162 @@ from typing import Any, cast
 
 from ..faults import Fault, FaultRecord
 from ..faults.trigger import checked_kind
-from .kit import Kit
-from .routing import Asked, Refused, Route
-from .shown import shown_time
+from . import views
+from .request import HttpError, Request
+from .routing import Route
+from .target import Target
 
 WHEN = ("at", "number", "every", "times", "chance")
-WHOSE = ("exchange", "queue", "routing_key", "connection", "vhost")
+FILTERS = ("exchange", "queue", "routing_key", "connection", "vhost")
 HOW = ("do", "code", "text", "duration", "keep", "seed")
 
 
 # -- what a fault does
 
 
-def _duration(asked: Asked) -> str | float | None:
-    duration = asked.fields.get("duration")
+def _duration(request: Request) -> str | float | None:
+    duration = request.fields.get("duration")
     if duration is None or (isinstance(duration, str | int | float) and duration is not True):
         return duration
-    raise Refused(400, f"'duration' is {duration!r}: '5s', '250ms' or a number of seconds")
+    raise HttpError(400, f"'duration' is {duration!r}: '5s', '250ms' or a number of seconds")
 
 
-def _some_duration(asked: Asked) -> str | float:
-    duration = _duration(asked)
+def _required_duration(request: Request) -> str | float:
+    duration = _duration(request)
     if duration is None:
-        raise Refused(400, "'duration' is wanted: for how long")
+        raise HttpError(400, "'duration' is wanted: for how long")
     return duration
 
 
-ACTIONS: dict[str, Callable[[Fault, Asked], Fault]] = {
-    "close_connection": lambda fault, asked: fault.close_connection(
-        asked.count("code", 320), asked.text("text", "")
+ACTIONS: dict[str, Callable[[Fault, Request], Fault]] = {
+    "close_connection": lambda fault, request: fault.close_connection(
+        request.count("code", 320), request.text("text", "")
     ),
-    "close_channel": lambda fault, asked: fault.close_channel(
-        asked.count("code"), asked.text("text", "")
+    "close_channel": lambda fault, request: fault.close_channel(
+        request.count("code"), request.text("text", "")
     ),
     "abort": lambda fault, _: fault.abort(),
     "half_open": lambda fault, _: fault.half_open(),
-    "kill": lambda fault, asked: fault.kill(asked.flag("keep", True)),
-    "block": lambda fault, asked: fault.block(_some_duration(asked)),
+    "kill": lambda fault, request: fault.kill(request.flag("keep", True)),
+    "block": lambda fault, request: fault.block(_required_duration(request)),
     "nack": lambda fault, _: fault.nack(),
     "drop_message": lambda fault, _: fault.drop_message(),
     "lose_confirm": lambda fault, _: fault.lose_confirm(),
-    "delay_confirm": lambda fault, asked: fault.delay_confirm(_duration(asked)),
+    "delay_confirm": lambda fault, request: fault.delay_confirm(_duration(request)),
     "deliver_twice": lambda fault, _: fault.deliver_twice(),
     "lose_ack": lambda fault, _: fault.lose_ack(),
-    "out_of_order": lambda fault, asked: fault.out_of_order(asked.count("seed", 0)),
+    "out_of_order": lambda fault, request: fault.out_of_order(request.count("seed", 0)),
 }
 AT_ONCE = ("close_connection", "abort", "half_open")
 
 
-def _wanted_actions(asked: Asked, known: tuple[str, ...]) -> list[str]:
-    said = asked.fields.get("do")
+def _wanted_actions(request: Request, known: tuple[str, ...]) -> list[str]:
+    said = request.fields.get("do")
     names = said if isinstance(said, list) else [said]
     for name in names or [None]:
         if name not in known:
-            raise Refused(400, f"'do' is {said!r}: one or several of {', '.join(known)}")
+            raise HttpError(400, f"'do' is {said!r}: one or several of {', '.join(known)}")
     return cast("list[str]", names)
 
 
 # -- making one
 
 
-def _add(kit: Kit, asked: Asked) -> object:
-    names = _wanted_actions(asked, tuple(ACTIONS))
-    faults = kit.broker.faults
+def _add(target: Target, request: Request) -> object:
+    names = _wanted_actions(request, tuple(ACTIONS))
+    faults = target.broker.faults
     with faults.guard:
-        fault = _new_fault(kit, asked)
+        fault = _new_fault(target, request)
         fault.line = "POST /faults", 0
         try:
-            if asked.has("times"):
-                fault.times(asked.count("times"))
+            if request.has("times"):
+                fault.times(request.count("times"))
             for name in names:
-                ACTIONS[name](fault, asked)
+                ACTIONS[name](fault, request)
         except BaseException:
             faults.at[fault.trigger.kind].remove(fault)
             fault.optional()
             raise
-        return _shown_fault(fault)
+        return _fault_view(fault)
 
 
-def _new_fault(kit: Kit, asked: Asked) -> Fault:
-    faults, whose = kit.broker.faults, _whose(asked)
-    kind = checked_kind(asked.text("at"))
-    if asked.has("chance"):
+def _new_fault(target: Target, request: Request) -> Fault:
+    faults, filters = target.broker.faults, _filters(request)
+    kind = checked_kind(request.text("at"))
+    if request.has("chance"):
         return faults.randomly(
-            kind, chance=asked.number("chance"), seed=asked.count("seed", 0), **whose
+            kind, chance=request.number("chance"), seed=request.count("seed", 0), **filters
         )
-    number: dict[str, Any] = {kind: asked.count("number", 1)}
-    return faults.after(**number, every=asked.flag("every"), **whose)
+    number: dict[str, Any] = {kind: request.count("number", 1)}
+    return faults.after(**number, every=request.flag("every"), **filters)
 
 
-def _whose(asked: Asked) -> dict[str, Any]:
-    whose = {name: asked.text(name) for name in WHOSE if asked.has(name)}
-    if whose.get("connection", "").isdigit():
-        whose["connection"] = f"connection {whose['connection']}"
-    return whose
+def _filters(request: Request) -> dict[str, Any]:
+    filters = request.texts(*FILTERS)
+    if filters.get("connection", "").isdigit():
+        filters["connection"] = f"connection {filters['connection']}"
+    return filters
 
 
-def _now(kit: Kit, asked: Asked) -> object:
-    (name, *more) = _wanted_actions(asked, AT_ONCE)
+def _now(target: Target, request: Request) -> object:
+    (name, *more) = _wanted_actions(request, AT_ONCE)
     if more:
-        raise Refused(400, f"'do' is {asked.fields['do']!r}: one thing at a time")
-    faults = kit.broker.faults
+        raise HttpError(400, f"'do' is {request.fields['do']!r}: one thing at a time")
+    faults = target.broker.faults
     with faults.guard:
-        before, now = faults.count, faults.now(**_whose(asked))
+        before, now = faults.count, faults.now(**_filters(request))
         if name == "close_connection":
-            now.close_connection(asked.count("code", 320), asked.text("text", ""))
+            now.close_connection(request.count("code", 320), request.text("text", ""))
         else:
             getattr(now, name)()
         happened = faults.happened
         del happened[: len(happened) + before - faults.count]
-    return {"happened": [_shown_record(each) for each in happened]}
+    return {"happened": [_record_view(each) for each in happened]}
 
 
 # -- without a trigger
 
 
-def _block(kit: Kit, asked: Asked) -> object:
-    kit.broker.faults.block(_duration(asked))
-    return _shown_faults(kit)
+def _block(target: Target, request: Request) -> object:
+    target.broker.faults.block(_duration(request))
+    return _faults(target, request)
 
 
-def _release(kit: Kit, _: Asked) -> object:
-    kit.broker.faults.release()
-    return _shown_faults(kit)
+def _release(target: Target, request: Request) -> object:
+    target.broker.faults.release()
+    return _faults(target, request)
 
 
-def _refuse_logins(kit: Kit, asked: Asked) -> object:
-    times = asked.count("times") if asked.has("times") else None
-    user = {"user": asked.text("user")} if asked.has("user") else {}
-    kit.broker.faults.refuse_logins(times, **user)
-    return _shown_faults(kit)
+def _refuse_logins(target: Target, request: Request) -> object:
+    target.broker.faults.refuse_logins(**request.counts("times"), **request.texts("user"))
+    return _faults(target, request)
 
 
-def _split_writes(kit: Kit, asked: Asked) -> object:
-    size, seed = (asked.count(name) if asked.has(name) else None for name in ("size", "seed"))
-    kit.broker.faults.split_writes(size, seed=seed)
-    return _shown_faults(kit)
+def _split_writes(target: Target, request: Request) -> object:
+    target.broker.faults.split_writes(**request.counts("size", "seed"))
+    return _faults(target, request)
 
 
 # -- what there is, and what has happened
 
 
-def _faults(kit: Kit, _: Asked) -> object:
-    return _shown_faults(kit)
+def _clear(target: Target, request: Request) -> object:
+    target.broker.faults.clear()
+    target.broker.faults.forget()
+    return _faults(target, request)
 
 
-def _clear(kit: Kit, _: Asked) -> object:
-    kit.broker.faults.clear()
-    kit.broker.faults.forget()
-    return _shown_faults(kit)
-
-
-def _shown_faults(kit: Kit) -> dict[str, object]:
-    faults = kit.broker.faults
+def _faults(target: Target, _: Request) -> object:
+    faults = target.broker.faults
     with faults.guard:
         return {
-            "killed": kit.broker.killed,
-            "waiting": [_shown_fault(each) for some in faults.at.values() for each in some],
-            "happened": [_shown_record(each) for each in faults.happened],
+            "killed": target.broker.killed,
+            "waiting": [_fault_view(each) for some in faults.at.values() for each in some],
+            "happened": [_record_view(each) for each in faults.happened],
         }
 
 
-def _shown_fault(fault: Fault) -> dict[str, object]:
+def _fault_view(fault: Fault) -> dict[str, object]:
     trigger = fault.trigger
     return {
         "at": trigger.kind,
@@ -179,37 +173,34 @@ def _shown_fault(fault: Fault) -> dict[str, object]:
     }
 
 
-def _shown_record(record: FaultRecord) -> dict[str, object]:
-    time = record.time
-    return {
-        "time": time, "iso": shown_time(time), "what": record.what, "text": record.text,
-    }  # fmt: skip
+def _record_view(record: FaultRecord) -> dict[str, object]:
+    return {**views.of_time(record.time), "what": record.what, "text": record.text}
 
 
 # -- its process
 
 
-def _kill(kit: Kit, asked: Asked) -> object:
+def _kill(target: Target, request: Request) -> object:
     try:
-        kit.broker.kill(asked.flag("keep", True))
+        target.broker.kill(request.flag("keep", True))
     except ValueError as error:
-        raise Refused(409, str(error)) from None
-    return _shown_faults(kit)
+        raise HttpError(409, str(error)) from None
+    return _faults(target, request)
 
 
-def _restart(kit: Kit, _: Asked) -> object:
+def _restart(target: Target, request: Request) -> object:
     try:
-        kit.broker.restart()
+        target.broker.restart()
     except OSError as error:
-        raise Refused(409, f"the broker cannot listen where it did: {error}") from None
-    return _shown_faults(kit)
+        raise HttpError(409, f"the broker cannot listen where it did: {error}") from None
+    return _faults(target, request)
 
 
 FAULTS = (
     Route("POST", "/faults", _add, "let something go wrong `at` a publish, delivery, ack, get, "
           "declare, requeue or connect: the first, or that with this `number` from now on; `every` "
           "so many, so many `times` in a row, or each with a `chance` from 0 to 1. `do` is one "
-          "action or a list", (*WHEN, *WHOSE, *HOW)),
+          "action or a list", (*WHEN, *FILTERS, *HOW)),
     Route("POST", "/faults/now", _now, "close, cut or freeze a connection, or all, at once: `do` "
           "is close_connection, abort or half_open",
           ("connection", "do", "code", "text")),

@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Any, cast
+from typing import Any
 
 from ...model.explaining import explain
-from ...wire.fields import Table as FieldTable
 from ..assertions import PROPERTIES
 from ..matching import ANYTHING
-from .kit import Kit
-from .routing import Asked, Refused, Route
-from .shown import shown_dead, shown_published, shown_time, shown_value
+from . import views
+from .request import BODIES, HttpError, Request
+from .routing import Route
+from .target import Target
 
-BODIES = ("body", "body_base64", "body_json")
 NAMES = tuple(sorted(PROPERTIES - {"timestamp"}))
 PUBLISHED = ("vhost", "exchange", "routing_key", *BODIES, "headers", *NAMES)
 DEAD = ("vhost", "queue", "reason", *BODIES, "to")
@@ -22,141 +21,140 @@ QUEUE = ("vhost", "name", "ready", "unacked", "consumers", "bodies", "within")
 # -- what happened
 
 
-def _published(kit: Kit, asked: Asked) -> object:
-    found = kit.at(asked.vhost).published(**_wanted(asked))
-    return {"published": [shown_published(each) for each in found]}
+def _published(target: Target, request: Request) -> object:
+    found = target.at(request.vhost).published(**_wanted(request))
+    return {"published": [views.of_published(each) for each in found]}
 
 
-def _wanted(asked: Asked) -> dict[str, Any]:
+def _wanted(request: Request) -> dict[str, Any]:
     """What a message has to be like, for `Assertions.published`."""
     wanted: dict[str, Any] = {
-        name: asked.fields[name] for name in ("exchange", "routing_key", *NAMES) if asked.has(name)
+        name: request.fields[name]
+        for name in ("exchange", "routing_key", *NAMES)
+        if request.has(name)
     }
-    for name in ("priority", "delivery_mode"):
-        if name in wanted:
-            wanted[name] = asked.count(name)
+    wanted |= request.counts("priority", "delivery_mode")
     if "mandatory" in wanted:
         wanted["mandatory"] = str(wanted["mandatory"]).lower() == "true"
-    if asked.has("headers"):
-        wanted["headers"] = asked.table("headers")
-    return {**wanted, **_wanted_body(asked)}
+    if request.has("headers"):
+        wanted["headers"] = request.table("headers")
+    return {**wanted, **_wanted_body(request)}
 
 
-def _wanted_body(asked: Asked) -> dict[str, Any]:
-    if "body_json" in asked.fields:
-        asked.content()  # refused if there is another one
-        return {"body": asked.fields["body_json"]}
-    body = asked.content()
+def _wanted_body(request: Request) -> dict[str, Any]:
+    if "body_json" in request.fields:
+        request.content()  # refused if there is another one
+        return {"body": request.fields["body_json"]}
+    body = request.content()
     return {} if body is None else {"body": body}
 
 
-def _dead_letters(kit: Kit, asked: Asked) -> object:
-    where, wanted = kit.at(asked.vhost), _wanted_dead(asked)
-    return {"dead_letters": [shown_dead(each) for each in where.dead_letters(**wanted)]}
+def _dead_letters(target: Target, request: Request) -> object:
+    where, wanted = target.at(request.vhost), _wanted_dead(request)
+    return {"dead_letters": [views.of_dead_letter(each) for each in where.dead_letters(**wanted)]}
 
 
-def _wanted_dead(asked: Asked) -> dict[str, Any]:
-    wanted: dict[str, Any] = {
-        name: asked.text(name) for name in ("queue", "reason", "to") if asked.has(name)
-    }
-    return {**wanted, **_wanted_body(asked)}
+def _wanted_dead(request: Request) -> dict[str, Any]:
+    return {**request.texts("queue", "reason", "to"), **_wanted_body(request)}
 
 
 # -- assertions: 409 with what there is instead
 
 
-def _how_often(asked: Asked) -> dict[str, Any]:
-    wanted: dict[str, Any] = {"within": asked.number("within", 0.0)}
-    return {**wanted, "times": asked.count("times")} if asked.has("times") else wanted
+def _how_often(request: Request) -> dict[str, Any]:
+    return {"within": request.number("within", 0.0), **request.counts("times")}
 
 
-def _assert_published(kit: Kit, asked: Asked) -> object:
-    found = kit.at(asked.vhost).assert_published(**_wanted(asked), **_how_often(asked))
-    return {"published": None if found is None else shown_published(found)}
+def _assert_published(target: Target, request: Request) -> object:
+    found = target.at(request.vhost).assert_published(**_wanted(request), **_how_often(request))
+    return {"published": None if found is None else views.of_published(found)}
 
 
-def _assert_not_published(kit: Kit, asked: Asked) -> object:
-    kit.at(asked.vhost).assert_not_published(**_wanted(asked))
+def _assert_not_published(target: Target, request: Request) -> object:
+    target.at(request.vhost).assert_not_published(**_wanted(request))
     return {"published": None}
 
 
-def _assert_dead_lettered(kit: Kit, asked: Asked) -> object:
-    found = kit.at(asked.vhost).assert_dead_lettered(**_wanted_dead(asked), **_how_often(asked))
-    return {"dead_lettered": None if found is None else shown_dead(found)}
+def _assert_dead_lettered(target: Target, request: Request) -> object:
+    found = target.at(request.vhost).assert_dead_lettered(
+        **_wanted_dead(request), **_how_often(request)
+    )
+    return {"dead_lettered": None if found is None else views.of_dead_letter(found)}
 
 
-def _assert_queue(kit: Kit, asked: Asked) -> object:
-    where, name = kit.at(asked.vhost), asked.text("name")
-    numbers = {
-        each: asked.count(each) if asked.has(each) else ANYTHING
-        for each in ("ready", "unacked", "consumers")
-    }
-    bodies = asked.fields.get("bodies", ANYTHING)
+def _assert_queue(target: Target, request: Request) -> object:
+    where, name = target.at(request.vhost), request.text("name")
+    numbers = request.counts("ready", "unacked", "consumers")
+    bodies = request.fields.get("bodies", ANYTHING)
     if bodies is not ANYTHING and not isinstance(bodies, list):
-        raise Refused(400, f"'bodies' is {bodies!r}: a list is wanted")
-    within = asked.number("within", 0.0)
-    where.assert_queue(name, bodies=bodies, within=within, **numbers)
+        raise HttpError(400, f"'bodies' is {bodies!r}: a list is wanted")
+    where.assert_queue(name, bodies=bodies, within=request.number("within", 0.0), **numbers)
     return {"queue": name}
 
 
 # -- waiting
 
 
-def _settle(kit: Kit, asked: Asked) -> object:
-    where = kit.at(asked.vhost) if asked.has("vhost") else kit.everywhere()
-    consumed = [name for name in asked.text("consumed", "").split(",") if name]
-    where.settle(asked.number("timeout", 5.0), consumed=consumed)
-    return {"settled": True, "next_deadline": kit.deadline}
+def _settle(target: Target, request: Request) -> object:
+    where = target.at(request.vhost)
+    consumed = [name for name in request.text("consumed", "").split(",") if name]
+    timeout = request.number("timeout", 5.0)
+    if request.has("vhost"):
+        where.settle(timeout, consumed=consumed)
+    else:
+        broker = target.broker
+        broker.settler.hear()
+        broker.settler.settle(lambda: list(broker.vhosts.values()), timeout, None, consumed)
+    return {"settled": True, "next_deadline": target.deadline}
 
 
-def _empty(kit: Kit, asked: Asked) -> object:
-    where = kit.at(asked.vhost)
-    silent = [each.text for each in kit.broker.faults.take_silent()]
-    where.empty(asked.number("timeout", 5.0))
-    return {"vhost": asked.vhost, "never_happened": silent}
+def _empty(target: Target, request: Request) -> object:
+    where = target.at(request.vhost)
+    unused = target.take_unused_faults()
+    where.empty(request.number("timeout", 5.0))
+    return {"vhost": request.vhost, "never_happened": unused}
 
 
-def _errors(kit: Kit, asked: Asked) -> object:
-    found = kit.at(asked.vhost).errors(asked.count("code") if asked.has("code") else ANYTHING)
+def _errors(target: Target, request: Request) -> object:
+    found = target.at(request.vhost).errors(**request.counts("code"))
     return {"errors": [{"code": each.code, "text": each.text, "to": each.to} for each in found]}
 
 
 # -- why
 
 
-def _explain(kit: Kit, asked: Asked) -> object:
-    vhost = kit.vhost(asked.vhost)
-    headers = cast("FieldTable", asked.table("headers"))
+def _explain(target: Target, request: Request) -> object:
+    vhost = target.vhost(request.vhost)
+    headers = request.table("headers")
     with vhost.guard:
-        made = explain(vhost, asked.text("exchange", ""), asked.text("routing_key", ""), headers)
-        return {"text": str(made), "explanation": shown_value(made.as_dict())}
+        made = explain(
+            vhost, request.text("exchange", ""), request.text("routing_key", ""), headers
+        )
+        return {"text": str(made), "explanation": views.of_value(made.as_dict())}
 
 
-def _journey(kit: Kit, asked: Asked) -> object:
-    where = kit.at(asked.vhost)
-    wanted = {name: asked.text(name) for name in ("correlation_id", "app_id", "type")
-              if asked.has(name)}  # fmt: skip
-    identity = asked.text("message_id") if asked.has("message_id") or not wanted else ANYTHING
+def _journey(target: Target, request: Request) -> object:
+    where = target.at(request.vhost)
+    wanted = request.texts("correlation_id", "app_id", "type")
+    identity = request.text("message_id") if request.has("message_id") or not wanted else ANYTHING
     journey = where.journey(identity, **wanted)
     steps = [
-        {"time": each.time, "iso": shown_time(each.time), "what": each.what, "text": each.text,
-         "queue": each.queue or None}
+        {
+            **views.of_time(each.time),
+            "what": each.what,
+            "text": each.text,
+            "queue": each.queue or None,
+        }
         for each in journey.steps
-    ]  # fmt: skip
+    ]
     return {"text": str(journey), "steps": steps}
 
 
-def _lint(kit: Kit, asked: Asked) -> object:
-    found = kit.at(asked.vhost).lint(_codes(asked, "ignore"), _codes(asked, "also"))
-    return {
-        "findings": [
-            {"code": each.code, "subject": each.subject, "text": each.text} for each in found
-        ]
-    }
-
-
-def _codes(asked: Asked, name: str) -> list[str]:
-    return asked.text(name).split(",") if asked.has(name) else []
+def _lint(target: Target, request: Request) -> object:
+    codes = {name: text.split(",") for name, text in request.texts("ignore", "also").items()}
+    found = target.at(request.vhost).lint(**codes)
+    findings = [{"code": each.code, "subject": each.subject, "text": each.text} for each in found]
+    return {"findings": findings}
 
 
 QUESTIONS = (

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker.testing import TestBroker
-from minibroker.testing.control import Kit, serve_control
+from minibroker.testing.control import Target, serve_control
 
 from .asking import Caller
 
@@ -23,13 +23,13 @@ def broker() -> Iterator[TestBroker]:
 
 
 @pytest.fixture
-def kit(broker: TestBroker) -> Kit:
-    return Kit(broker, broker.server, kept=["shop"])
+def target(broker: TestBroker) -> Target:
+    return Target(broker, broker.server, kept=["shop"])
 
 
 @pytest.fixture
-def ask(kit: Kit) -> Iterator[Caller]:
-    endpoint = serve_control(kit)
+def ask(target: Target) -> Iterator[Caller]:
+    endpoint = serve_control(target)
     with Caller(endpoint.url) as caller:
         yield caller
     endpoint.close()

@@ -1,4 +1,4 @@
-"""Fields of what is asked, and what is said of wrong ones."""
+"""The fields of a request, and what is said of wrong ones."""
 
 from __future__ import annotations
 
@@ -6,27 +6,27 @@ from collections.abc import Callable
 
 import pytest
 
-from minibroker.testing.control import Asked, Refused
+from minibroker.testing.control.request import HttpError, Request
 
 
-def asked(**fields: object) -> Asked:
-    return Asked({}, fields)
+def request(**fields: object) -> Request:
+    return Request({}, fields)
 
 
 def test_fields_are_read_as_what_they_are() -> None:
-    made = asked(a="x", b=1.5, c=3, d=True, e={"x": 1}, vhost="shop")
+    made = request(a="x", b=1.5, c=3, d=True, e={"x": 1}, vhost="shop")
     assert (made.text("a"), made.number("b"), made.count("c")) == ("x", 1.5, 3)
     assert (made.flag("d"), made.table("e"), made.vhost) == (True, {"x": 1}, "shop")
     assert made.has("a")
 
 
 def test_a_query_has_its_numbers_as_text() -> None:
-    assert asked(a="1.5").number("a") == 1.5
-    assert asked(a="7").count("a") == 7
+    assert request(a="1.5").number("a") == 1.5
+    assert request(a="7").count("a") == 7
 
 
 def test_what_is_not_there_has_its_default() -> None:
-    made = asked(a=None)
+    made = request(a=None)
     assert (made.text("a", "x"), made.number("a", 2), made.count("b", 3)) == ("x", 2, 3)
     assert (made.flag("a"), made.table("a"), made.vhost, made.has("a")) == (False, {}, "/", False)
 
@@ -34,33 +34,33 @@ def test_what_is_not_there_has_its_default() -> None:
 @pytest.mark.parametrize(
     ("read", "said"),
     [
-        (lambda: asked().text("a"), "'a' is wanted"),
-        (lambda: asked(a=1).text("a"), "'a' is 1: a text is wanted"),
-        (lambda: asked(a="x").number("a"), "'a' is 'x': a number is wanted"),
-        (lambda: asked(a=-1).number("a"), "'a' is -1: a number"),
-        (lambda: asked(a="nan").number("a"), "'a' is nan: a number"),
-        (lambda: asked(a=True).number("a"), "'a' is True: a number"),
-        (lambda: asked(a=1.5).count("a"), "'a' is 1.5: a whole number"),
-        (lambda: asked(a="inf").count("a"), "'a' is inf: a number from 0 on"),
-        (lambda: asked(a="yes").flag("a"), "'a' is 'yes': true or false"),
-        (lambda: asked(a=[]).table("a"), "'a' is []: an object"),
-        (lambda: asked(a="{}").table("a"), "'a' is '{}': an object, in the body"),
-        (lambda: asked(body="a", body_json=1).content(), "body and body_json are both there"),
-        (lambda: asked(body_base64="é").content(), "'body_base64' is no base64: "),
-        (lambda: asked(body_base64="abc").content(), "'body_base64' is no base64: "),
-        (lambda: asked(body=1).content(), "'body' is 1: a text is wanted"),
+        (lambda: request().text("a"), "'a' is wanted"),
+        (lambda: request(a=1).text("a"), "'a' is 1: a text is wanted"),
+        (lambda: request(a="x").number("a"), "'a' is 'x': a number is wanted"),
+        (lambda: request(a=-1).number("a"), "'a' is -1: a number"),
+        (lambda: request(a="nan").number("a"), "'a' is nan: a number"),
+        (lambda: request(a=True).number("a"), "'a' is True: a number"),
+        (lambda: request(a=1.5).count("a"), "'a' is 1.5: a whole number"),
+        (lambda: request(a="inf").count("a"), "'a' is inf: a number from 0 on"),
+        (lambda: request(a="yes").flag("a"), "'a' is 'yes': true or false"),
+        (lambda: request(a=[]).table("a"), "'a' is []: an object"),
+        (lambda: request(a="{}").table("a"), "'a' is '{}': an object, in the body"),
+        (lambda: request(body="a", body_json=1).content(), "body and body_json are both there"),
+        (lambda: request(body_base64="é").content(), "'body_base64' is no base64: "),
+        (lambda: request(body_base64="abc").content(), "'body_base64' is no base64: "),
+        (lambda: request(body=1).content(), "'body' is 1: a text is wanted"),
     ],
 )
 def test_a_wrong_field_is_named_with_its_value(read: Callable[[], object], said: str) -> None:
-    with pytest.raises(Refused) as caught:
+    with pytest.raises(HttpError) as caught:
         read()
     assert caught.value.status == 400
     assert said in str(caught.value)
 
 
 def test_a_body_is_text_or_bytes_or_json() -> None:
-    assert asked().content() is None
-    assert asked(body="ä").content() == "ä".encode()
-    assert asked(body_base64="AP8=").content() == b"\0\xff"
-    assert asked(body_json={"a": [1]}).content() == b'{"a": [1]}'
-    assert asked(body_json=None).content() == b"null"
+    assert request().content() is None
+    assert request(body="ä").content() == "ä".encode()
+    assert request(body_base64="AP8=").content() == b"\0\xff"
+    assert request(body_json={"a": [1]}).content() == b'{"a": [1]}'
+    assert request(body_json=None).content() == b"null"

@@ -9,7 +9,7 @@ import pika
 
 from minibroker.clock import SystemClock
 from minibroker.testing import TestBroker
-from minibroker.testing.control import Kit, serve_control
+from minibroker.testing.control import Target, serve_control
 
 from .asking import Caller
 
@@ -88,7 +88,7 @@ def test_what_is_no_duration_is_refused_and_no_time_passes(ask: Caller) -> None:
 
 def test_whoever_keeps_the_time_is_told(broker: TestBroker) -> None:
     moved: list[int] = []
-    endpoint = serve_control(Kit(broker, broker.server, moved=moved.append))
+    endpoint = serve_control(Target(broker, broker.server, moved=moved.append))
     with Caller(endpoint.url) as ask:
         ask.post("/clock/advance", by="1s")
     endpoint.close()
@@ -97,7 +97,7 @@ def test_whoever_keeps_the_time_is_told(broker: TestBroker) -> None:
 
 def test_the_clock_of_the_system_is_told_and_not_moved() -> None:
     with TestBroker(clock=SystemClock()) as broker:
-        endpoint = serve_control(Kit(broker, broker.server))
+        endpoint = serve_control(Target(broker, broker.server))
         with Caller(endpoint.url) as ask:
             before = ask.get("/clock")["now"]
             assert before > START

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from minibroker.testing.control import Endpoint, Refused
+from minibroker.testing.control import Endpoint, HttpError
 
 from .asking import Caller
 
@@ -23,7 +23,7 @@ JSON = {"Content-Type": "application/json"}
 
 def echo(method: str, path: str, fields: dict[str, object]) -> object:
     if path == "/wrong":
-        raise Refused(409, "it is so", {"holds": ["a"]})
+        raise HttpError(409, "it is so", {"holds": ["a"]})
     if path == "/broken":
         raise RuntimeError("an example")
     return {"method": method, "path": path, "fields": fields}
@@ -249,7 +249,7 @@ def test_an_endpoint_goes_on_after_its_thread_has_failed(
         failed.set()
         raise ZeroDivisionError("on purpose")
 
-    monkeypatch.setattr(type(endpoint._server), "handle_timeout", fail)
+    monkeypatch.setattr(Endpoint, "handle_timeout", fail)
     assert failed.wait(10)
     with Caller(endpoint.url) as caller:
         assert caller.get("/a")["path"] == "/a"

@@ -8,7 +8,7 @@ import pika
 import pytest
 
 from minibroker.testing import TestBroker
-from minibroker.testing.control import Kit, serve_control
+from minibroker.testing.control import Target, serve_control
 from minibroker.testing.control.fault_routes import ACTIONS
 from minibroker.testing.faults import Fault
 
@@ -183,7 +183,7 @@ def test_the_broker_is_killed_and_started_again(ask: Caller, channel: Any) -> No
 
 def test_a_log_cannot_be_forgotten(tmp_path: Path) -> None:
     with TestBroker(data=tmp_path) as broker:
-        endpoint = serve_control(Kit(broker, broker.server))
+        endpoint = serve_control(Target(broker, broker.server))
         with Caller(endpoint.url) as ask:
             assert "kill(keep=False) with a log" in ask.refused("POST", "/kill", 409, keep=False)
         endpoint.close()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from minibroker.testing.control import Kit, routes, serve_control
+from minibroker.testing.control import Target, routes, serve_control
 
 if TYPE_CHECKING:
     from .asking import Caller
@@ -14,7 +14,12 @@ def test_what_there_is_is_listed(ask: Caller) -> None:
     said = ask.get("/")
     assert said["minibroker"] == "test"
     listed = {(each["method"], each["path"]): each for each in said["routes"]}
-    assert ("GET", "/") in listed
+    assert listed["GET", "/"] == {
+        "method": "GET",
+        "path": "/",
+        "does": "what there is",
+        "fields": [],
+    }
     assert listed["POST", "/clock/advance"]["fields"] == ["by", "heartbeats"]
     assert len(listed) == len(said["routes"]) == len(routes().routes)
 
@@ -32,7 +37,7 @@ def test_every_get_that_needs_nothing_answers(ask: Caller) -> None:
             assert ask.call("GET", route.path)[0] == 200
 
 
-def test_it_can_be_opened_anywhere_on_this_machine(kit: Kit) -> None:
-    endpoint = serve_control(kit, "::1")
+def test_it_can_be_opened_anywhere_on_this_machine(target: Target) -> None:
+    endpoint = serve_control(target, "::1")
     assert endpoint.url.startswith("http://[::1]:")
     endpoint.close()

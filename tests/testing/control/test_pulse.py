@@ -15,7 +15,7 @@ from minibroker.wire.amqp import spec
 from ...cli.served import Client
 
 if TYPE_CHECKING:
-    from minibroker.testing.control import Kit
+    from minibroker.testing.control import Target
     from minibroker.wire.amqp.spec import MethodRecord
 
 HEARTBEAT = bytes([8, 0, 0, 0, 0, 0, 0, 0xCE])
@@ -35,11 +35,11 @@ class Wanting(Client):
         super().send(channel, method)
 
 
-def test_who_wants_heartbeats_hears_some_although_the_clock_stands_still(kit: Kit) -> None:
-    port = urlsplit(kit.server.url).port
+def test_who_wants_heartbeats_hears_some_although_the_clock_stands_still(target: Target) -> None:
+    port = urlsplit(target.server.url).port
     assert port is not None
     with Client(port) as other, Wanting(port) as wanting:
-        kit.server.ask(lambda server: keep_beating(server, 0.001))
+        target.server.ask(lambda server: keep_beating(server, 0.001))
         heard = b""
         while len(heard) < 3 * len(HEARTBEAT):
             heard += wanting.socket.recv(len(HEARTBEAT))
@@ -49,18 +49,18 @@ def test_who_wants_heartbeats_hears_some_although_the_clock_stands_still(kit: Ki
             other.socket.recv(1)
 
 
-def test_nobody_hears_heartbeats_before_the_connection_is_open(kit: Kit) -> None:
+def test_nobody_hears_heartbeats_before_the_connection_is_open(target: Target) -> None:
     """One is what aiormq takes for the answer to `connection.open`, and gives up."""
-    port = urlsplit(kit.server.url).port
+    port = urlsplit(target.server.url).port
     assert port is not None
     looked = []
 
     class Opening(Wanting):
         def send(self, channel: int, method: MethodRecord) -> None:
             if isinstance(method, spec.ConnectionOpen):
-                kit.barrier()  # the broker knows by now what it wants
-                kit.server.ask(lambda server: keep_beating(server, 3600))
-                kit.barrier()  # and has written all that it has to
+                target.barrier()  # the broker knows by now what it wants
+                target.server.ask(lambda server: keep_beating(server, 3600))
+                target.barrier()  # and has written all that it has to
                 self.socket.setblocking(False)
                 with pytest.raises(BlockingIOError):
                     self.socket.recv(1)
@@ -72,30 +72,30 @@ def test_nobody_hears_heartbeats_before_the_connection_is_open(kit: Kit) -> None
         assert looked
 
 
-def test_who_is_held_at_the_gate_stays_excused(kit: Kit) -> None:
-    port = urlsplit(kit.server.url).port
+def test_who_is_held_at_the_gate_stays_excused(target: Target) -> None:
+    port = urlsplit(target.server.url).port
     assert port is not None
     with Wanting(port) as held:
-        kit.broker.host.gate.shut("disk", lambda: "an example")
+        target.broker.host.gate.shut("disk", lambda: "an example")
         held.send(1, spec.BasicPublish("", "q"))
         held.socket.sendall(HEADER_AND_BODY)
-        kit.barrier()
-        with excused(kit.server):
+        target.barrier()
+        with excused(target.server):
             pass
-        (excuses,) = kit.server.ask(
+        (excuses,) = target.server.ask(
             lambda server: [each.protocol.heartbeats.excused for each in server.connections]
         )
         assert excuses
 
 
-def test_nobody_is_gone_who_was_excused(kit: Kit) -> None:
-    client = pika.BlockingConnection(pika.URLParameters(f"{kit.broker.url}?heartbeat=10"))
-    with excused(kit.server):
-        kit.clock.advance("1h")
+def test_nobody_is_gone_who_was_excused(target: Target) -> None:
+    client = pika.BlockingConnection(pika.URLParameters(f"{target.broker.url}?heartbeat=10"))
+    with excused(target.server):
+        target.manual_clock().advance("1h")
     client.channel()
-    assert len(kit.broker.vhosts["/"].connections) == 1
-    kit.broker.excuses = False
-    kit.clock.advance("1h")
+    assert len(target.broker.vhosts["/"].connections) == 1
+    target.broker.excuses = False
+    target.manual_clock().advance("1h")
     with pytest.raises(pika.exceptions.StreamLostError):
         client.process_data_events(20)
-    assert not kit.broker.vhosts["/"].connections
+    assert not target.broker.vhosts["/"].connections

@@ -10,17 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker.testing import TestBroker
-from minibroker.testing.control.shown import (
-    shown_bindings,
-    shown_connection,
-    shown_dead,
-    shown_exchange,
-    shown_published,
-    shown_queue,
-    shown_queued,
-    shown_time,
-    shown_value,
-)
+from minibroker.testing.control import views
 from minibroker.wire.fields import FarTimestamp
 from minibroker.wire.properties import Properties
 
@@ -39,7 +29,7 @@ ARGUMENTS: Table = {
 
 def test_every_value_of_a_table_has_a_form_in_json() -> None:
     moment = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
-    shown = shown_value(
+    shown = views.of_value(
         {
             "bytes": b"\0\xff",
             "time": moment,
@@ -64,8 +54,8 @@ def test_every_value_of_a_table_has_a_form_in_json() -> None:
 
 
 def test_a_time_is_shown_to_the_millisecond_as_long_as_there_are_years() -> None:
-    assert shown_time(1_767_225_600_007) == "2026-01-01T00:00:00.007+00:00"
-    assert shown_time(1 << 60) is None
+    assert views.iso_time(1_767_225_600_007) == "2026-01-01T00:00:00.007+00:00"
+    assert views.iso_time(1 << 60) is None
 
 
 @pytest.fixture
@@ -92,7 +82,7 @@ def asked(connection: LocalConnection) -> TestBroker:
 
 def test_what_was_published_is_shown_with_where_it_went(connection: LocalConnection) -> None:
     broker = asked(connection)
-    (published,) = map(shown_published, broker.published())
+    (published,) = map(views.of_published, broker.published())
     assert published == {
         "exchange": "e",
         "routing_key": "a.b",
@@ -114,16 +104,16 @@ def test_a_message_is_shown_in_its_queue_and_when_it_was_given_up(
     connection: LocalConnection,
 ) -> None:
     broker = asked(connection)
-    (held,) = map(shown_queued, broker.unacked("q"))
+    (held,) = map(views.of_queued, broker.unacked("q"))
     assert (held["body_base64"], held["redelivered"], held["expires"]) == ("/w==", False, None)
     connection.channels[0].reject(1, requeue=False)
-    (dead,) = map(shown_dead, broker.dead_letters())
+    (dead,) = map(views.of_dead_letter, broker.dead_letters())
     assert (dead["queue"], dead["reason"], dead["to"]) == ("q", "rejected", ["dead"])
     assert (dead["dead_lettered"], dead["time"]) == (True, broker.clock.now())
 
 
 def test_queues_and_connections_are_shown(connection: LocalConnection) -> None:
-    assert shown_queue(connection.vhost.queues["q"]) == {
+    assert views.of_queue(connection.vhost.queues["q"]) == {
         "name": "q",
         "type": "classic",
         "durable": False,
@@ -136,7 +126,7 @@ def test_queues_and_connections_are_shown(connection: LocalConnection) -> None:
     }
     consumer = {"tag": "tag", "queue": "q", "no_ack": False, "prefetch": 0}
     channel = {"number": 1, "unacked": 1, "confirms": False, "consumers": [consumer]}
-    assert shown_connection(connection) == {
+    assert views.of_connection(connection) == {
         "name": connection.name,
         "user": "guest",
         "vhost": "/",
@@ -145,7 +135,7 @@ def test_queues_and_connections_are_shown(connection: LocalConnection) -> None:
 
 
 def test_exchanges_and_bindings_are_shown(connection: LocalConnection) -> None:
-    assert list(shown_bindings(connection.vhost)) == [
+    assert list(views.of_bindings(connection.vhost)) == [
         {
             "source": "e",
             "destination": "q",
@@ -161,7 +151,7 @@ def test_exchanges_and_bindings_are_shown(connection: LocalConnection) -> None:
             "arguments": {},
         },
     ]
-    assert shown_exchange(connection.vhost.exchanges["e"]) == {
+    assert views.of_exchange(connection.vhost.exchanges["e"]) == {
         "name": "e",
         "type": "topic",
         "durable": True,

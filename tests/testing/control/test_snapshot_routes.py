@@ -8,7 +8,7 @@ import pytest
 
 from minibroker.errors import ConnectionForced
 from minibroker.testing import TestBroker
-from minibroker.testing.control import Kit, serve_control
+from minibroker.testing.control import Target, serve_control
 
 from .asking import Caller
 
@@ -44,7 +44,7 @@ def test_what_was_not_saved_is_named_with_what_was(ask: Caller) -> None:
 
 def test_a_broker_with_a_log_cannot_be_set_back(tmp_path: Path) -> None:
     with TestBroker(data=tmp_path) as broker:
-        endpoint = serve_control(Kit(broker, broker.server))
+        endpoint = serve_control(Target(broker, broker.server))
         with Caller(endpoint.url) as ask:
             ask.post("/snapshots", name="s")
             assert "cannot be set back" in ask.refused("POST", "/snapshots/s/restore", 409)

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 import pytest
 
-from minibroker.testing.control import Asked, Refused, Route
-from minibroker.testing.control.routing import Table
+from minibroker.testing.control.request import HttpError, Request
+from minibroker.testing.control.routing import Route, Table
 
 
-def told(about: str, asked: Asked) -> object:
+def told(about: str, asked: Request) -> object:
     return about, asked.names, asked.fields
 
 
 TABLE = Table(
     [
-        Route[str]("GET", "/queues", told, "all", ("vhost",)),
-        Route[str]("GET", "/queues/{name}", told, "one"),
-        Route[str]("DELETE", "/queues/{name}", told, "no more"),
-        Route[str]("POST", "/", told, "the beginning"),
+        Route("GET", "/queues", told, "all", ("vhost",)),
+        Route("GET", "/queues/{name}", told, "one"),
+        Route("DELETE", "/queues/{name}", told, "no more"),
+        Route("POST", "/", told, "the beginning"),
     ]
 )
 
@@ -42,17 +42,7 @@ def test_names_in_a_path_are_decoded_after_it_was_split() -> None:
 def test_what_there_is_not_is_named(
     method: str, path: str, fields: dict[str, object], status: int, said: str
 ) -> None:
-    with pytest.raises(Refused) as caught:
+    with pytest.raises(HttpError) as caught:
         TABLE.answer("x", method, path, fields)
     assert caught.value.status == status
     assert said in str(caught.value)
-
-
-def test_everything_is_listed() -> None:
-    assert TABLE.listed()[0] == {
-        "method": "GET",
-        "path": "/queues",
-        "does": "all",
-        "fields": ["vhost"],
-    }
-    assert len(TABLE.listed()) == 4

@@ -6,33 +6,30 @@ import asyncio
 import difflib
 import re
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from itertools import count
-from typing import TYPE_CHECKING
+from typing import TypeVar
 from urllib.parse import quote
 
 from ...clock import ManualClock
-from ...model.users import GUEST
+from ...model.connection import Connection
+from ...model.queues import BaseQueue
+from ...model.users import GUEST, User
+from ...model.vhost import VHost
 from ...server import HostedServer, Server
 from ...server.hosting import PATIENCE
-from ..questions import Questions
-from .routing import Refused
+from ..broker import TestBroker
+from ..questions import TestVHost
+from ..snapshots import Snapshot
+from .request import HttpError
 
-if TYPE_CHECKING:
-    from ...model.connection import Connection
-    from ...model.queues import BaseQueue
-    from ...model.users import User
-    from ...model.vhost import VHost
-    from ..broker import TestBroker
-    from ..questions import TestVHost
-    from ..snapshots import Snapshot
-
+T = TypeVar("T")
 FAR = 10 * 365 * 86_400_000
 """Milliseconds: what is due only then is the end of nothing that a test waits for."""
 
 
-class Kit:
-    """See the module. Thread-safe.
+class Target:
+    """A test broker as the routes use it. Thread-safe.
 
     Args:
         broker: the broker under test; `server` is among those that it hosts.
@@ -56,55 +53,40 @@ class Kit:
         self._kept = tuple(kept)
         self._numbers = count(1)
 
-    # -- finding things; each raises Refused with 404 and what there is
+    # -- finding things; each raises HttpError with 404 and what there is
 
     def vhost(self, name: str) -> VHost:
         """The virtual host of this name."""
-        found = self.broker.vhosts.get(name)
-        if found is None:
-            raise _missing("virtual host", name, self.broker.vhosts)
-        return found
+        return _look_up("virtual host", name, self.broker.vhosts)
 
     def at(self, name: str) -> TestVHost:
         """The same, with the questions of the test kit."""
         self.vhost(name)
         return self.broker.at(name)
 
-    def everywhere(self) -> Questions:
-        """The questions that can be asked of all virtual hosts together: whether it is settled."""
-        return _AllVHosts(self.broker)
-
     def queue(self, vhost: str, name: str) -> BaseQueue:
         """The queue of this name. Called under the broker's lock."""
-        queues = self.vhost(vhost).queues
-        if name not in queues:
-            raise _missing("queue", name, queues, vhost)
-        return queues[name]
+        return _look_up("queue", name, self.vhost(vhost).queues, f" in virtual host {vhost!r}")
 
     def connection(self, name: str) -> Connection:
         """The connection of this name, or number. Called under the broker's lock."""
-        for host in self.broker.vhosts.values():
-            for each in host.connections:
-                if name in {each.name, str(number_of(each))}:
-                    return each
-        known = [each.name for host in self.broker.vhosts.values() for each in host.connections]
-        raise _missing("connection", name, known)
+        connections = [each for host in self.broker.vhosts.values() for each in host.connections]
+        for each in connections:
+            if name == str(number_of(each)):
+                return each
+        return _look_up("connection", name, {each.name: each for each in connections})
 
     def snapshot(self, name: str) -> Snapshot:
         """What was saved under this name."""
-        found = self.snapshots.get(name)
-        if found is None:
-            raise _missing("snapshot", name, self.snapshots)
-        return found
+        return _look_up("snapshot", name, self.snapshots)
 
     # -- time
 
-    @property
-    def clock(self) -> ManualClock:
-        """The clock that a test moves. Raises Refused with 409 where there is none."""
+    def manual_clock(self) -> ManualClock:
+        """The clock that a test moves. Raises HttpError with 409 where there is none."""
         clock = self.broker.clock
         if not isinstance(clock, ManualClock):
-            raise Refused(409, "the clock is the system's: start the broker with --clock manual")
+            raise HttpError(409, "the clock is the system's: start the broker with --clock manual")
         return clock
 
     @property
@@ -128,8 +110,7 @@ class Kit:
     def url(self, vhost: str, native: bool = False) -> str:
         """Where clients reach a virtual host, with the guest's password if there is a guest."""
         scheme, _, rest = (self.server.native_url if native else self.server.url).partition("://")
-        users = self.broker.users.by_name
-        login = f"{GUEST}:{GUEST}@" if not users else ""
+        login = "" if self.broker.users.by_name else f"{GUEST}:{GUEST}@"
         return f"{scheme}://{login}{rest}/{quote(vhost, safe='')}"
 
     def add_vhost(self, name: str) -> None:
@@ -165,19 +146,18 @@ class Kit:
         """Whose name a message is published in, if nobody says: the first user, or the guest."""
         return next(iter(self.broker.users.by_name), GUEST)
 
-    def reset(self) -> list[str]:
-        """Make the broker as it was at the start, but for its time: see `TestBroker.reset`.
+    def take_unused_faults(self) -> list[str]:
+        """The faults that were asked for and never happened, each with what came nearest."""
+        return [each.text for each in self.broker.faults.take_silent()]
 
-        Returns which faults were asked for and never happened, each with what came nearest.
-        """
-        silent = [each.text for each in self.broker.faults.take_silent()]
+    def reset(self) -> None:
+        """Make the broker as it was at the start, but for its time: see `TestBroker.reset`."""
         users = [user.copy() for user in self.broker.users.by_name.values()]
         self.broker.reset()
         for name in self._kept:
             self.broker.add_vhost(name)
             for user in users:  # its permissions went with the virtual host
                 self._allow(user, name, name)
-        return silent
 
 
 def number_of(connection: Connection) -> int:
@@ -186,28 +166,18 @@ def number_of(connection: Connection) -> int:
     return 0 if found is None else int(found[0])
 
 
-class _AllVHosts(Questions):
-    def __init__(self, broker: TestBroker) -> None:
-        self._broker = broker
-
-    def _place(self) -> tuple[TestBroker, str]:
-        return self._broker, "/"
-
-    def _settling(self) -> list[VHost]:
-        return list(self._broker.vhosts.values())
-
-
-def _missing(what: str, name: str, known: Iterable[str], vhost: str | None = None) -> Refused:
+def _look_up(what: str, name: str, known: Mapping[str, T], where: str = "") -> T:
+    found = known.get(name)
+    if found is not None:
+        return found
     names = sorted(known)
     near = difflib.get_close_matches(name, names, 1)
     hint = f"; did you mean {near[0]!r}?" if near else ""
-    where = "" if vhost is None else f" in virtual host {vhost!r}"
-    text = f"there is no {what} {name!r}{where}{hint}"
-    return Refused(404, text, {"known": names[:100]})
+    raise HttpError(404, f"there is no {what} {name!r}{where}{hint}", {"known": names[:100]})
 
 
 class BorrowedServer(HostedServer):
-    """A server that whoever made it ends. Made in the thread of its loop; asked in others."""
+    """A server that somebody else runs and closes. Made in its loop, used from other threads."""
 
     def __init__(self, server: Server) -> None:  # it has no thread of its own to start
         self._server = server
