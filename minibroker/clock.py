@@ -10,12 +10,10 @@ import re
 import sys
 import threading
 import time
+from collections.abc import Callable, Collection
 from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Protocol, TypeAlias
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
+from typing import Protocol, TypeAlias
 
 __all__ = ["Clock", "Driver", "Duration", "ManualClock", "SystemClock", "parse_duration"]
 

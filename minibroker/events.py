@@ -9,8 +9,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from .errors import AMQPError
+
 if TYPE_CHECKING:
-    from .errors import AMQPError
     from .model.channel import Channel
     from .model.message import Message
 

@@ -23,7 +23,7 @@ from decimal import Decimal, InvalidOperation
 from typing import Any, TypeAlias, cast
 
 from .amqp import encode_properties
-from .amqp.table import EPOCH, MAX_SECONDS
+from .amqp.table import EPOCH, MAX_SECONDS, SECOND
 from .fields import FarTimestamp, FieldValue, Table, check_table
 from .lettered import LETTERED, OddText
 from .properties import FIELDS, PLAIN, Properties
@@ -35,12 +35,12 @@ _INT32 = 1 << 31
 
 
 def bytes_to_json(data: bytes) -> str:
-    """Base64."""
+    """Bytes as a text in base64."""
     return base64.b64encode(data).decode()
 
 
 def bytes_from_json(text: Json) -> bytes:
-    """The same back. Raises ValueError."""
+    """The bytes of a text in base64. Raises ValueError."""
     try:
         return base64.b64decode(text, validate=True)
     except (binascii.Error, TypeError):
@@ -89,7 +89,7 @@ def _value_to_json(value: FieldValue) -> Json:
     if letter is not None:
         return _lettered_to_json(letter, value)
     if isinstance(value, FarTimestamp | datetime):
-        return {"$T": seconds_of(value)}
+        return {"$T": _seconds(value)}
     if isinstance(value, Decimal):
         return {"$D": str(value)}
     if isinstance(value, bytes | bytearray):
@@ -112,13 +112,9 @@ def _lettered_to_json(letter: str, value: Any) -> Json:
     return {f"${letter}": int(value)}
 
 
-def seconds_of(when: datetime | FarTimestamp) -> int:
+def _seconds(when: datetime | FarTimestamp) -> int:
     """Whole seconds since 1970, as on the wire."""
-    if isinstance(when, FarTimestamp):
-        return int(when)
-    # In integers: a float rounds far away.
-    since = when - EPOCH
-    return since.days * 86_400 + since.seconds
+    return int(when) if isinstance(when, FarTimestamp) else (when - EPOCH) // SECOND
 
 
 def properties_to_json(properties: Properties) -> Json:
@@ -127,7 +123,7 @@ def properties_to_json(properties: Properties) -> Json:
     if properties.headers is not None:
         found["headers"] = table_to_json(properties.headers)
     if properties.timestamp is not None:
-        found["timestamp"] = seconds_of(properties.timestamp)
+        found["timestamp"] = _seconds(properties.timestamp)
     return found
 
 
@@ -138,7 +134,7 @@ def table_from_json(found: Json) -> dict[str, FieldValue]:
     """The table again. Raises ValueError or TypeError that names what is no field."""
     if not isinstance(found, dict):
         raise ValueError(f"{found!r} is not a table")
-    table = {name: _value_from_json(value) for name, value in found.items()}
+    table = _table(found)
     check_table(table)
     return table
 
@@ -150,7 +146,7 @@ def _value_from_json(found: Json) -> FieldValue:
         return cast("FieldValue", found)
     name, value = next(iter(found.items())) if len(found) == 1 else ("", None)
     if not name.startswith("$"):
-        return {key: _value_from_json(each) for key, each in found.items()}
+        return _table(found)
     read = READERS.get(name[1:])
     if read is None:
         raise ValueError(f"{name!r} is no type of field")
@@ -160,7 +156,7 @@ def _value_from_json(found: Json) -> FieldValue:
         raise ValueError(f"{value!r} is no value of type {name!r}") from None
 
 
-def _table(found: Json) -> FieldValue:
+def _table(found: Json) -> dict[str, FieldValue]:
     return {name: _value_from_json(value) for name, value in found.items()}
 
 

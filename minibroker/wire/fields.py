@@ -84,13 +84,9 @@ _short.maxstring = _short.maxother = _short.maxlong = 60
 def in_order(table: Table) -> dict[str, FieldValue]:
     """A new table with the fields in the order of their names (`rabbit_misc:sort_field_table`).
 
-    Also where some are no text, which a broker in memory takes.
+    A name need not be a str: a broker in memory takes such tables.
     """
-    return dict(sorted(table.items(), key=_name))
-
-
-def _name(field: tuple[object, FieldValue]) -> str:
-    return str(field[0])
+    return dict(sorted(table.items(), key=lambda field: str(field[0])))
 
 
 def type_class(value: object) -> str:
@@ -173,17 +169,13 @@ def check_table(table: Mapping[str, object]) -> None:
 
 def _check_table(table: Mapping[str, object], path: str, depth: int) -> None:
     for key, value in table.items():
-        _check_key(key, path)
+        if not isinstance(key, str):
+            raise TypeError(f"field name {_short.repr(key)} in {path or 'a table'} is not a string")
+        _check_text(key, "field name")
+        if len(key.encode()) > MAX_KEY:
+            raise ValueError(f"field name {_short.repr(key)} is longer than {MAX_KEY} bytes")
         if type(value) not in _UNCHECKED:
             _check_value(value, f"{path}.{key}" if path else key, depth)
-
-
-def _check_key(key: object, path: str) -> None:
-    if not isinstance(key, str):
-        raise TypeError(f"field name {_short.repr(key)} in {path or 'a table'} is not a string")
-    _check_text(key, "field name")
-    if len(key.encode()) > MAX_KEY:
-        raise ValueError(f"field name {_short.repr(key)} is longer than {MAX_KEY} bytes")
 
 
 def _check_value(value: object, path: str, depth: int) -> None:
@@ -233,12 +225,18 @@ def _check_number(value: object, path: str) -> None:
 
 def _fits_decimal(value: Decimal) -> bool:
     # amqp 4.2.5.5: an octet of scale and a 32-bit integer. Ten digits are over 32 bits anyway.
-    if not value.is_finite():
+    _, digits, exponent = value.as_tuple()
+    if not isinstance(exponent, int) or not -MAX_SCALE <= exponent <= MAX_DIGITS:
         return False
-    exponent = int(value.as_tuple().exponent)
-    if not -MAX_SCALE <= exponent <= MAX_DIGITS or len(value.as_tuple().digits) > MAX_DIGITS:
-        return False
-    return abs(value.scaleb(-min(exponent, 0))) < _INT32
+    return len(digits) <= MAX_DIGITS and abs(scaled(value)[1]) < _INT32
+
+
+def scaled(value: Decimal) -> tuple[int, int]:
+    """Scale and number of a finite decimal, as on the wire: 1.0 is (1, 10), and 1 is (0, 1)."""
+    # From the digits: `scaleb` would round to the precision of the caller's decimal context.
+    sign, digits, exponent = value.as_tuple()
+    number: int = int("".join(map(str, digits))) * 10 ** max(int(exponent), 0)
+    return max(-int(exponent), 0), -number if sign else number
 
 
 def copy_table(table: Table) -> dict[str, FieldValue]:

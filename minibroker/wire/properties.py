@@ -5,14 +5,9 @@ Source: AMQP 0-9-1 section 1.8.1 (properties of class basic).
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from datetime import datetime
 
-from .fields import is_plain
-
-if TYPE_CHECKING:
-    from datetime import datetime
-
-    from .fields import FarTimestamp, Table
+from .fields import FarTimestamp, Table, is_plain
 
 FIELDS = (
     "content_type",
@@ -31,6 +26,7 @@ FIELDS = (
 )
 PERSISTENT = 2
 MAX_TEXT = 255
+"""Bytes of UTF-8 in a short string (AMQP 0-9-1 section 4.2.5.3)."""
 MAX_OCTET = 255
 USUAL_MODES = frozenset({None, 1, PERSISTENT})
 PSEUDO_QUEUE = "amq.rabbitmq.reply-to"

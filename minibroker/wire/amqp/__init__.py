@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 from ...common.lazily import asked_for
 
 if TYPE_CHECKING:
-    from .methods import decode_method, encode_method
     from .properties import decode_properties, encode_properties, encoded_once
+    from .spec import decode_method, encode_method
     from .table import decode_table, encode_table
 
 __all__ = [
@@ -24,10 +24,10 @@ __all__ = [
 __getattr__ = asked_for(
     __name__,
     {
-        "decode_method": "methods",
+        "decode_method": "spec",
         "decode_properties": "properties",
         "decode_table": "table",
-        "encode_method": "methods",
+        "encode_method": "spec",
         "encode_properties": "properties",
         "encoded_once": "properties",
         "encode_table": "table",

@@ -6,8 +6,7 @@ import struct
 from typing import TypeAlias
 
 from .constants import BODY, FRAME_OVERHEAD, HEADER, METHOD
-from .methods import encode_method
-from .spec import MethodRecord
+from .spec import MethodRecord, encode_method
 
 Piece: TypeAlias = bytes | memoryview
 """A piece of output; a body that is cut into frames is not copied for that."""

@@ -10,18 +10,15 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, TypeAlias
 
 from ...errors import FrameInvalid
-from .table import FAILURES, decode_table, encode_table, short
+from ..properties import MAX_TEXT
+from .table import FAILURES, Reader, decode_short_text, decode_table, encode_table, short
 
 SHOWN = 60
 """Octets that an error shows; RabbitMQ cuts its texts at 255 bytes."""
-MAX_SHORT = 255
-"""Bytes of a short string (AMQP 0-9-1 section 4.2.5.3)."""
-
-_Reader: TypeAlias = Callable[[bytes, int], tuple[Any, int]]
 _Writer: TypeAlias = Callable[[Any], bytes]
 
 
-def _number(layout: str) -> tuple[_Reader, _Writer]:
+def _number(layout: str) -> tuple[Reader, _Writer]:
     form = struct.Struct(layout)
     unpack, size = form.unpack_from, form.size
 
@@ -31,17 +28,10 @@ def _number(layout: str) -> tuple[_Reader, _Writer]:
     return read, form.pack
 
 
-def _read_short_text(data: bytes, at: int) -> tuple[str, int]:
-    end = at + 1 + data[at]
-    if end > len(data):
-        raise IndexError
-    return data[at + 1 : end].decode(), end
-
-
 def _write_short_text(text: str) -> bytes:
     raw = text.encode()
-    if len(raw) > MAX_SHORT:
-        raise ValueError(f"{short.repr(text)} is longer than {MAX_SHORT} bytes")
+    if len(raw) > MAX_TEXT:
+        raise ValueError(f"{short.repr(text)} is longer than {MAX_TEXT} bytes")
     return bytes((len(raw),)) + raw
 
 
@@ -56,12 +46,12 @@ def _write_long_bytes(data: bytes) -> bytes:
     return len(data).to_bytes(4, "big") + data
 
 
-_DOMAINS: dict[str, tuple[_Reader, _Writer]] = {
+_DOMAINS: dict[str, tuple[Reader, _Writer]] = {
     "octet": _number(">B"),
     "short": _number(">H"),
     "long": _number(">I"),
     "longlong": _number(">Q"),
-    "shortstr": (_read_short_text, _write_short_text),
+    "shortstr": (decode_short_text, _write_short_text),
     "longstr": (_read_long_bytes, _write_long_bytes),
     "table": (decode_table, encode_table),
 }
@@ -105,24 +95,19 @@ class Layout:
     def encode(self, values: Iterable[Any]) -> bytes:
         """The fields as bytes. Raises TypeError, ValueError or struct.error for what is none."""
         given = iter(values)
-        parts: list[bytes] = []
-        bits = count = 0
+        data = bytearray()
+        count = 0  # of the bits that came in a row
         for domain, reserved in self._fields:
             value = _BLANK[domain] if reserved else next(given)
             if domain == "bit":
-                if count == 8:
-                    parts.append(bytes((bits,)))
-                    bits = count = 0
-                bits |= bool(value) << count
+                if count % 8 == 0:
+                    data.append(0)
+                data[-1] |= bool(value) << count % 8
                 count += 1
-                continue
-            if count:
-                parts.append(bytes((bits,)))
-                bits = count = 0
-            parts.append(_DOMAINS[domain][1](value))
-        if count:
-            parts.append(bytes((bits,)))
-        return b"".join(parts)
+            else:
+                data += _DOMAINS[domain][1](value)
+                count = 0
+        return bytes(data)
 
     def decode(self, data: bytes, at: int = 0) -> list[Any]:
         """The values of the fields that are not reserved; `data` ends where they end.

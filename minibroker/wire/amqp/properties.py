@@ -11,15 +11,17 @@ import struct
 from collections.abc import Callable, Mapping
 from datetime import datetime
 from functools import lru_cache
-from typing import Any, TypeAlias
+from typing import Any
 
 from ...errors import SyntaxInvalid
 from ..fields import FarTimestamp
-from ..properties import FIELDS, PERSISTENT, PLAIN, Properties
+from ..properties import FIELDS, MAX_OCTET, MAX_TEXT, PERSISTENT, PLAIN, Properties
 from .table import (
     EPOCH,
     FAILURES,
     OCTETS,
+    Reader,
+    decode_short_text,
     decode_table,
     decode_timestamp,
     encode_table,
@@ -27,10 +29,6 @@ from .table import (
     short,
 )
 
-MAX_TEXT = 255
-"""Bytes of UTF-8 in a property (AMQP 0-9-1 section 4.2.5.3: a short string)."""
-
-MAX_OCTET = 255
 MAX_SECONDS = (1 << 64) - 1
 """Of a timestamp."""
 
@@ -46,7 +44,7 @@ def encode_properties(properties: Properties) -> bytes:
     """
     parts = [b""]
     try:
-        flags = _encode_first(properties, parts) | _encode_last(properties, parts)
+        flags = _encode_list(properties, parts)
     except FAILURES:
         refuse(properties)
         raise  # pragma: no cover -- a value that changed between the two
@@ -55,7 +53,7 @@ def encode_properties(properties: Properties) -> bytes:
 
 
 def encoded_once(properties: Properties) -> bytes:
-    """The same for all who want it. Raises as `encode_properties`."""
+    """As `encode_properties`, but the bytes are kept with the properties for the next caller."""
     data = properties.encoded
     if data is None:
         data = properties.encoded = encode_properties(properties)
@@ -63,7 +61,8 @@ def encoded_once(properties: Properties) -> bytes:
 
 
 # One `if` for each property: a loop over a table of them takes 0.8 us longer, twice the time.
-def _encode_first(properties: Properties, parts: list[bytes]) -> int:
+def _encode_list(properties: Properties, parts: list[bytes]) -> int:  # noqa: C901, PLR0912 -- see above
+    """Append the properties that are present to `parts`, and return their flags."""
     flags = 0
     if properties.content_type is not None:
         flags |= 0x8000
@@ -86,11 +85,6 @@ def _encode_first(properties: Properties, parts: list[bytes]) -> int:
     if properties.reply_to is not None:
         flags |= 0x0200
         parts.append(_encode_text(properties.reply_to))
-    return flags
-
-
-def _encode_last(properties: Properties, parts: list[bytes]) -> int:
-    flags = 0
     if properties.expiration is not None:
         flags |= 0x0100
         parts.append(_encode_text(properties.expiration))
@@ -226,35 +220,17 @@ def _end_of_flags(data: bytes, offset: int) -> int:
         known = 0
 
 
-def _decode_text(data: bytes, at: int) -> tuple[str, int]:
-    end = at + 1 + data[at]
-    if end > len(data):
-        raise IndexError
-    return data[at + 1 : end].decode(), end
-
-
 def _decode_octet(data: bytes, at: int) -> tuple[int, int]:
     return data[at], at + 1
 
 
-_Reader: TypeAlias = Callable[[bytes, int], tuple[Any, int]]
-
-_READERS: tuple[tuple[str, _Reader], ...] = (
-    ("content_type", _decode_text),
-    ("content_encoding", _decode_text),
-    ("headers", decode_table),
-    ("delivery_mode", _decode_octet),
-    ("priority", _decode_octet),
-    ("correlation_id", _decode_text),
-    ("reply_to", _decode_text),
-    ("expiration", _decode_text),
-    ("message_id", _decode_text),
-    ("timestamp", decode_timestamp),
-    ("type", _decode_text),
-    ("user_id", _decode_text),
-    ("app_id", _decode_text),
-    ("cluster_id", _decode_text),
-)
+_NO_TEXTS: dict[str, Reader] = {
+    "headers": decode_table,
+    "delivery_mode": _decode_octet,
+    "priority": _decode_octet,
+    "timestamp": decode_timestamp,
+}
+_READERS = [(name, _NO_TEXTS.get(name, decode_short_text)) for name in (*FIELDS, "cluster_id")]
 """In the order of the flags, from the highest bit. The cluster id went with AMQP 0-9."""
 
 _KNOWN = 0xFFFC
@@ -271,7 +247,7 @@ for _each in _SHARED.values():
 
 # Reading by a plan takes 0.8 us less than asking for each flag.
 @lru_cache(maxsize=256)
-def _plan(flags: int) -> tuple[tuple[int, _Reader], ...]:
+def _plan(flags: int) -> tuple[tuple[int, Reader], ...]:
     """The place among the values and the reader of each property that is there."""
     return tuple(
         (index, read) for index, (_, read) in enumerate(_READERS) if flags & 0x8000 >> index

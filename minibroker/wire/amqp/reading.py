@@ -14,9 +14,8 @@ from typing import TypeAlias
 from ...errors import FrameInvalid, UnexpectedFrame
 from ..properties import Properties
 from .constants import BODY, FRAME_END, FRAME_OVERHEAD, HEADER, HEARTBEAT, METHOD
-from .methods import decode_method
 from .properties import decode_properties
-from .spec import BasicDeliver, BasicGetOk, BasicPublish, BasicReturn, MethodRecord
+from .spec import BasicDeliver, BasicGetOk, BasicPublish, BasicReturn, MethodRecord, decode_method
 
 STOP = "stop"
 """What takes a frame says: no more of them for now."""
@@ -144,15 +143,13 @@ class Command:
         return self._properties
 
 
+@dataclass(slots=True)
 class _Content:
     """A content that has not come whole."""
 
-    __slots__ = ("command", "parts", "waiting")
-
-    def __init__(self, command: Command) -> None:
-        self.command = command
-        self.parts: list[bytes] = []
-        self.waiting = 0
+    command: Command
+    parts: list[bytes] = field(default_factory=list)
+    waiting: int = 0
 
 
 class Contents:

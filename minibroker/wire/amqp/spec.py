@@ -1,4 +1,4 @@
-"""The methods of AMQP 0-9-1 as RabbitMQ speaks it, one record each.
+"""The methods of AMQP 0-9-1 as RabbitMQ speaks it, one record each, and their bytes.
 
 Source: AMQP 0-9-1 section 1.6 to 1.8 and RabbitMQ's extensions to them: class confirm, basic.nack,
 exchange.bind and unbind, connection.blocked, unblocked and update-secret.
@@ -7,9 +7,11 @@ exchange.bind and unbind, connection.blocked, unblocked and update-secret.
 from __future__ import annotations
 
 import re
+import struct
 from collections.abc import Callable, Iterator
 from typing import NamedTuple, Protocol, TypeVar
 
+from ...errors import CommandInvalid
 from ..fields import Table
 from .layout import Layout
 
@@ -26,6 +28,8 @@ BY_ID: dict[tuple[int, int], type[MethodRecord]] = {}
 LAYOUTS: dict[type[MethodRecord], tuple[int, int, Layout]] = {}
 """Class id, method id and layout of each record."""
 _NONE: Table = {}
+_pack_ids = struct.Struct(">HH").pack
+_read_ids = struct.Struct(">HH").unpack_from
 
 
 def _method(class_id: int, method_id: int, words: str) -> Callable[[_Record], _Record]:
@@ -44,6 +48,28 @@ def method_name(class_id: int, method_id: int) -> str:
         return f"{class_id}.{method_id}"
     class_name, *words = re.findall(r"[A-Z][a-z]+", record.__name__)
     return f"{class_name}.{'-'.join(words)}".lower()
+
+
+def encode_method(method: MethodRecord) -> bytes:
+    """The payload of a method frame.
+
+    Raises ValueError, TypeError or struct.error for a field that cannot be carried.
+    """
+    class_id, method_id, layout = LAYOUTS[type(method)]
+    return _pack_ids(class_id, method_id) + layout.encode(method)
+
+
+def decode_method(payload: bytes) -> MethodRecord:
+    """The method of a payload of at least four bytes.
+
+    Raises CommandInvalid for a method that there is not, FrameInvalid or SyntaxInvalid
+    for fields that cannot be read.
+    """
+    ids = _read_ids(payload)
+    record = BY_ID.get(ids)
+    if record is None:
+        raise CommandInvalid(f"unknown method {ids[0]}.{ids[1]}")
+    return record(*LAYOUTS[record][2].decode(payload, 4))
 
 
 @_method(10, 10, "octet octet table longstr longstr")

@@ -27,10 +27,19 @@ from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from functools import partial
 from reprlib import Repr
-from typing import Any, cast
+from typing import Any, TypeAlias, cast
 
 from ...errors import SyntaxInvalid
-from ..fields import MAX_DEPTH, MAX_DIGITS, FarTimestamp, FieldValue, Table, check_table, type_class
+from ..fields import (
+    MAX_DEPTH,
+    MAX_DIGITS,
+    FarTimestamp,
+    FieldValue,
+    Table,
+    check_table,
+    scaled,
+    type_class,
+)
 from ..lettered import LETTERED, OddText
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -41,19 +50,20 @@ MAX_SECONDS = (datetime.max.replace(tzinfo=UTC) - EPOCH) // SECOND
 # What the optimistic encoders run into where a value is not what they take it for.
 FAILURES = (ArithmeticError, AttributeError, LookupError, TypeError, ValueError, struct.error)
 
+Reader: TypeAlias = Callable[[bytes, int], tuple[Any, int]]
+"""Reads the value at an offset; returns it and the offset behind it."""
+
 OCTETS = tuple(bytes((octet,)) for octet in range(256))
 """The length in front of a short string; an IndexError for a string that is too long."""
 
 _INT32 = 1 << 31
 _LAYOUTS = {"b": "b", "B": "B", "s": "h", "u": "H", "i": "I", "l": "q", "f": "f"}
 """Of the letters that have types of their own."""
-_PACKERS = {letter: struct.Struct(f">c{layout}").pack for letter, layout in _LAYOUTS.items()}
-_TRUE, _FALSE = b"t\x01", b"t\x00"
 _pack_u32 = struct.Struct(">I").pack
 _pack_u64 = struct.Struct(">Q").pack
 _pack_int = struct.Struct(">ci").pack
 _pack_long = struct.Struct(">cq").pack
-_pack_double = struct.Struct(">cd").pack
+_encode_double = partial(struct.Struct(">cd").pack, b"d")
 _pack_decimal = struct.Struct(">cBi").pack
 _pack_size = struct.Struct(">cI").pack
 _read_u32 = struct.Struct(">I").unpack_from
@@ -137,10 +147,6 @@ def _encode_value(value: object, depth: int) -> bytes:
     return _pack_size(b"A", len(body)) + body
 
 
-def _encode_bool(value: bool) -> bytes:
-    return _TRUE if value else _FALSE
-
-
 def _encode_number(value: int | Decimal) -> bytes:
     return _encode_decimal(value) if isinstance(value, Decimal) else _encode_integer(value)
 
@@ -149,30 +155,15 @@ def _encode_integer(value: int) -> bytes:
     return _pack_int(b"I", value) if -_INT32 <= value < _INT32 else _pack_long(b"l", value)
 
 
-def _encode_double(value: float) -> bytes:
-    return _pack_double(b"d", value)
-
-
 def _encode_decimal(value: Decimal) -> bytes:
-    # From the digits: `scaleb` would round to the precision of the caller's decimal context.
-    sign, digits, exponent = value.as_tuple()
-    if not isinstance(exponent, int) or exponent > MAX_DIGITS:
+    if not value.is_finite() or value.adjusted() > MAX_DIGITS:
         raise ValueError("not an AMQP decimal")
-    number = int("".join(map(str, digits)) + "0" * exponent)
-    return _pack_decimal(b"D", max(-exponent, 0), -number if sign else number)
+    return _pack_decimal(b"D", *scaled(value))
 
 
 def _encode_text(value: str) -> bytes:
     raw = value.encode()
     return _pack_size(b"S", len(raw)) + raw
-
-
-def _encode_odd_text(value: OddText) -> bytes:
-    return _pack_size(b"S", len(value)) + value
-
-
-def _encode_lettered(letter: str, value: float) -> bytes:
-    return _PACKERS[letter](letter.encode(), value)
 
 
 def _encode_bytes(value: bytes | bytearray) -> bytes:
@@ -183,12 +174,8 @@ def _encode_datetime(value: datetime | FarTimestamp) -> bytes:
     return b"T" + encode_timestamp(value)
 
 
-def _encode_void(_: None) -> bytes:
-    return b"V"
-
-
 _SCALARS: dict[type, Callable[[Any], bytes]] = {
-    bool: _encode_bool,
+    bool: lambda value: b"t\x01" if value else b"t\x00",
     int: _encode_integer,
     float: _encode_double,
     Decimal: _encode_decimal,
@@ -196,9 +183,12 @@ _SCALARS: dict[type, Callable[[Any], bytes]] = {
     bytes: _encode_bytes,
     bytearray: _encode_bytes,
     datetime: _encode_datetime,
-    type(None): _encode_void,
-    **{cls: partial(_encode_lettered, letter) for letter, cls in LETTERED.items() if letter != "S"},
-    OddText: _encode_odd_text,
+    type(None): lambda _: b"V",
+    **{
+        LETTERED[letter]: partial(struct.Struct(f">c{layout}").pack, letter.encode())
+        for letter, layout in _LAYOUTS.items()
+    },
+    OddText: lambda raw: _pack_size(b"S", len(raw)) + raw,
 }
 
 _BY_CLASS: dict[str, Callable[[Any], bytes]] = {
@@ -225,6 +215,17 @@ def decode_table(data: bytes, offset: int = 0) -> tuple[dict[str, FieldValue], i
     if end > len(data):
         raise SyntaxInvalid(f"table at byte {offset} runs past the end")
     return _decode_fields(data, start, end, 0), end
+
+
+def decode_short_text(data: bytes, at: int) -> tuple[str, int]:
+    """The short string at `at`, and the offset behind it.
+
+    Raises IndexError where the data ends, UnicodeDecodeError for what is not UTF-8.
+    """
+    end = at + 1 + data[at]
+    if end > len(data):
+        raise IndexError
+    return data[at + 1 : end].decode(), end
 
 
 def decode_timestamp(data: bytes, at: int) -> tuple[datetime | FarTimestamp, int]:
@@ -259,12 +260,9 @@ def _decode_fields(data: bytes, at: int, end: int, depth: int) -> dict[str, Fiel
             raw = data[start + 1 : at]
             raise SyntaxInvalid(f"field name {raw!r} at byte {start} is not UTF-8") from None
     if at != end:
-        raise SyntaxInvalid(f"field {_name_at(data, start)!r} at byte {start} runs past its table")
+        name = data[start + 1 : start + 1 + data[start]].decode(errors="replace")
+        raise SyntaxInvalid(f"field {name!r} at byte {start} runs past its table")
     return fields
-
-
-def _name_at(data: bytes, start: int) -> str:
-    return data[start + 1 : start + 1 + data[start]].decode(errors="replace")
 
 
 def _decode_array(data: bytes, at: int, end: int, depth: int) -> list[FieldValue]:
@@ -326,10 +324,6 @@ def _decode_decimal(data: bytes, at: int) -> tuple[Decimal, int]:
     return Decimal(f"{number}E-{scale}"), at + 5
 
 
-def _decode_void(_: bytes, at: int) -> tuple[None, int]:
-    return None, at
-
-
 _TEXT = ord("S")
 
 _FIXED: dict[int, tuple[Callable[[bytes, int], tuple[Any, ...]], int, Callable[[Any], Any] | None]]
@@ -342,11 +336,11 @@ _FIXED = {
     for letter, layout in (*_LAYOUTS.items(), ("t", "?"), ("I", "i"), ("L", "q"), ("d", "d"))
 }
 
-_OTHERS: dict[int, Callable[[bytes, int], tuple[FieldValue, int]]] = {
+_OTHERS: dict[int, Reader] = {
     ord("x"): _decode_bytes,
     ord("D"): _decode_decimal,
     ord("T"): decode_timestamp,
-    ord("V"): _decode_void,
+    ord("V"): lambda _, at: (None, at),
 }
 
 _CONTAINERS: dict[int, Callable[[bytes, int, int, int], FieldValue]] = {

@@ -8,10 +8,7 @@ from __future__ import annotations
 import struct
 
 from .constants import METHOD
-from .methods import encode_method
-from .spec import MethodRecord
-
-__all__ = ["method_frame", "to_0_9_1"]
+from .spec import MethodRecord, encode_method
 
 _pack = struct.Struct(">BHI").pack
 _CONSUME = b"\x00\x3c\x00\x14"
