@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import ClassVar, Literal, TypeAlias
+from typing import Literal, TypeAlias
 
 from ..errors import AccessRefused
 from .profile import Profile, get_profile, noted
@@ -82,11 +82,8 @@ class TopicPermissions:
         return _compiled(f"topic {verb}", expanded).search(routing_key) is not None
 
 
-_VARIABLES = ("username", "vhost", "client_id")
-
-
 def _expanded(pattern: str, variables: dict[str, str]) -> str:
-    for name in _VARIABLES:
+    for name in ("username", "vhost", "client_id"):
         pattern = pattern.replace(f"{{{name}}}", re.escape(variables.get(name, f"{{{name}}}")))
     return pattern
 
@@ -98,9 +95,6 @@ class Access:
     costs a lookup; `restricted` is all that publishing reads where there are no permissions.
     """
 
-    restricted: ClassVar[bool] = True
-    """False only for `UNRESTRICTED`: nothing has to be asked."""
-
     def __init__(
         self,
         user: str,
@@ -110,6 +104,8 @@ class Access:
         topics: Iterable[TopicPermissions] = (),
         client_id: str | None = None,
     ) -> None:
+        self.restricted = True
+        """False only for `UNRESTRICTED`: everything is allowed."""
         self.user = user
         self.vhost = vhost
         self.permissions = permissions
@@ -155,7 +151,7 @@ class Access:
 
     def allows(self, verb: Verb, name: str) -> bool:
         """Whether something may be done with a queue or an exchange."""
-        if (verb, name) in self._allowed:
+        if not self.restricted or (verb, name) in self._allowed:
             return True
         # The default exchange, and only it, has no name (118).
         if self.permissions is None or not self.permissions.allows(verb, name or "amq.default"):
@@ -175,15 +171,6 @@ class Access:
         )
 
 
-class _Unrestricted(Access):
-    """Everything is allowed: there are no users to tell apart."""
-
-    restricted: ClassVar[bool] = False
-
-    def allows(self, verb: Verb, name: str) -> bool:
-        """Whatever it is."""
-        return True
-
-
-UNRESTRICTED: Access = _Unrestricted("", "", get_profile(), None)
+UNRESTRICTED = Access("", "", get_profile(), None)
 """The access of a connection whose broker has no users."""
+UNRESTRICTED.restricted = False

@@ -29,7 +29,7 @@ def timeout_of(queue: BaseQueue, consumer: Consumer | None) -> int | None:
     return profile.consumer_timeout if own is None else own
 
 
-class Timeouts:
+class AckTimeouts:
     """The notes of one channel. Times are milliseconds since the epoch."""
 
     def __init__(self) -> None:
@@ -52,7 +52,6 @@ class Timeouts:
         step = max(timeout // CHECKS, 1)
         if not self.running:
             self.notes.append((now, last_tag))
-            self.step = step
         elif step >= self.step:
             return
         self.step = step

@@ -6,6 +6,7 @@ Source: RabbitMQ documentation, "Memory and Disk Alarms".
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from .message import Message
@@ -17,6 +18,7 @@ ENTRY_BYTES = 400
 """What an entry counts besides its body: message, properties, place (measured by the bench)."""
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class Alarm:
     """Bytes held by all queues of a broker, against a limit.
 
@@ -25,17 +27,16 @@ class Alarm:
     below 0.
     """
 
-    __slots__ = ("changed", "limit", "on", "places", "used")
+    limit: int
+    changed: Callable[[bool], None]
+    used: int = 0
+    on: bool = False
+    places: dict[Message, int] = field(default_factory=dict)
+    """In how many queues each message lies, by identity."""
 
-    def __init__(self, limit: int, changed: Callable[[bool], None]) -> None:
-        if limit < 0:
-            raise ValueError(f"memory_limit must not be negative: {limit}")
-        self.limit = limit
-        self.changed = changed
-        self.used = 0
-        self.on = False
-        self.places: dict[Message, int] = {}
-        """In how many queues each message lies, by identity."""
+    def __post_init__(self) -> None:
+        if self.limit < 0:
+            raise ValueError(f"memory_limit must not be negative: {self.limit}")
 
     def entered(self, entry: Entry) -> None:
         """A queue took an entry."""

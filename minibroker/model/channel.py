@@ -24,13 +24,12 @@ from ..wire.amqp import encode_properties, encode_table, encoded_once
 from ..wire.fields import Table, copy_table
 from ..wire.properties import PLAIN, PSEUDO_QUEUE, USUAL_MODES, Properties
 from . import credit
-from .ack_timeouts import Timeouts, timeout_of
+from .access import Kind
+from .ack_timeouts import AckTimeouts, timeout_of
 from .arguments import (
     QueueDeclaration,
     parse_consumer,
-    parse_expiration,
     parse_name_prefix,
-    sender_selected,
 )
 from .commits import Commit
 from .counts import answers
@@ -38,7 +37,7 @@ from .declare import check_name, plain_name
 from .direct_reply import ReplyQueue
 from .exchanges import ExchangeDeclaration
 from .limits import check_size
-from .message import MarkedMessage, Message
+from .message import Message, inspected
 from .profile import noted
 from .queues import BaseQueue, Entry
 from .queues.consumers import Consumer
@@ -167,7 +166,7 @@ class Channel:
         self.shared = SharedLimit()
         self.reply: ReplyQueue | None = None
         """The direct reply-to address of the channel."""
-        self.timeouts = Timeouts()
+        self.timeouts = AckTimeouts()
         self._unwatched: list[Consumer] = []
         """Consumers whose timeouts may be shorter than those that are watched."""
         self.watches = True
@@ -178,12 +177,8 @@ class Channel:
 
     def choose_path(self) -> None:
         """Something changed that `plain` depends on."""
-        self.plain = not (
-            not self.publishes
-            or self.closed
-            or self.transaction is not None
-            or self.connection.access.restricted
-        )
+        usual = self.transaction is None and not self.connection.access.restricted
+        self.plain = usual and self.publishes and not self.closed
 
     @property
     def is_in_memory(self) -> bool:
@@ -331,9 +326,7 @@ class Channel:
             self.ensure_open()
             name = self.queue_name(queue)
             key = routing_key if queue or routing_key else name
-            self.vhost.declarations.bind(
-                "queue", name, exchange, key, arguments or {}, self.connection
-            )
+            self._bind("queue", name, exchange, key, arguments or {})
 
     def unbind_queue(
         self, queue: str, exchange: str, routing_key: str = "", arguments: Table | None = None
@@ -356,9 +349,12 @@ class Channel:
         """
         with self.guard:
             self.ensure_open()
-            self.vhost.declarations.bind(
-                "exchange", destination, source, routing_key, arguments or {}, self.connection
-            )
+            self._bind("exchange", destination, source, routing_key, arguments or {})
+
+    def _bind(self, what: Kind, destination: str, source: str, key: str, arguments: Table) -> None:
+        vhost = self.vhost
+        new = vhost.declarations.binding(what, destination, source, key, arguments, self.connection)
+        vhost.bind(new.source, new.destination, key, new.arguments)
 
     def unbind_exchange(
         self, destination: str, source: str, routing_key: str = "", arguments: Table | None = None
@@ -417,7 +413,7 @@ class Channel:
             if self.closed:
                 self.ensure_open()
             if properties.headers or not properties.checked:
-                properties = owned(self, properties)
+                properties = _owned(self, properties)
             if (
                 not self.plain
                 or self.gate.on
@@ -446,7 +442,7 @@ class Channel:
             if len(queues) == 1:
                 queues[0].push(message)
             else:
-                self._put_elsewhere(message, queues, mandatory)
+                self._put_into_all(message, queues, mandatory)
             return 0
         finally:
             self.release()
@@ -459,7 +455,7 @@ class Channel:
         if len(queues) == 1:
             accepted = queues[0].push(message)
         else:
-            accepted = self._put_elsewhere(message, queues, mandatory)
+            accepted = self._put_into_all(message, queues, mandatory)
         journal = self.journal
         if journal is not None and accepted and (message.position or _is_kept(queues)):
             first = not journal.confirms
@@ -508,10 +504,10 @@ class Channel:
         """Take a message over that was checked and routed; returns as `publish`."""
         if self.confirms:
             return self._publish_confirmed(message, queues, mandatory)
-        self._put_elsewhere(message, queues, mandatory)
+        self._put_into_all(message, queues, mandatory)
         return 0
 
-    def _put_elsewhere(
+    def _put_into_all(
         self, message: Message, queues: tuple[BaseQueue, ...], mandatory: bool
     ) -> bool:
         """Put a message into any number of queues, or return it; False if one refused it."""
@@ -530,7 +526,8 @@ class Channel:
     def _route(self, message: Message) -> tuple[BaseQueue, ...]:
         """The queues of a message that is not remembered, and so not checked either."""
         check_name("routing key", message.routing_key)
-        check_exchange(self, message.exchange)
+        self.connection.access.check("write", "exchange", message.exchange)
+        self.vhost.declarations.check_publishable(message.exchange)
         exchange = self.exchanges[message.exchange]
         exchange.published += 1
         return self.vhost.router.route(exchange, message)
@@ -615,7 +612,7 @@ class Channel:
             queues = transaction.queues_of(message, way)
             for holder in transaction.holders_of(message, way) if way.holders else ():
                 holder.hold(message)
-            accepted = self._put_elsewhere(message, queues, way.mandatory) and accepted
+            accepted = self._put_into_all(message, queues, way.mandatory) and accepted
         return accepted
 
     def _take_back(self, settlements: list[Settlement]) -> None:
@@ -666,14 +663,14 @@ class Channel:
             try:
                 encode_table(arguments or {})
             except (TypeError, ValueError) as error:
-                cannot_be_carried(self, error)
+                _cannot_be_carried(self, error)
             reply = None
             if queue == PSEUDO_QUEUE:
                 if not no_ack:
                     raise PreconditionFailed("reply consumer cannot acknowledge")
                 if self.reply is not None:
                     raise PreconditionFailed("reply consumer already set")
-                reply = self.vhost.new_reply_queue()
+                reply = ReplyQueue(self.vhost.host.unique(), self.vhost)
             source = reply or self._readable(queue)
             tag = tag or f"amq.ctag-{self.vhost.host.unique()}"
             # RabbitMQ does not look at the arguments of a direct reply.
@@ -695,8 +692,7 @@ class Channel:
             )
             check_consumer(consumer)
             if reply is not None:
-                self.reply = reply
-                self.vhost.add_reply_queue(reply)
+                self.reply = vhost.replies[reply.name] = reply
             self.consumers[tag] = consumer
             acking, others = self.had_consumers
             self.had_consumers = acking or not no_ack, others or no_ack
@@ -797,7 +793,8 @@ class Channel:
     def drop_reply_queue(self) -> None:
         """The direct reply-to address of the channel, if it has one, is dead from now on."""
         if self.reply is not None:
-            self.vhost.remove_reply_queue(self.reply)
+            self.vhost.replies.pop(self.reply.name, None)
+            self.reply.delete()
             self.reply = None
 
     def access_changed(self) -> None:
@@ -1209,11 +1206,8 @@ def _is_kept(queues: tuple[BaseQueue, ...]) -> bool:
 # -- what a publish has to pass, in the order of RabbitMQ's `rabbit_channel`
 
 
-def owned(channel: Channel, properties: Properties) -> Properties:
-    """The properties as one message has them, whatever the program that publishes changes then.
-
-    What AMQP cannot carry goes to `cannot_be_carried`.
-    """
+def _owned(channel: Channel, properties: Properties) -> Properties:
+    """Properties that a message can keep, even if the publisher changes its headers afterwards."""
     headers, is_logged = properties.headers, channel.journal is not None
     if properties.checked:
         properties.checked = False  # from here on consumers have the headers
@@ -1230,7 +1224,7 @@ def owned(channel: Channel, properties: Properties) -> Properties:
     except (TypeError, ValueError) as error:
         if not isinstance(headers or {}, Mapping):
             raise
-        cannot_be_carried(channel, error)
+        _cannot_be_carried(channel, error)
         return properties.with_headers(headers and dict(headers))
     if headers:
         properties = properties.with_headers(copy_table(headers))
@@ -1241,8 +1235,8 @@ def owned(channel: Channel, properties: Properties) -> Properties:
     return properties
 
 
-def cannot_be_carried(channel: Channel, error: Exception) -> None:
-    """Raise why AMQP cannot carry a value; a warning where nothing has to carry it."""
+def _cannot_be_carried(channel: Channel, error: Exception) -> None:
+    """Raise why AMQP cannot carry a value; only warn where no socket or log has to carry it."""
     if not channel.is_in_memory:
         raise error
     warn_user(f"{error}: only a broker in memory takes that, and no server or log")
@@ -1251,10 +1245,11 @@ def cannot_be_carried(channel: Channel, error: Exception) -> None:
 def checked(
     channel: Channel, exchange: str, routing_key: str, properties: Properties, body: bytes
 ) -> Message:
-    """What is to be published, if it may be."""
+    """The message of a publish. Raises AMQPError where the channel may not publish it."""
     check_name("routing key", routing_key)
     check_size(len(body), channel.max_message_size)
-    check_exchange(channel, exchange)
+    channel.connection.access.check("write", "exchange", exchange)
+    channel.vhost.declarations.check_publishable(exchange)
     profile = channel.vhost.profile
     if profile.sender_checked_first:
         _check_topic(channel, exchange, routing_key)
@@ -1264,7 +1259,7 @@ def checked(
         properties = properties.replace(reply_to=channel.reply.name)
     if profile.sender_checked_first:
         _check_user(channel, properties)
-    message = _inspected(exchange, routing_key, properties, body)
+    message = inspected(exchange, routing_key, properties, body)
     if not profile.sender_checked_first:
         _check_topic(channel, exchange, routing_key)
         _check_user(channel, properties)
@@ -1275,15 +1270,6 @@ def checked(
             lambda other: other.delivery_mode_above_2,
         )
     return message
-
-
-def check_exchange(channel: Channel, name: str) -> None:
-    """Refuse an exchange that is not there, or to which this channel may not publish."""
-    channel.connection.access.check("write", "exchange", name)
-    if channel.vhost.declarations.exchange(name).internal:
-        raise AccessRefused(
-            f"cannot publish to internal exchange '{name}' in vhost '{channel.vhost.name}'"
-        )
 
 
 def _check_topic(channel: Channel, exchange: str, routing_key: str) -> None:
@@ -1298,17 +1284,3 @@ def _check_user(channel: Channel, properties: Properties) -> None:
         raise PreconditionFailed(
             f"user_id property set to '{user}' but authenticated user was '{connection.user}'"
         )
-
-
-def _inspected(exchange: str, routing_key: str, properties: Properties, body: bytes) -> Message:
-    """The message with what the broker reads out of its properties."""
-    if not properties.inspect:
-        return Message(exchange, routing_key, properties, body)
-    ttl = None if properties.expiration is None else parse_expiration(properties.expiration)
-    headers = properties.headers or {}
-    cc, bcc = sender_selected(headers)
-    if "BCC" in headers:
-        properties = properties.with_headers({n: v for n, v in headers.items() if n != "BCC"})
-    if ttl is None and not cc and not bcc:
-        return Message(exchange, routing_key, properties, body)
-    return MarkedMessage(exchange, routing_key, properties, body, ttl, (*cc, *bcc))

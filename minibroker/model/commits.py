@@ -34,10 +34,10 @@ class Committed:
 
 
 class Work:
-    """What is done in pieces, and what a log has as a whole."""
+    """A job that is done in pieces, and that a log has as a whole or not at all."""
 
     def __init__(self, pieces: Iterator[object]) -> None:
-        """Each step of `pieces` does one."""
+        """Each step of the iterator `pieces` does one piece."""
         self.done = False
         self.error: Exception | None = None
         """What ended it before all was done."""
@@ -56,7 +56,7 @@ class Work:
         self.done = True
 
     def handed_out(self) -> Iterator[Entry]:
-        """Nothing."""
+        """The deliveries that it still has to settle."""
         return iter(())
 
 

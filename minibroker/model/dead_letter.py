@@ -127,7 +127,16 @@ class DeadLetters:
         else:
             deaths = self._record(message, queue.name, reason)
             headers = self._headers(message, deaths)
-        return self._addressed(message, to, headers, deaths)
+        exchange, key = to
+        copies = message.copies
+        if key is None:
+            key = message.routing_key
+        else:
+            copies = ()
+            if "CC" in headers and not self.profile.keeps_cc_with_dlrk:
+                headers = {name: value for name, value in headers.items() if name != "CC"}
+        properties = message.properties.replace(headers=headers, expiration=None)
+        return MarkedMessage(exchange, key, properties, message.body, copies=copies, deaths=deaths)
 
     def _record(self, message: Message, queue: str, reason: str) -> tuple[Death, ...]:
         """The deaths of a message with this one in front."""
@@ -162,10 +171,8 @@ class DeadLetters:
 
         Source: RabbitMQ 3.10's `rabbit_dead_letter` (`update_x_death_header`).
         """
-        keys = _routing_keys(message)
-        expiration = message.properties.expiration
-        time = self.vhost.wall() // 1000 * 1000
-        death = Death(queue, reason, message.exchange, keys, time, expiration)
+        keys, now = _routing_keys(message), self.vhost.wall() // 1000 * 1000
+        death = Death(queue, reason, message.exchange, keys, now, message.properties.expiration)
         headers = dict(message.headers)
         if "x-death" not in headers:
             _write_death(headers, "first", death, death.exchange)
@@ -190,28 +197,6 @@ class DeadLetters:
             _write_death(headers, "last", last, message.exchange)
         headers["x-death"] = [death.row or death_table(death) for death in deaths]
         return in_order(headers)
-
-    def _addressed(
-        self,
-        message: Message,
-        to: tuple[str, str | None],
-        headers: dict[str, FieldValue],
-        deaths: tuple[Death, ...],
-    ) -> MarkedMessage:
-        exchange, key = to
-        copies = message.copies
-        if key is not None:
-            copies = ()
-            if "CC" in headers and not self.profile.keeps_cc_with_dlrk:
-                headers = {name: value for name, value in headers.items() if name != "CC"}
-        return MarkedMessage(
-            exchange,
-            message.routing_key if key is None else key,
-            message.properties.replace(headers=headers, expiration=None),
-            message.body,
-            copies=copies,
-            deaths=deaths,
-        )
 
 
 def is_cycle(queue: str, deaths: tuple[Death, ...]) -> bool:
@@ -303,12 +288,9 @@ def _hashable(value: FieldValue) -> Hashable:
 
 
 def _write_death(headers: dict[str, FieldValue], which: str, death: Death, exchange: str) -> None:
-    for field, value in (
-        ("reason", death.reason),
-        ("queue", death.queue),
-        ("exchange", exchange),
-    ):
-        headers[f"x-{which}-death-{field}"] = value
+    headers[f"x-{which}-death-reason"] = death.reason
+    headers[f"x-{which}-death-queue"] = death.queue
+    headers[f"x-{which}-death-exchange"] = exchange
 
 
 def _routing_keys(message: Message) -> tuple[str, ...]:

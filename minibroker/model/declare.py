@@ -8,21 +8,23 @@ log, nothing else is taken. Source: AMQP 0-9-1 sections 1.6 and 1.7, RabbitMQ's 
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING
 
 from ..errors import AccessRefused, NotFound, PreconditionFailed, ResourceLocked
 from ..wire.amqp import encode_table
 from ..wire.fields import Table, copy_table
 from ..wire.properties import PSEUDO_QUEUE
+from .access import Kind
 from .arguments import (
     QueueDeclaration,
     check_equivalent_exchange,
     check_equivalent_queue,
-    parse_exchange,
     parse_queue,
 )
 from .direct_reply import is_reply_address
 from .exchanges import Binding, Exchange, ExchangeDeclaration, check_type
+from .exchanges.direct import refused_on_the_default
+from .exchanges.exchange import alternate_in
 from .limits import check_exchange_limits, check_queue_limits
 from .profile import noted
 from .queues import BaseQueue
@@ -83,6 +85,11 @@ class Declarations:
         except KeyError:
             raise NotFound(f"no exchange '{name}' {self._where()}") from None
 
+    def check_publishable(self, name: str) -> None:
+        """Refuse an exchange that is not there (NotFound) or is internal (AccessRefused)."""
+        if self.exchange(name).internal:
+            raise AccessRefused(f"cannot publish to internal exchange '{name}' {self._where()}")
+
     def queue(self, name: str, connection: Connection) -> BaseQueue:
         """The queue of that name, or NotFound; ResourceLocked if it is another connection's."""
         queue = self._any_queue(name)
@@ -111,7 +118,7 @@ class Declarations:
         """Make an exchange, or see that it is there and equivalent (`exchange.declare`)."""
         name = declaration.name = plain_name("exchange name", declaration.name)
         if not name:
-            raise _refused_on_the_default()
+            raise refused_on_the_default()
         if passive:
             connection.access.check_passive("exchange", name)
             self.exchange(name)
@@ -124,7 +131,7 @@ class Declarations:
             return
         _not_reserved("exchange", name)
         encode_table(declaration.arguments)
-        alternate = parse_exchange(name, declaration.arguments, self.vhost.name)
+        alternate = alternate_in(declaration.arguments, name, self.vhost.name)
         if alternate is not None:
             connection.access.check("read", "exchange", name)
             connection.access.check("write", "exchange", alternate)
@@ -136,7 +143,7 @@ class Declarations:
         """Delete an exchange if it is there (`exchange.delete`)."""
         name = plain_name("exchange name", name)
         if not name:
-            raise _refused_on_the_default()
+            raise refused_on_the_default()
         if name.startswith(RESERVED):
             raise AccessRefused(f"deletion of system exchange '{name}' {self._where()} not allowed")
         connection.access.check("configure", "exchange", name)
@@ -158,7 +165,12 @@ class Declarations:
         """
         name = declaration.name
         if passive or is_reply_address(name):
-            return self._see_queue(name, connection)
+            connection.access.check_passive("queue", name)
+            if not is_reply_address(name):
+                return _used(self.queue(name, connection))
+            if name == PSEUDO_QUEUE or name in self.vhost.replies:
+                return None
+            raise NotFound(f"no queue '{name}' {self._where()}")
         if not declaration.exclusive:
             self._give_type(declaration)
         if not declaration.server_named:
@@ -166,10 +178,12 @@ class Declarations:
         connection.access.check("configure", "queue", name)
         current = self.vhost.queues.get(name)
         self.vhost.host.churn.queue_declared += 1
-        if current is not None:
-            self._check_equivalent(current, declaration, connection)
-            return _used(current)
-        return self._make_queue(declaration, connection)
+        if current is None:
+            return self._make_queue(declaration, connection)
+        if current.owner is not (connection if declaration.exclusive else None):
+            raise self._locked(name)
+        check_equivalent_queue(current.declaration, declaration, self.vhost.profile)
+        return _used(current)
 
     def _give_type(self, declaration: QueueDeclaration) -> None:
         """Let a queue that says no type have that of its virtual host, if it can be of it."""
@@ -178,21 +192,6 @@ class Declarations:
             return
         if default == "classic" or (declaration.durable and not declaration.auto_delete):
             declaration.arguments = {**declaration.arguments, "x-queue-type": default}
-
-    def _see_queue(self, name: str, connection: Connection) -> BaseQueue | None:
-        connection.access.check_passive("queue", name)
-        if is_reply_address(name):
-            if name == PSEUDO_QUEUE or name in self.vhost.replies:
-                return None
-            raise NotFound(f"no queue '{name}' {self._where()}")
-        return _used(self.queue(name, connection))
-
-    def _check_equivalent(
-        self, current: BaseQueue, declaration: QueueDeclaration, connection: Connection
-    ) -> None:
-        if current.owner is not (connection if declaration.exclusive else None):
-            raise self._locked(current.name)
-        check_equivalent_queue(current.declaration, declaration, self.vhost.profile)
 
     def _make_queue(self, declaration: QueueDeclaration, connection: Connection) -> BaseQueue:
         name = declaration.name
@@ -235,29 +234,16 @@ class Declarations:
 
     # -- bindings
 
-    def bind(
-        self,
-        what: Literal["queue", "exchange"],
-        destination: str,
-        source: str,
-        routing_key: str,
-        arguments: Table,
-        connection: Connection,
-    ) -> None:
-        """Bind a queue or an exchange to an exchange (`queue.bind`, `exchange.bind`)."""
-        new = self.binding(what, destination, source, routing_key, arguments, connection)
-        self.vhost.bind(new.source, new.destination, routing_key, new.arguments)
-
     def binding(
         self,
-        what: Literal["queue", "exchange"],
+        what: Kind,
         destination: str,
         source: str,
         routing_key: str,
         arguments: Table,
         connection: Connection,
     ) -> Binding:
-        """A binding that may be made, and is not yet."""
+        """A checked binding that the virtual host does not have yet: `VHost.bind` adds it."""
         refused = self.vhost.profile.direct_reply_bindings_refused
         if what == "queue" and refused and is_reply_address(destination):
             raise noted(
@@ -276,7 +262,7 @@ class Declarations:
 
     def unbind(
         self,
-        what: Literal["queue", "exchange"],
+        what: Kind,
         destination: str,
         source: str,
         routing_key: str,
@@ -295,18 +281,13 @@ class Declarations:
         self.vhost.unbind(origin, end, routing_key, arguments)
 
     def _ends(
-        self,
-        what: Literal["queue", "exchange"],
-        destination: str,
-        source: str,
-        routing_key: str,
-        connection: Connection,
+        self, what: Kind, destination: str, source: str, routing_key: str, connection: Connection
     ) -> tuple[str, str]:
         """The names of a binding's destination and source, which this client may bind or unbind."""
         destination = plain_name(f"{what} name", destination)
         source = plain_name("exchange name", source)
         if not source or (not destination and what == "exchange"):
-            raise _refused_on_the_default()
+            raise refused_on_the_default()
         check_name("routing key", routing_key)
         connection.access.check("write", what, destination)
         connection.access.check("read", "exchange", source)
@@ -321,10 +302,6 @@ def _used(queue: BaseQueue) -> BaseQueue:
     if queue.kind != "quorum":
         queue.touch()
     return queue
-
-
-def _refused_on_the_default() -> AccessRefused:
-    return AccessRefused("operation not permitted on the default exchange")
 
 
 def _not_reserved(what: str, name: str) -> None:

@@ -65,17 +65,19 @@ class ParentsGuard(NoGuard):
         raise BrokerElsewhere(self.text)
 
 
-class Together:
-    """What is published within it comes together: a stream keeps it as one chunk. It nests."""
+@dataclass(slots=True, eq=False)
+class PublishBatch:
+    """A context around messages that are published together: a stream keeps them as one chunk.
 
-    __slots__ = ("_count", "_depth")
+    It nests.
+    """
 
-    def __init__(self) -> None:
-        self._count = self._depth = 0
+    _count: int = 0
+    _depth: int = 0
 
     @property
     def turn(self) -> int:
-        """A number for what comes together now; 0: each message comes by itself."""
+        """The number of the current batch; 0 outside of any, where each message is by itself."""
         return self._count if self._depth else 0
 
     def __enter__(self) -> None:
@@ -112,7 +114,7 @@ class Host:
     `now`, by which everything falls due."""
     most: int = sys.maxsize
     """Entries that a queue looks at in one go; the rest is due at once, as a timer."""
-    together: Together = field(default_factory=Together)
+    together: PublishBatch = field(default_factory=PublishBatch)
     """Around what is published in one turn, or one transaction."""
     users: Users = field(default_factory=Users)
     limits: Limits = field(default_factory=Limits)

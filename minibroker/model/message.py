@@ -1,17 +1,23 @@
-"""What was published.
+"""What was published, and what the broker reads out of its properties.
 
 A message is shared by all its queues and consumers and never changes; its place in one queue is
-an `Entry`.
+an `Entry`. Source: RabbitMQ's `rabbit_basic` (`parse_expiration`, `header_routes`).
 """
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, replace
 
-from ..wire.fields import Table, in_order
+from ..errors import PreconditionFailed
+from ..wire.fields import Table, in_order, type_name
 from ..wire.properties import PERSISTENT, Properties
+from .arguments.checks import MAX_EXPIRY
+from .arguments.texts import erlang_string
 
 _HALF = 1 << 63
+_NUMBER = re.compile(r"([+-]?)0*([0-9]+)(.*)", re.DOTALL)
+_NO_KEYS: tuple[tuple[str, ...], tuple[str, ...]] = ((), ())
 
 
 class Message:
@@ -100,7 +106,7 @@ class SpilledMessage(Message):
 
 
 class SpilledMarkedMessage(MarkedMessage):
-    """The same of a message with marks."""
+    """A transient message with marks that is in the log, to be out of memory."""
 
     __slots__ = ()
 
@@ -108,16 +114,19 @@ class SpilledMarkedMessage(MarkedMessage):
 
 
 def spilled(message: Message) -> SpilledMessage | SpilledMarkedMessage:
-    """The same message once more, for the log to have while this process lives."""
+    """A copy that the log keeps only while this process lives."""
     same = message.exchange, message.routing_key, message.properties, message.body
     if isinstance(message, MarkedMessage):
         return SpilledMarkedMessage(*same, message.ttl, message.copies, message.deaths)
     return SpilledMessage(*same)
 
 
-def copied(message: Message) -> Message:
-    """The same message once more, which the log may keep in another place."""
-    same = message.exchange, message.routing_key, message.properties, message.body
+def copied(message: Message, properties: Properties | None = None) -> Message:
+    """A copy with the same marks, and other properties if they are given.
+
+    The log may keep it in another place than the original.
+    """
+    same = message.exchange, message.routing_key, properties or message.properties, message.body
     if isinstance(message, MarkedMessage):
         return MarkedMessage(*same, message.ttl, message.copies, message.deaths)
     return Message(*same)
@@ -150,3 +159,62 @@ class Death:
 def counted_up(count: int) -> int:
     """One more. Behind the end of 64 bits it begins anew, as RabbitMQ's count of deaths does."""
     return (count + 1 + _HALF) % (2 * _HALF) - _HALF
+
+
+def inspected(exchange: str, routing_key: str, properties: Properties, body: bytes) -> Message:
+    """A new message, marked with what the broker reads out of its properties: expiration, CC, BCC.
+
+    Raises PreconditionFailed where one of them is invalid.
+    """
+    if not properties.inspect:
+        return Message(exchange, routing_key, properties, body)
+    ttl = None if properties.expiration is None else parse_expiration(properties.expiration)
+    headers = properties.headers or {}
+    cc, bcc = sender_selected(headers)
+    if "BCC" in headers:
+        properties = properties.with_headers({n: v for n, v in headers.items() if n != "BCC"})
+    if ttl is None and not cc and not bcc:
+        return Message(exchange, routing_key, properties, body)
+    return MarkedMessage(exchange, routing_key, properties, body, ttl, (*cc, *bcc))
+
+
+def parse_expiration(text: str) -> int:
+    """Milliseconds from the property `expiration`, 0 up to ten years (58).
+
+    Raises PreconditionFailed for anything but a decimal number in that range.
+    """
+    match = _NUMBER.fullmatch(text)
+    if match is None:
+        raise PreconditionFailed(f"invalid expiration '{text}': no_integer")
+    sign, digits, rest = match.groups()
+    if rest:
+        reason = f"{{leftover_string,{erlang_string(rest)}}}"
+    elif sign == "-" and digits != "0":
+        reason = f"{{value_negative,-{digits}}}"
+    # Compared as text first: Python refuses to convert thousands of digits.
+    elif len(digits) > len(str(MAX_EXPIRY)) or int(digits) > MAX_EXPIRY:
+        reason = f"{{value_too_large,{digits}}}"
+    else:
+        return int(digits)
+    raise PreconditionFailed(f"invalid expiration '{text}': {reason}")
+
+
+def sender_selected(headers: Table | None) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """The further routing keys in the headers CC and BCC (51); what is no string is skipped.
+
+    Raises PreconditionFailed where one of them is not an array.
+    """
+    if not headers or ("CC" not in headers and "BCC" not in headers):
+        return _NO_KEYS
+    return _routing_keys(headers, "CC"), _routing_keys(headers, "BCC")
+
+
+def _routing_keys(headers: Table, name: str) -> tuple[str, ...]:
+    if name not in headers:
+        return ()
+    keys = headers[name]
+    if not isinstance(keys, list | tuple):
+        raise PreconditionFailed(
+            f'invalid message: {{unacceptable_type_in_header,"{name}",{type_name(keys)}}}'
+        )
+    return tuple(key for key in keys if isinstance(key, str))

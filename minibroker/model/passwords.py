@@ -8,17 +8,12 @@ length.
 from __future__ import annotations
 
 import base64
-import binascii
 import hashlib
 import hmac
 
 SALT_SIZE = 4
 """Bytes of salt."""
-HASHES = {
-    16: "md5",
-    32: "sha256",
-    64: "sha512",
-}
+HASHES = {16: "md5", 32: "sha256", 64: "sha512"}
 """What RabbitMQ can hash with, by the bytes that come out."""
 
 
@@ -47,7 +42,7 @@ def is_hash(kept: str) -> bool:
     """Whether a text is the hash of a password, by any algorithm of RabbitMQ."""
     try:
         return len(base64.b64decode(kept, validate=True)) - SALT_SIZE in HASHES
-    except (binascii.Error, ValueError):
+    except ValueError:
         return False
 
 

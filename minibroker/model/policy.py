@@ -14,7 +14,7 @@ from typing import Literal, TypeAlias, get_args
 from ..wire.fields import FieldValue, Table
 from .arguments import QueueKind, QueueSettings
 from .arguments.checks import parse_age
-from .arguments.queue import is_known, quorum_overflow
+from .arguments.queue_settings import is_known, quorum_overflow
 from .arguments.settings import KINDS
 from .arguments.table import QUEUE_ARGUMENTS, InPolicies
 from .profile import Profile, taken_by
@@ -65,7 +65,7 @@ _WITH_EXCHANGE: Table = {"x-dead-letter-exchange": ""}
 def _is_valid(key: str, value: FieldValue) -> bool:
     if key == "alternate-exchange":
         return isinstance(value, str)
-    check = _SETTINGS[key].check
+    check = QUEUE_ARGUMENTS[f"x-{key}"].check
     if check is not None and check(value, _WITH_EXCHANGE) is not None:
         return False
     return key != "delayed-retry-type" or value in {"disabled", "all", "failed", "returned"}
@@ -100,15 +100,12 @@ class Policy:
                 f"not one of {', '.join(get_args(ApplyTo))}"
             )
         for key, value in self.definition.items():
-            self._check_entry(key, value)
-
-    def _check_entry(self, key: str, value: FieldValue) -> None:
-        if key in KEYS_WITHOUT_EFFECT:
-            return
-        if key not in _SETTINGS and key != "alternate-exchange":
-            raise ValueError(f"policy {self.name!r}: {key!r} is not a policy setting")
-        if not _is_valid(key, value):
-            raise ValueError(f"policy {self.name!r}: {value!r} is not a valid {key}")
+            if key in KEYS_WITHOUT_EFFECT:
+                continue
+            if key not in _SETTINGS and key != "alternate-exchange":
+                raise ValueError(f"policy {self.name!r}: {key!r} is not a policy setting")
+            if not _is_valid(key, value):
+                raise ValueError(f"policy {self.name!r}: {value!r} is not a valid {key}")
 
     def _check_delays(self) -> None:
         shortest, longest = map(self.definition.get, ("delayed-retry-min", "delayed-retry-max"))
@@ -136,9 +133,7 @@ class Policy:
                 raise ValueError(
                     f"operator policy {self.name!r}: {key!r} is not for operator policies"
                 )
-            if argument is None:
-                continue
-            if argument.check is not None and argument.check(value, _WITH_EXCHANGE) is not None:
+            if argument is not None and not _is_valid(key, value):
                 raise ValueError(f"policy {self.name!r}: {value!r} is not a valid {key}")
 
     def _check_known(self, profile: Profile) -> None:
@@ -170,8 +165,6 @@ class PolicySet:
 
     Not thread-safe.
     """
-
-    __slots__ = ("_by_name",)
 
     def __init__(self) -> None:
         self._by_name: dict[bool, dict[str, Policy]] = {False: {}, True: {}}
@@ -221,8 +214,11 @@ class PolicySet:
         return effective(settings, own, operators)
 
     def alternate_exchange(self, name: str, argument: str | None) -> str | None:
-        """The alternate exchange that applies to an exchange, from that of its arguments."""
-        return effective_alternate(argument, self.match_exchange(name))
+        """The alternate exchange of an exchange: its argument, or else that of its policy."""
+        if argument is not None or (policy := self.match_exchange(name)) is None:
+            return argument
+        alternate = policy.definition.get("alternate-exchange")
+        return alternate if isinstance(alternate, str) else None
 
 
 def _highest(policies: Iterable[Policy]) -> Policy | None:
@@ -294,11 +290,3 @@ def effective(
     if merged.kind == "quorum":
         merged.overflow = quorum_overflow(merged.overflow)
     return merged
-
-
-def effective_alternate(argument: str | None, policy: Policy | None) -> str | None:
-    """The alternate exchange of an exchange: its argument, or else that of its policy."""
-    if argument is not None or policy is None:
-        return argument
-    alternate = policy.definition.get("alternate-exchange")
-    return alternate if isinstance(alternate, str) else None

@@ -14,13 +14,14 @@ from weakref import WeakSet
 
 from ..events import Cancelled
 from ..wire.fields import Table
-from .arguments import QueueDeclaration, QueueSettings, parse_exchange
+from .arguments import QueueDeclaration, QueueSettings
 from .connection import Connection
 from .counts import queue_counts
 from .dead_letter import DeadLetters
 from .declare import Declarations
 from .direct_reply import ReplyQueue
 from .exchanges import Binding, DefaultExchange, Destination, Exchange, ExchangeDeclaration, create
+from .exchanges.exchange import alternate_in
 from .exchanges.sources import Sources
 from .host import Host
 from .limits import Limits
@@ -128,7 +129,7 @@ class VHost:
         return exchange
 
     def _set_alternate(self, exchange: Exchange) -> None:
-        argument = parse_exchange(exchange.name, exchange.arguments, self.name)
+        argument = alternate_in(exchange.arguments, exchange.name, self.name)
         exchange.alternate = self.policies.alternate_exchange(exchange.name, argument)
 
     def remove_exchange(self, exchange: Exchange) -> None:
@@ -222,9 +223,8 @@ class VHost:
 
     def enter_queue(self, queue: BaseQueue) -> None:
         """A queue that was made for this virtual host can be found from now on."""
-        name = queue.name
-        self.queues[name] = queue
-        self.default.memo[name] = (queue,)
+        self.queues[queue.name] = queue
+        self.default.memo[queue.name] = (queue,)
 
     def remove_queue(self, queue: BaseQueue) -> None:
         """Delete a queue with its entries and bindings, and tell its consumers."""
@@ -267,21 +267,6 @@ class VHost:
         """Tell `follower` when a queue is deleted, if it still exists then."""
         self._followers.setdefault(queue.name, WeakSet()).add(follower)
 
-    # -- direct reply-to
-
-    def new_reply_queue(self) -> ReplyQueue:
-        """A new address, not known to anybody yet."""
-        return ReplyQueue(self.host.unique(), self)
-
-    def add_reply_queue(self, queue: ReplyQueue) -> None:
-        """The address is alive from now on."""
-        self.replies[queue.name] = queue
-
-    def remove_reply_queue(self, queue: ReplyQueue) -> None:
-        """The address is dead."""
-        self.replies.pop(queue.name, None)
-        queue.delete()
-
     # -- policies
 
     def apply_policies(self) -> Iterator[bool]:
@@ -313,23 +298,16 @@ class VHost:
             assert exchange.name == name
             exchange._check()
         assert {name: (queue,) for name, queue in self.queues.items()} == self.default.memo
+        held = Counter(entry.queue for entry in self.handed_out())
         for queue in self.queues.values():
             queue._check()
             assert not queue.deleted
+            assert queue.unacked == held[queue], f"{queue!r}: {queue.unacked} unacked"
         for connection in self.connections:
             connection._check()
-        _check_unacked(self)
+        if self.host.alarm is not None:
+            self.host.alarm._check()
         self._sources._check()
-
-
-def _check_unacked(vhost: VHost) -> None:
-    held: dict[BaseQueue, int] = {}
-    for entry in vhost.handed_out():
-        held[entry.queue] = held.get(entry.queue, 0) + 1
-    for queue in vhost.queues.values():
-        assert queue.unacked == held.get(queue, 0), f"{queue!r}: {queue.unacked} unacked"
-    if vhost.host.alarm is not None:
-        vhost.host.alarm._check()
 
 
 def _ends_unbound(exchange: Exchange) -> bool:

@@ -80,5 +80,5 @@ def test_it_is_no_queue_of_the_virtual_host_and_dies_once(
     channel.cancel("replies")
     assert not vhost.replies
     assert address.deleted
-    vhost.remove_reply_queue(address)
+    channel.drop_reply_queue()
     assert not vhost.replies

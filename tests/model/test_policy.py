@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from minibroker.model.arguments import KINDS, QueueDeclaration, QueueSettings, parse_queue
-from minibroker.model.policy import Policy, PolicySet, effective, effective_alternate
+from minibroker.model.policy import Policy, PolicySet, effective
 from minibroker.model.profile import get_profile
 
 if TYPE_CHECKING:
@@ -340,14 +340,13 @@ def test_merging_leaves_the_settings_of_the_arguments_as_they_were() -> None:
 
 
 def test_the_alternate_exchange_of_an_argument_wins_over_that_of_a_policy() -> None:
-    theirs = policy(alternate_exchange="theirs")
-    assert effective_alternate("mine", theirs) == "mine"
-    assert effective_alternate(None, theirs) == "theirs"
-    assert effective_alternate(None, policy(message_ttl=1)) is None
-    assert effective_alternate(None, None) is None
     policies = PolicySet()
-    policies.set(theirs)
+    assert policies.alternate_exchange("x", None) is None
+    policies.set(policy(message_ttl=1))
+    assert policies.alternate_exchange("x", None) is None
+    policies.set(policy(alternate_exchange="theirs"))
     assert policies.alternate_exchange("x", None) == "theirs"
+    assert policies.alternate_exchange("x", "mine") == "mine"
 
 
 @given(*[st.none() | st.integers(0, 9)] * 3)

@@ -90,12 +90,12 @@ def test_deleting_an_exchange_ends_bindings_to_it_as_well(channel: Channel) -> N
 
 
 def test_an_exchange_bound_to_itself_is_deleted_like_any_other(channel: Channel) -> None:
-    channel.declare_exchange("x", "fanout", auto_delete=True)
-    channel.bind_exchange("x", "x")
-    channel.delete_exchange("x")
+    channel.declare_exchange("selfish", "fanout", auto_delete=True)
+    channel.bind_exchange("selfish", "selfish")
+    channel.delete_exchange("selfish")
     with pytest.raises(NotFound):
-        channel.declare_exchange("x", passive=True)
-    assert alive("x") == 0
+        channel.declare_exchange("selfish", passive=True)
+    assert alive("selfish") == 0
 
 
 # -- queues

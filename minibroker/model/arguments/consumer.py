@@ -4,18 +4,15 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias, cast
 
 from ...errors import InternalError, PreconditionFailed
 from ...wire.fields import FieldValue, Table, type_name
-from ..profile import Profile, get_profile, noted
+from ..profile import Profile, noted
 from .checks import begins_with_number, check_bool, check_integer, check_not_negative, parse_age
 from .settings import QueueKind
 from .table import consumer_arguments
 from .texts import erlang_term, invalid_argument, resource
-
-if TYPE_CHECKING:
-    from ..message import Message
 
 StreamOffset: TypeAlias = str | int | datetime | timedelta
 
@@ -36,55 +33,50 @@ class ConsumerSettings:
     match_unfiltered: bool = False
     """Whether it also wants messages without such a value."""
 
-    def wants(self, message: Message) -> bool:
-        """Whether a reader of a stream gets a message, where there is a filter."""
-        value = message.headers.get("x-stream-filter-value")
+    def wants(self, headers: Table) -> bool:
+        """Whether a reader of a stream with a filter gets a message with these headers."""
+        value = headers.get("x-stream-filter-value")
         if isinstance(value, str):
             return self.stream_filter is None or value in self.stream_filter
         return self.match_unfiltered
 
 
 _NO_ARGUMENTS = ConsumerSettings()
+_CHECKS = {
+    "x-priority": check_integer,
+    "x-consumer-timeout": check_not_negative,
+    "x-cancel-on-ha-failover": check_bool,
+}
 
 
 def parse_consumer(
-    arguments: Table | None,
-    queue: str,
-    vhost: str = "/",
-    kind: QueueKind | None = None,
-    profile: Profile | None = None,
+    arguments: Table | None, queue: str, vhost: str, kind: QueueKind, profile: Profile
 ) -> ConsumerSettings:
     """The settings of a consumer of `queue`.
 
-    Raises PreconditionFailed with RabbitMQ's words for a value that is refused and, if `kind` is
-    given, for an argument that consumers of that kind of queue do not have; and InternalError for
-    the offset of a stream that RabbitMQ fails at.
+    Raises PreconditionFailed with RabbitMQ's words for a value that is refused, or an argument
+    that consumers of that kind of queue do not have; and InternalError for the offset of a stream
+    that RabbitMQ fails at.
     """
     if not arguments:
         return _NO_ARGUMENTS
-    profile = profile or get_profile()
     where = resource("queue", queue, vhost)
     taken = consumer_arguments(kind, profile)
-    settings = ConsumerSettings()
-    if "x-priority" in arguments and "x-priority" in taken:
-        priority = arguments["x-priority"]
-        settings.priority = _checked(
-            check_integer(priority, arguments), "x-priority", where, priority
-        )
-    if "x-consumer-timeout" in arguments and "x-consumer-timeout" in taken:
-        timeout = arguments["x-consumer-timeout"]
-        error = check_not_negative(timeout, arguments)
-        settings.timeout = _checked(error, "x-consumer-timeout", where, timeout)
-    if "x-stream-offset" in arguments and "x-stream-offset" in taken:
-        settings.stream_offset = _stream_offset(arguments["x-stream-offset"], where)
-    if "x-stream-filter" in arguments and "x-stream-filter" in taken:
-        wanted = arguments["x-stream-filter"]
+    given = {key: value for key, value in arguments.items() if key in taken}
+    for key, check in _CHECKS.items():
+        if key in given and (reason := check(given[key], arguments)):
+            raise invalid_argument(key, where, reason)
+    settings = ConsumerSettings(
+        priority=cast("int", given.get("x-priority", 0)),
+        timeout=cast("int | None", given.get("x-consumer-timeout")),
+    )
+    if "x-stream-offset" in given:
+        settings.stream_offset = _stream_offset(given["x-stream-offset"], where)
+    if "x-stream-filter" in given:
+        wanted = given["x-stream-filter"]
         values = wanted if isinstance(wanted, list) else [wanted]
         settings.stream_filter = frozenset(each for each in values if isinstance(each, str)) or None
-        settings.match_unfiltered = arguments.get("x-stream-match-unfiltered") is True
-    fails_over = arguments.get("x-cancel-on-ha-failover", False)
-    if "x-cancel-on-ha-failover" in taken and (why := check_bool(fails_over, arguments)):
-        raise invalid_argument("x-cancel-on-ha-failover", where, why)
+        settings.match_unfiltered = given.get("x-stream-match-unfiltered") is True
     others = consumer_arguments(None, profile) - taken
     refused = next((key for key in arguments if key in others), "")
     if refused:
@@ -95,12 +87,6 @@ def parse_consumer(
             lambda other: refused not in consumer_arguments(None, other),
         )
     return settings
-
-
-def _checked(error: str | None, key: str, where: str, value: FieldValue) -> int:
-    if error is not None or not isinstance(value, int):
-        raise invalid_argument(key, where, str(error))
-    return value
 
 
 def _stream_offset(value: FieldValue, where: str) -> StreamOffset:

@@ -7,12 +7,12 @@ shown, where one side lacks it the other's type is shown too.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING
 
 from ...errors import PreconditionFailed
 from ...wire.fields import FieldValue, Table, same_value, type_name
 from ..profile import Profile
-from .settings import QueueDeclaration, QueueKind
+from .settings import QueueDeclaration
 from .table import kind_arguments
 from .texts import erlang_term, resource
 
@@ -40,20 +40,15 @@ def check_equivalent_queue(
     it is exclusive is a question of access, asked before. Raises PreconditionFailed.
     """
     where = str(current)
-    if profile.quorum_relaxed_redeclare and _is_classic_again(current, requested):
+    as_classic = current.kind == "quorum" and requested.arguments.get("x-queue-type") == "classic"
+    if as_classic and profile.quorum_relaxed_redeclare:
         for key in RELAXED_ARGUMENTS:
             _check_argument(key, where, current.arguments, requested.arguments)
         return
     _check_property("durable", where, current.lasting, requested.lasting)
     _check_property("auto_delete", where, current.auto_delete, requested.auto_delete)
-    kind = cast("QueueKind", current.arguments.get("x-queue-type", "classic"))
-    for key in kind_arguments(kind, profile):
+    for key in kind_arguments(current.kind, profile):
         _check_argument(key, where, current.arguments, requested.arguments)
-
-
-def _is_classic_again(current: QueueDeclaration, requested: QueueDeclaration) -> bool:
-    kinds = [each.arguments.get("x-queue-type") for each in (current, requested)]
-    return kinds == ["quorum", "classic"]
 
 
 def check_equivalent_exchange(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Literal, TypeAlias
+from typing import Literal, TypeAlias, cast
 
 from ...wire.fields import Table
 from .texts import resource
@@ -46,8 +46,6 @@ class QueueSettings:
     """`all`, `failed` or `returned`; any other text: nothing waits. Quorum queues only."""
     delayed_retry_min: int | None = None
     delayed_retry_max: int | None = None
-    name_prefix: str | None = None
-    """How the broker begins the name it makes for the queue."""
     given: frozenset[str] = frozenset()
     """Names of the fields above that an argument set, as opposed to a default: a policy asks."""
 
@@ -64,6 +62,11 @@ class QueueDeclaration:
     vhost: str = "/"
     server_named: bool = False
     """Whether the broker made the name: the client's was empty."""
+
+    @property
+    def kind(self) -> QueueKind:
+        """What `x-queue-type` says, once that was checked."""
+        return cast("QueueKind", self.arguments.get("x-queue-type", "classic"))
 
     @property
     def lasting(self) -> bool:

@@ -11,7 +11,7 @@ from datetime import datetime
 from decimal import Decimal
 
 from ...errors import PreconditionFailed
-from ...wire.fields import type_name
+from ...wire.fields import scaled, type_name
 
 EXACT = 1 << 53
 """Above it not every integer is a float, and Erlang writes floats with an exponent."""
@@ -54,8 +54,8 @@ def _number_or_container(value: object) -> str:
     if isinstance(value, datetime):
         return str(int(value.timestamp()))
     if isinstance(value, Decimal):
-        scale = max(-int(value.as_tuple().exponent), 0)
-        return f"{{{scale},{int(value.scaleb(scale))}}}"
+        scale, number = scaled(value)
+        return f"{{{scale},{number}}}"
     if isinstance(value, Mapping):
         fields = (f"{{{erlang_term(key)},{_typed(field)}}}" for key, field in value.items())
         return f"[{','.join(fields)}]"

@@ -55,31 +55,34 @@ class ConsistentHashExchange(Exchange):
     def match(self, message: Message, keys: tuple[str, ...]) -> Sequence[Destination]:
         """The one destination that owns the hashed value's bucket; none without bindings."""
         if not self._limits:
-            self._assign_buckets()
+            self._limits = self._upper_limits()
+            self._owners = [binding.destination for binding in self.bindings]
         if not self._limits:
             return ()
         bucket = _jump(_hash(self._hashed(message, keys)), self._limits[-1])
         return (self._owners[bisect_right(self._limits, bucket)],)
 
+    def owner(self, message: Message, keys: tuple[str, ...]) -> Binding:
+        """The binding that `match` would choose, of at least one. Changes nothing. O(bindings)."""
+        limits = self._upper_limits()
+        bucket = _jump(_hash(self._hashed(message, keys)), limits[-1])
+        return list(self.bindings)[bisect_right(limits, bucket)]
+
     def _hashed(self, message: Message, keys: tuple[str, ...]) -> FieldValue:
         if self._header is not None:
             return message.headers.get(self._header)
-        if self._property == "correlation_id":
-            return message.properties.correlation_id
-        if self._property == "message_id":
-            return message.properties.message_id
-        if self._property == "timestamp":
-            return message.properties.timestamp
+        if self._property is not None:
+            value: FieldValue = getattr(message.properties, self._property)
+            return value
         return keys[0]
 
-    def _assign_buckets(self) -> None:
+    def _upper_limits(self) -> list[int]:
         # Only the upper limit of each binding's buckets is kept, so a weight of a million costs
         # no more than one of 1.
-        self._limits = list(accumulate(int(binding.routing_key) for binding in self.bindings))
-        self._owners = [binding.destination for binding in self.bindings]
+        return list(accumulate(int(binding.routing_key) for binding in self.bindings))
 
     def validate(self, binding: Binding) -> None:
-        """Raise `PreconditionFailed` for a binding that this type cannot match."""
+        """Refuse a binding key that is no weight. Raises PreconditionFailed."""
         key = binding.routing_key
         if INTEGER.fullmatch(key) is None:
             raise PreconditionFailed(

@@ -15,7 +15,7 @@ from sortedcontainers import SortedDict
 
 from ...wire.fields import FieldValue
 from ...wire.properties import Properties
-from ..message import MarkedMessage, Message
+from ..message import Message, copied
 from .exchange import Binding, Destination, Exchange, ExchangeDeclaration
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ class DelayedExchange(Exchange):
     `LONGEST`, is routed at once. Holding and releasing are O(log held).
     """
 
-    __slots__ = ("_arrivals", "_held", "_last", "inner", "timer", "vhost")
+    __slots__ = ("_held", "_last", "arrivals", "inner", "timer", "vhost")
 
     type: ClassVar[str] = "x-delayed-message"
 
@@ -49,7 +49,8 @@ class DelayedExchange(Exchange):
         """When it lets go of the first one that it holds."""
         # By the time they are due in milliseconds, then by the order of their arrival.
         self._held: SortedDict[tuple[int, int], Message] = SortedDict()
-        self._arrivals = 0
+        self.arrivals = 0
+        """The number of the last message that ever arrived to be held."""
         self._last: tuple[Properties, Properties] | None = None
         """The properties of the last message that was released, before and after."""
 
@@ -67,10 +68,10 @@ class DelayedExchange(Exchange):
         if not self.holds(message):
             return False
         due = self.vhost.now() + milliseconds_in(message.headers[X_DELAY])
-        self._arrivals += 1
+        self.arrivals += 1
         if self.place is not None:
-            self.place.held(message, self._arrivals, due)
-        self._held[due, self._arrivals] = message
+            self.place.held(message, self.arrivals, due)
+        self._held[due, self.arrivals] = message
         self._arm()
         return True
 
@@ -79,7 +80,7 @@ class DelayedExchange(Exchange):
 
         `arrivals` is the number of the last one that ever arrived.
         """
-        self._arrivals = arrivals
+        self.arrivals = arrivals
         for due, arrival, message in held:
             self._held[due, arrival] = message
         self._arm()
@@ -101,11 +102,6 @@ class DelayedExchange(Exchange):
         """As `all_held`, from a due time and an arrival on."""
         for key in self._held.irange((due, arrival)):
             yield *key, self._held[key]
-
-    @property
-    def arrivals(self) -> int:
-        """The number of the last message that ever arrived to be held."""
-        return self._arrivals
 
     def delete(self) -> None:
         """Give up all messages that are held: they are gone with the exchange."""
@@ -137,9 +133,7 @@ class DelayedExchange(Exchange):
     def _arm(self) -> None:
         if not self._held:
             self.timer.clear()
-            return
-        due = self._held.peekitem(0)[0][0]
-        if due != self.timer.when:
+        elif (due := self._held.peekitem(0)[0][0]) != self.timer.when:
             self.timer.set(due)
 
     def _run_due(self, now: int) -> None:
@@ -188,7 +182,4 @@ def released(message: Message, properties: Properties | None = None) -> Message:
     if properties is None:
         delay = milliseconds_in(message.headers[X_DELAY])
         properties = message.properties.replace(headers={**message.headers, X_DELAY: -delay})
-    place = message.exchange, message.routing_key, properties, message.body
-    if isinstance(message, MarkedMessage):
-        return MarkedMessage(*place, message.ttl, message.copies, message.deaths)
-    return Message(*place)
+    return copied(message, properties)

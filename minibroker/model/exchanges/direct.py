@@ -33,7 +33,7 @@ class DirectExchange(Exchange):
     def match(self, message: Message, keys: tuple[str, ...]) -> Sequence[Destination]:
         """The destinations whose binding key is one of the keys."""
         if self._late:
-            self._wake()
+            self._bind_late()
         table = self._table
         return [
             binding.destination for key in keys if key in table for binding in table[key].values()
@@ -74,11 +74,11 @@ class DefaultExchange(Exchange):
 
     def bind(self, binding: Binding) -> NoReturn:
         """Raises `AccessRefused`: every queue is bound here by its name, and only so."""
-        raise _refusal()
+        raise refused_on_the_default()
 
     def unbind(self, destination: Destination, routing_key: str, arguments: Table) -> NoReturn:
         """Raises `AccessRefused`: the bindings here cannot be removed."""
-        raise _refusal()
+        raise refused_on_the_default()
 
     @property
     def bindings(self) -> Collection[Binding]:
@@ -103,5 +103,6 @@ class DefaultExchange(Exchange):
             assert [queue.name for queue in queues] == [name]
 
 
-def _refusal() -> AccessRefused:
+def refused_on_the_default() -> AccessRefused:
+    """The error for declaring, deleting, binding or unbinding the default exchange."""
     return AccessRefused("operation not permitted on the default exchange")

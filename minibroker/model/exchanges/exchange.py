@@ -13,7 +13,9 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import TYPE_CHECKING, ClassVar, TypeAlias
 
+from ...errors import PreconditionFailed
 from ...wire.fields import FieldValue, Table, type_name
+from ..arguments.texts import resource
 from ..message import Message
 from ..queues import BaseQueue
 
@@ -98,8 +100,7 @@ class Exchange(ABC):
         self.auto_delete = declaration.auto_delete
         self.internal = declaration.internal
         self.arguments = declaration.arguments
-        alternate = declaration.arguments.get("alternate-exchange")
-        self.alternate: str | None = alternate if isinstance(alternate, str) else None
+        self.alternate = alternate_in(self.arguments, self.name, vhost.name)
         self.memo: dict[str, tuple[BaseQueue, ...]] = {}
         self.routes_by_key = True
         self.place: HeldPlace | None = None
@@ -144,10 +145,10 @@ class Exchange(ABC):
     @property
     def _bound(self) -> dict[Identity, Binding]:
         if self._late:
-            self._wake()
+            self._bind_late()
         return self._bindings
 
-    def _wake(self) -> None:
+    def _bind_late(self) -> None:
         """Whatever looks at the bindings calls this first, if there are any in `_late`."""
         late, self._late = self._late, ()
         for binding in late:
@@ -160,13 +161,13 @@ class Exchange(ABC):
     def leads_to(self, destination: Destination) -> bool:
         """Whether there is any binding to a destination. O(1)."""
         if self._late:
-            self._wake()
+            self._bind_late()
         return destination in self._by_destination
 
     def bindings_to(self, destination: Destination) -> list[Binding]:
         """All bindings to a destination. O(those)."""
         if self._late:
-            self._wake()
+            self._bind_late()
         return list(self._by_destination.get(destination, {}).values())
 
     def unbind(self, destination: Destination, routing_key: str, arguments: Table) -> bool:
@@ -184,7 +185,7 @@ class Exchange(ABC):
     def unbind_all(self, destination: Destination) -> int:
         """Remove all bindings to a destination, and say how many. O(those removed)."""
         if self._late:
-            self._wake()
+            self._bind_late()
         removed = self._by_destination.pop(destination, {})
         for identity, binding in removed.items():
             del self._bindings[identity]
@@ -223,14 +224,14 @@ class Exchange(ABC):
         """Raise `PreconditionFailed` for a binding that this type cannot match."""
 
     def _add(self, binding: Binding) -> None:  # noqa: B027 -- some types match `bindings`
-        """Take a new binding into what `match` looks at, which calls `_wake` first."""
+        """Take a new binding into what `match` looks at, which calls `_bind_late` first."""
 
     def _remove(self, binding: Binding) -> None:  # noqa: B027 -- some types match `bindings`
         """Take a binding out of what `match` looks at."""
 
     def _check(self) -> None:
         """Assert the invariants; for tests."""
-        self._wake()
+        self._bind_late()
         grouped = 0
         for destination, group in self._by_destination.items():
             assert group
@@ -243,6 +244,22 @@ class Exchange(ABC):
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name!r} {len(self.bindings)} bindings>"
+
+
+def alternate_in(arguments: Table, name: str, vhost: str) -> str | None:
+    """The alternate exchange that an exchange is declared with, None without one.
+
+    Raises PreconditionFailed if it is not a string.
+    """
+    if "alternate-exchange" not in arguments:
+        return None
+    alternate = arguments["alternate-exchange"]
+    if not isinstance(alternate, str):
+        raise PreconditionFailed(
+            f"invalid type '{type_name(alternate)}' for arg 'alternate-exchange' "
+            f"in {resource('exchange', name, vhost)}"
+        )
+    return alternate
 
 
 def canonical(value: FieldValue) -> Hashable:

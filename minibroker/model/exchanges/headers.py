@@ -16,7 +16,7 @@ from decimal import Decimal
 from typing import TYPE_CHECKING, ClassVar, TypeAlias
 
 from ...errors import PreconditionFailed
-from ...wire.fields import FarTimestamp, FieldValue, Table, type_name
+from ...wire.fields import FarTimestamp, FieldValue, Table, scaled, type_name
 from ...wire.lettered import LETTERED
 from ..arguments import texts
 from ..message import Message
@@ -73,15 +73,13 @@ class HeadersExchange(Exchange):
     def match(self, message: Message, keys: tuple[str, ...]) -> Sequence[Destination]:
         """The destinations whose binding arguments the headers satisfy."""
         if self._late:
-            self._wake()
+            self._bind_late()
         headers = message.headers
         return [p.destination for p in self._patterns.values() if p.matches(headers)]
 
     def validate(self, binding: Binding) -> None:
-        """Raise `PreconditionFailed` for a binding that this type cannot match."""
-        if X_MATCH not in binding.arguments:
-            return
-        mode = binding.arguments[X_MATCH]
+        """Refuse an unknown `x-match`. Raises PreconditionFailed."""
+        mode = binding.arguments.get(X_MATCH, "all")
         if not isinstance(mode, str):
             raise PreconditionFailed(
                 f"Invalid x-match field type {type_name(mode)} (value {texts.erlang_term(mode)}); "
@@ -94,16 +92,9 @@ class HeadersExchange(Exchange):
             )
 
     def _add(self, binding: Binding) -> None:
-        mode = str(binding.arguments.get(X_MATCH, "all"))
-        with_x = mode.endswith("-with-x")
-        wanted = tuple(
-            want(name, value)
-            for name, value in binding.arguments.items()
-            if name != X_MATCH and (with_x or not name.startswith("x-"))
-        )
-        self._patterns[binding.identity] = Pattern(
-            binding.destination, mode.startswith("all"), wanted
-        )
+        wants_all = str(binding.arguments.get(X_MATCH, "all")).startswith("all")
+        wanted = wanted_by(binding.arguments)
+        self._patterns[binding.identity] = Pattern(binding.destination, wants_all, wanted)
 
     def _remove(self, binding: Binding) -> None:
         del self._patterns[binding.identity]
@@ -113,9 +104,14 @@ class HeadersExchange(Exchange):
         assert list(self._patterns) == [binding.identity for binding in self.bindings]
 
 
-def want(name: str, value: FieldValue) -> Wanted:
-    """What a pattern asks for, for a header and its value; None: any value."""
-    return name, value, _content(value)
+def wanted_by(arguments: Table) -> tuple[Wanted, ...]:
+    """The headers that a binding with these arguments asks for."""
+    with_x = str(arguments.get(X_MATCH)).endswith("-with-x")
+    return tuple(
+        (name, value, _content(value))
+        for name, value in arguments.items()
+        if name != X_MATCH and (with_x or not name.startswith("x-"))
+    )
 
 
 def _is(there: FieldValue, wanted: FieldValue, content: object) -> bool:
@@ -142,7 +138,7 @@ def _content(value: object) -> object:
     if isinstance(value, datetime):
         return int(value.timestamp())
     if isinstance(value, Decimal):
-        return _scaled(value)
+        return scaled(value)
     if isinstance(value, Mapping):
         return [(name, type_name(field), _content(field)) for name, field in value.items()]
     if isinstance(value, list | tuple):
@@ -150,11 +146,3 @@ def _content(value: object) -> object:
     if isinstance(value, bytearray):
         return bytes(value)
     raise TypeError(f"{value!r} is no AMQP field value")
-
-
-def _scaled(value: Decimal) -> tuple[int, int]:
-    """Scale and number of a decimal as they are on the wire: 1.0 is (1, 10), and 1 is (0, 1)."""
-    sign, digits, exponent = value.as_tuple()
-    assert isinstance(exponent, int), "checked when it was published"
-    number = int("".join(map(str, digits))) * 10 ** max(exponent, 0)
-    return max(-exponent, 0), -number if sign else number

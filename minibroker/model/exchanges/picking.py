@@ -37,9 +37,7 @@ class PickingExchange(Exchange):
 
 
 class LocalRandomExchange(PickingExchange):
-    """At random in RabbitMQ, and here in turn, which is one way for that to go: a test may repeat
-    it.
-    """
+    """Picks its queues in turn. RabbitMQ picks at random; turns can be repeated in a test."""
 
     __slots__ = ("_turn",)
 
@@ -51,12 +49,12 @@ class LocalRandomExchange(PickingExchange):
         self._turn = 0
 
     def pick(self, keys: tuple[str, ...]) -> Destination | None:
-        """See the base."""
+        """The destination whose turn it is."""
         destinations = self._destinations()
         return destinations[self._turn % len(destinations)] if destinations else None
 
     def match(self, message: Message, keys: tuple[str, ...]) -> Sequence[Destination]:
-        """See the base."""
+        """The destination whose turn it is; the turn then moves on."""
         picked = super().match(message, keys)
         self._turn += 1
         return picked
@@ -75,16 +73,14 @@ class LocalRandomExchange(PickingExchange):
 
 
 class ModulusHashExchange(PickingExchange):
-    """The same for the same routing keys, as long as the bindings are the same. The hash is another
-    one than RabbitMQ's.
-    """
+    """Picks by a hash of the routing keys, which is another hash than RabbitMQ's."""
 
     __slots__ = ()
 
     type: ClassVar[str] = "x-modulus-hash"
 
     def pick(self, keys: tuple[str, ...]) -> Destination | None:
-        """See the base."""
+        """The same destination for the same keys, as long as the bindings are the same."""
         destinations = sorted(self._destinations(), key=lambda each: each.name)
         if not destinations:
             return None

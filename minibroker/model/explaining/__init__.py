@@ -6,12 +6,4 @@
 from .records import Alternate, BindingReport, Explanation, Held, Hop, QueueReport
 from .walk import explain
 
-__all__ = [
-    "Alternate",
-    "BindingReport",
-    "Explanation",
-    "Held",
-    "Hop",
-    "QueueReport",
-    "explain",
-]
+__all__ = ["Alternate", "BindingReport", "Explanation", "Held", "Hop", "QueueReport", "explain"]

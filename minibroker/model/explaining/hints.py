@@ -1,4 +1,4 @@
-"""What was probably meant by a name that is not there. Knows names alone."""
+"""What was probably meant by a name that is not there."""
 
 from __future__ import annotations
 
@@ -19,18 +19,14 @@ def suggestion(name: str, names: Collection[str]) -> str:
     near = nearest(name, names)
     if near is None:
         return ""
-    return f"; did you mean {near!r}?{_in_brackets(name, near)}"
+    what = _difference(name, near)
+    return f"; did you mean {near!r}?" + (f" (it differs only in {what})" if what else "")
 
 
 def only_in(one: str, other: str) -> str:
     """The end of a sentence about two different texts that look the same, or nothing."""
     what = _difference(one, other)
     return f"; they differ only in {what}" if what else ""
-
-
-def _in_brackets(one: str, other: str) -> str:
-    what = _difference(one, other)
-    return f" (it differs only in {what})" if what else ""
 
 
 def _difference(one: str, other: str) -> str:

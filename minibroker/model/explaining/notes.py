@@ -1,4 +1,4 @@
-"""What else is worth saying of an exchange that a message came to. Decides nothing."""
+"""Hints about an exchange that a message came to, for whoever expected another outcome."""
 
 from __future__ import annotations
 
@@ -7,28 +7,28 @@ from ..exchanges import ConsistentHashExchange, DefaultExchange, DelayedExchange
 from ..exchanges.delayed import LONGEST, X_DELAY, milliseconds_in
 from ..vhost import VHost
 from .hints import suggestion
-from .rules import AskedMessage, BindingMatch
+from .rules import BindingMatch, Question
 
 
 def notes_on(
-    exchange: Exchange, vhost: VHost, ask: AskedMessage, verdicts: list[BindingMatch]
+    exchange: Exchange, vhost: VHost, question: Question, matches: list[BindingMatch]
 ) -> list[str]:
-    """The notes on an exchange that judged a message so."""
+    """The notes on an exchange whose bindings said `matches` to the message."""
     if isinstance(exchange, DefaultExchange):
-        return _on_default(vhost, ask, {verdict.binding.routing_key for verdict in verdicts})
+        return _on_default(vhost, question, {each.binding.routing_key for each in matches})
     notes: list[str] = []
     inner = exchange
     if isinstance(exchange, DelayedExchange):
-        notes.append(_on_delay(exchange, ask))
+        notes.append(_on_delay(exchange, question))
         inner = exchange.inner
-    if isinstance(inner, ConsistentHashExchange) and inner.routes_by_key and len(ask.keys) > 1:
+    if isinstance(inner, ConsistentHashExchange) and inner.routes_by_key and len(question.keys) > 1:
         notes.append("only the routing key is hashed, not those of CC and BCC")
-    if not verdicts:
+    if not matches:
         notes.append("nothing is bound to it")
-    if any(verdict.by for verdict in verdicts):
+    if any(each.by for each in matches):
         return notes
-    bound = {verdict.binding.destination for verdict in verdicts}
-    for key in ask.keys:
+    bound = {each.binding.destination for each in matches}
+    for key in question.keys:
         queue = vhost.queues.get(key.text)
         if queue is not None and queue not in bound:
             notes.append(
@@ -38,9 +38,9 @@ def notes_on(
     return notes
 
 
-def _on_default(vhost: VHost, ask: AskedMessage, found: set[str]) -> list[str]:
+def _on_default(vhost: VHost, question: Question, found: set[str]) -> list[str]:
     notes: list[str] = []
-    for key in dict.fromkeys(key.text for key in ask.keys):
+    for key in dict.fromkeys(key.text for key in question.keys):
         if key in found:
             continue
         if is_reply_address(key):
@@ -52,8 +52,8 @@ def _on_default(vhost: VHost, ask: AskedMessage, found: set[str]) -> list[str]:
     return notes
 
 
-def _on_delay(exchange: DelayedExchange, ask: AskedMessage) -> str:
-    headers = ask.message.headers
+def _on_delay(exchange: DelayedExchange, question: Question) -> str:
+    headers = question.message.headers
     routed = f"it is routed at once, as {exchange.inner.type}"
     if X_DELAY not in headers:
         return f"there is no header {X_DELAY!r}: {routed}"

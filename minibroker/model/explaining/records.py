@@ -163,12 +163,12 @@ class Explanation(Record):
             f"  held by {exchange_name(h.exchange)} for {h.milliseconds} ms" for h in self.held
         ]
         if self.held:
-            lines.append(f"  later to {_named(self.later)}")
+            lines.append(f"  later to {queue_names(self.later) or 'no queue'}")
         lines += [f"  at once to reply address {name!r}" for name in self.replies]
         if self.unroutable:
             lines.append("  goes to no queue: unroutable, returned if it is mandatory")
         if self.reports:
-            lines.append(f"  goes to {_named(self.queues)}")
+            lines.append(f"  goes to {queue_names(self.queues)}")
         for report in self.reports:
             lines += [f"    queue {report.name!r} {note}" for note in report.notes]
         return lines
@@ -223,7 +223,3 @@ def _inside(hop: Hop, level: int) -> list[tuple[int, str | Hop]]:
         inside.append((level + 1, f"held for {hop.held_for} ms, and then:"))
         inside += [(level + 2, later) for later in hop.later[:1]]
     return inside
-
-
-def _named(names: tuple[str, ...]) -> str:
-    return queue_names(names) or "no queue"

@@ -6,27 +6,24 @@ semantics.md 47 to 49, 51 and 54.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass
 
 from ...wire.fields import FieldValue, Table
 from ..exchanges import (
     Binding,
     ConsistentHashExchange,
+    DelayedExchange,
     Destination,
     DirectExchange,
     Exchange,
-    ExchangeDeclaration,
     FanoutExchange,
     HeadersExchange,
-    LocalRandomExchange,
     ModulusHashExchange,
     PickingExchange,
     TopicExchange,
 )
-from ..exchanges.headers import X_MATCH, Pattern, want
+from ..exchanges.headers import X_MATCH, Pattern, wanted_by
 from ..message import Message
-from ..vhost import VHost
 from .hints import only_in
 from .topic import mismatch, taken, taken_text
 
@@ -44,12 +41,11 @@ class Key:
 
 
 @dataclass(slots=True)
-class AskedMessage:
+class Question:
     """The message that is asked about, with all its keys, its own first."""
 
     message: Message
     keys: list[Key]
-    vhost: VHost
 
 
 @dataclass(slots=True)
@@ -59,34 +55,40 @@ class BindingMatch:
     binding: Binding
     because: str
     by: list[int]
-    """By which keys it matched, as places in `AskedMessage.keys`; [0] where keys do not count."""
+    """By which keys it matched, as places in `Question.keys`; [0] where keys do not count."""
 
 
-def judge(exchange: Exchange, ask: AskedMessage) -> list[BindingMatch]:
-    """The verdict of each binding, in the order of the bindings. O(bindings).
+def matches_of(exchange: Exchange, question: Question) -> list[BindingMatch]:
+    """What each binding says to the message, in the order of the bindings. O(bindings).
 
-    `exchange` is not the default exchange, and not a delayed one but what is inside it.
+    Not for the default exchange, whose bindings are implicit.
     """
-    return RULES[exchange.type](exchange, ask)
+    bindings = exchange.bindings
+    match exchange:
+        case DelayedExchange():
+            return matches_of(exchange.inner, question)
+        case ConsistentHashExchange():
+            return _by_hash(exchange, question)
+        case PickingExchange():
+            return _by_pick(exchange, question)
+        case DirectExchange():
+            return [_by_key(binding, question.keys) for binding in bindings]
+        case TopicExchange():
+            return [_by_pattern(binding, question.keys) for binding in bindings]
+        case HeadersExchange():
+            return [_by_headers(binding, question.message.headers) for binding in bindings]
+        case _:
+            assert isinstance(exchange, FanoutExchange)
+            return [BindingMatch(binding, "fanout takes everything", [0]) for binding in bindings]
 
 
-def _fanout(exchange: Exchange, ask: AskedMessage) -> list[BindingMatch]:  # noqa: ARG001 -- as all rules
-    return [BindingMatch(binding, "fanout takes everything", [0]) for binding in exchange.bindings]
-
-
-# -- by keys
-
-
-def _direct(exchange: Exchange, ask: AskedMessage) -> list[BindingMatch]:
-    return [_equal(binding, ask.keys) for binding in exchange.bindings]
-
-
-def _equal(binding: Binding, keys: list[Key]) -> BindingMatch:
+def _by_key(binding: Binding, keys: list[Key]) -> BindingMatch:
     wanted = binding.routing_key
     by = [place for place, key in enumerate(keys) if key.text == wanted]
     if by:
         are = "is" if len(by) == 1 else "are"
-        return BindingMatch(binding, f"{_these(keys, by)} {are} the binding key", by)
+        these = " and ".join(str(keys[place]) for place in by)
+        return BindingMatch(binding, f"{these} {are} the binding key", by)
     if len(keys) > 1:
         return BindingMatch(binding, f"none of {', '.join(map(str, keys))} is {wanted!r}", [])
     because = f"{keys[0]} is not {wanted!r}{only_in(keys[0].text, wanted)}"
@@ -95,11 +97,7 @@ def _equal(binding: Binding, keys: list[Key]) -> BindingMatch:
     return BindingMatch(binding, because, [])
 
 
-def _topic(exchange: Exchange, ask: AskedMessage) -> list[BindingMatch]:
-    return [_pattern(binding, ask.keys) for binding in exchange.bindings]
-
-
-def _pattern(binding: Binding, keys: list[Key]) -> BindingMatch:
+def _by_pattern(binding: Binding, keys: list[Key]) -> BindingMatch:
     pattern = binding.routing_key
     by: list[int] = []
     hits: list[str] = []
@@ -115,28 +113,16 @@ def _pattern(binding: Binding, keys: list[Key]) -> BindingMatch:
     return BindingMatch(binding, "; ".join(hits or misses), by)
 
 
-def _these(keys: list[Key], by: list[int]) -> str:
-    return " and ".join(str(keys[place]) for place in by)
-
-
-# -- by headers
-
-
-def _headers(exchange: Exchange, ask: AskedMessage) -> list[BindingMatch]:
-    return [_asked(binding, ask.message.headers) for binding in exchange.bindings]
-
-
-def _asked(binding: Binding, headers: Table) -> BindingMatch:
+def _by_headers(binding: Binding, headers: Table) -> BindingMatch:
     arguments = binding.arguments
     mode = str(arguments.get(X_MATCH, "all"))
-    counted = [name for name in arguments if name != X_MATCH and _counts(name, mode)]
+    counted = {wanted[0]: wanted for wanted in wanted_by(arguments)}
     passed = [name for name in arguments if name != X_MATCH and name not in counted]
     hits: list[str] = []
     misses: list[str] = []
-    for name in counted:
+    for name, wanted in counted.items():
         # The exchange's own pattern, of one header: what is equal is for it to say.
-        pattern = Pattern(binding.destination, True, (want(name, arguments[name]),))
-        is_there = pattern.matches(headers)
+        is_there = Pattern(binding.destination, True, (wanted,)).matches(headers)
         (hits if is_there else misses).append(_header(name, arguments[name], headers, is_there))
     if mode.startswith("all"):
         matched, said = not misses, misses or hits
@@ -145,12 +131,10 @@ def _asked(binding: Binding, headers: Table) -> BindingMatch:
     if not said:
         said = [f"it asks for no header, so it takes {'everything' if matched else 'nothing'}"]
     start = f"x-match {mode}" if X_MATCH in arguments else "without x-match all count"
-    because = f"{start}: {'; '.join(said)}{_passed(passed, mode)}"
+    because = f"{start}: {'; '.join(said)}"
+    if passed:
+        because += f" ({', '.join(map(repr, passed))} would count only with x-match {mode}-with-x)"
     return BindingMatch(binding, because, [0] if matched else [])
-
-
-def _counts(name: str, mode: str) -> bool:
-    return mode.endswith("-with-x") or not name.startswith("x-")
 
 
 def _header(name: str, value: FieldValue, headers: Table, is_there: bool) -> str:
@@ -165,41 +149,29 @@ def _header(name: str, value: FieldValue, headers: Table, is_there: bool) -> str
     return text
 
 
-def _passed(passed: list[str], mode: str) -> str:
-    if not passed:
-        return ""
-    names = ", ".join(map(repr, passed))
-    return f" ({names} would count only with x-match {mode}-with-x)"
-
-
-# -- by hash
-
-
-def _consistent_hash(exchange: Exchange, ask: AskedMessage) -> list[BindingMatch]:
-    bindings = list(exchange.bindings)
-    if not bindings:
+def _by_hash(exchange: ConsistentHashExchange, question: Question) -> list[BindingMatch]:
+    if not exchange.is_bound:
         return []
-    owner = _owner(exchange, bindings, ask)
-    total = sum(int(binding.routing_key) for binding in bindings)
-    what = f"the hash of {_hashed(exchange, ask)} falls to"
-    falls = f"{what} {_destination(bindings[owner].destination)}"
-    verdicts: list[BindingMatch] = []
-    for place, binding in enumerate(bindings):
+    owner = exchange.owner(question.message, tuple(key.text for key in question.keys))
+    total = sum(int(binding.routing_key) for binding in exchange.bindings)
+    what = f"the hash of {_hashed(exchange, question)} falls to"
+    falls = f"{what} {_destination(owner.destination)}"
+    matches: list[BindingMatch] = []
+    for binding in exchange.bindings:
         share = f"has {int(binding.routing_key)} of {total} buckets"
-        if place == owner:
-            verdicts.append(BindingMatch(binding, f"{what} this binding, which {share}", [0]))
+        if binding is owner:
+            matches.append(BindingMatch(binding, f"{what} this binding, which {share}", [0]))
         else:
-            verdicts.append(BindingMatch(binding, f"{falls}; this binding {share}", []))
-    return verdicts
+            matches.append(BindingMatch(binding, f"{falls}; this binding {share}", []))
+    return matches
 
 
-def _picked(exchange: Exchange, ask: AskedMessage) -> list[BindingMatch]:
-    assert isinstance(exchange, PickingExchange)
-    picked = exchange.pick(tuple(key.text for key in ask.keys))
+def _by_pick(exchange: PickingExchange, question: Question) -> list[BindingMatch]:
+    picked = exchange.pick(tuple(key.text for key in question.keys))
     if picked is None:
         return []
     by_hash = isinstance(exchange, ModulusHashExchange)
-    how = f"the hash of {ask.keys[0]} falls to" if by_hash else "it is the turn of"
+    how = f"the hash of {question.keys[0]} falls to" if by_hash else "it is the turn of"
     because = f"{how} {_destination(picked)}"
     return [
         BindingMatch(binding, because, [0] if binding.destination is picked else [])
@@ -207,43 +179,19 @@ def _picked(exchange: Exchange, ask: AskedMessage) -> list[BindingMatch]:
     ]
 
 
-def _owner(exchange: Exchange, bindings: list[Binding], ask: AskedMessage) -> int:
-    """Which binding gets the message: asked of a copy, as asking makes an exchange remember."""
-    copy = ConsistentHashExchange(
-        ExchangeDeclaration(exchange.name, exchange.type, arguments=exchange.arguments), ask.vhost
-    )
-    for place, binding in enumerate(bindings):
-        stand_in = FanoutExchange(ExchangeDeclaration(str(place)), ask.vhost)
-        copy.bind(Binding(copy, stand_in, binding.routing_key, {}))
-    (chosen,) = copy.match(ask.message, tuple(key.text for key in ask.keys))
-    return int(chosen.name)
-
-
-def _hashed(exchange: Exchange, ask: AskedMessage) -> str:
+def _hashed(exchange: Exchange, question: Question) -> str:
     header = exchange.arguments.get("hash-header")
     if isinstance(header, str):
-        if header not in ask.message.headers:
+        if header not in question.message.headers:
             return f"header {header!r}, which is missing,"
-        return f"header {header!r}, {ask.message.headers[header]!r},"
+        return f"header {header!r}, {question.message.headers[header]!r},"
     name = exchange.arguments.get("hash-property")
     if isinstance(name, str):
-        value = getattr(ask.message.properties, name)
+        value = getattr(question.message.properties, name)
         return f"property {name}, which is {'missing' if value is None else repr(value)},"
-    return str(ask.keys[0])
+    return str(question.keys[0])
 
 
 def _destination(destination: Destination) -> str:
     kind = "exchange" if isinstance(destination, Exchange) else "queue"
     return f"{kind} {destination.name!r}"
-
-
-RULES: dict[str, Callable[[Exchange, AskedMessage], list[BindingMatch]]] = {
-    DirectExchange.type: _direct,
-    FanoutExchange.type: _fanout,
-    TopicExchange.type: _topic,
-    HeadersExchange.type: _headers,
-    ConsistentHashExchange.type: _consistent_hash,
-    LocalRandomExchange.type: _picked,
-    ModulusHashExchange.type: _picked,
-}
-"""What judges the bindings of an exchange, by the name of its type."""

@@ -1,10 +1,11 @@
-"""Why a routing key matches a topic pattern, or where it does not. Knows words alone.
+"""Why a routing key matches a topic pattern, or where it does not.
 
 Source: AMQP 0-9-1 section 3.1.3.3; semantics.md 48.
 """
 
 from __future__ import annotations
 
+from ..exchanges.topic import words_of
 from .hints import only_in
 
 Taken = list[tuple[str, list[str]]]
@@ -16,7 +17,7 @@ def taken(pattern: str, key: str) -> Taken | None:
 
     O(words of the pattern x words of the key). A `#` takes as few words as it can.
     """
-    wanted, words = _words(pattern), _words(key)
+    wanted, words = words_of(pattern), words_of(key)
     ends = _table(wanted, words)
     if not ends[0][0]:
         return None
@@ -42,7 +43,7 @@ def taken_text(found: Taken) -> str:
 
 def mismatch(pattern: str, key: str) -> str:
     """Where a key that does not match leaves the pattern: "word 2 'x' is not 'y'"."""
-    wanted, words = _words(pattern), _words(key)
+    wanted, words = words_of(pattern), words_of(key)
     first = wanted.index("#") if "#" in wanted else len(wanted)
     before = wanted[:first]
     for number, (word, want) in enumerate(zip(words, before, strict=False), 1):
@@ -82,7 +83,3 @@ def _table(wanted: list[str], words: list[str]) -> list[list[bool]]:
             else:
                 here[at] = left and want in {"*", words[at]} and below[at + 1]
     return table
-
-
-def _words(key: str) -> list[str]:
-    return key.split(".") if key else []  # the empty key has no word, not one that is empty

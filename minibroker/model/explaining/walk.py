@@ -6,28 +6,26 @@ calls. Source: `minibroker/model/routing.py`, which decides; tests compare the t
 
 from __future__ import annotations
 
-from ...errors import AccessRefused, AMQPError
+from ...errors import AMQPError
 from ...wire.fields import Table
 from ...wire.properties import PLAIN, Properties
-from ..arguments import parse_expiration, sender_selected
 from ..declare import check_name
 from ..direct_reply import ReplyQueue
 from ..exchanges import (
     Binding,
     DefaultExchange,
-    DelayedExchange,
     Exchange,
 )
 from ..exchanges.delayed import X_DELAY, milliseconds_in, released
-from ..message import MarkedMessage, Message
+from ..message import Message, inspected, sender_selected
 from ..naming import exchange_name
 from ..queues import BaseQueue
 from ..vhost import VHost
-from .fate import report
 from .hints import suggestion
+from .in_queue import report
 from .notes import named_exchanges, notes_on, on_unknown
 from .records import Alternate, BindingReport, Explanation, Held, Hop
-from .rules import AskedMessage, BindingMatch, Key, judge
+from .rules import BindingMatch, Key, Question, matches_of
 
 
 def explain(
@@ -75,19 +73,11 @@ def _published(
     """The message and its keys, checked in the order in which a channel does it."""
     check_name("exchange", exchange)
     check_name("routing key", routing_key)
-    if vhost.declarations.exchange(exchange).internal:
-        raise AccessRefused(
-            f"cannot publish to internal exchange '{exchange}' in vhost '{vhost.name}'"
-        )
-    expiration = properties.expiration
-    ttl = None if expiration is None else parse_expiration(expiration)
+    vhost.declarations.check_publishable(exchange)
+    message = inspected(exchange, routing_key, properties, b"")
     cc, bcc = sender_selected(properties.headers)
     keys = [Key(routing_key, "routing key")]
     keys += [Key(key, "CC key") for key in cc] + [Key(key, "BCC key") for key in bcc]
-    if properties.headers and "BCC" in properties.headers:
-        shown = {name: value for name, value in properties.headers.items() if name != "BCC"}
-        properties = properties.replace(headers=shown)
-    message = MarkedMessage(exchange, routing_key, properties, b"", ttl, (*cc, *bcc))
     return message, keys
 
 
@@ -115,12 +105,10 @@ def _fill(made: Explanation, walk: Walk, message: Message) -> None:
 class Walk:
     """One walk through the exchanges of a virtual host, breadth first, each of them once."""
 
-    __slots__ = ("ask", "holders", "hops", "keys", "queues", "vhost")
-
     def __init__(self, vhost: VHost, message: Message, keys: list[Key]) -> None:
         self.vhost = vhost
         self.keys = keys
-        self.ask = AskedMessage(message, keys, vhost)
+        self.question = Question(message, keys)
         self.queues: dict[BaseQueue, None] = {}
         self.holders: list[Exchange] = []
         self.hops: dict[Exchange, Hop] = {}
@@ -134,25 +122,21 @@ class Walk:
 
     def _visit(self, exchange: Exchange, hop: Hop) -> list[Exchange]:
         """Fill the hop of an exchange; the exchanges that the walk goes on to."""
-        if exchange.holds(self.ask.message):
+        if exchange.holds(self.question.message):
             self.holders.append(exchange)
-            hop.held_for = milliseconds_in(self.ask.message.headers[X_DELAY])
+            hop.held_for = milliseconds_in(self.question.message.headers[X_DELAY])
             return []
-        verdicts = self._verdicts(exchange)
-        hop.bindings = [_reported(verdict) for verdict in verdicts]
-        following = self._follow(hop, verdicts)
-        if exchange.alternate:
-            matched = any(verdict.by for verdict in verdicts)
-            following += self._alternate(exchange.alternate, hop, matched)
-        hop.notes = notes_on(exchange, self.vhost, self.ask, verdicts)
-        return following
-
-    def _verdicts(self, exchange: Exchange) -> list[BindingMatch]:
         if isinstance(exchange, DefaultExchange):
-            return self._by_name(exchange)
-        return judge(
-            exchange.inner if isinstance(exchange, DelayedExchange) else exchange, self.ask
-        )
+            matches = self._by_name(exchange)
+        else:
+            matches = matches_of(exchange, self.question)
+        hop.bindings = [_reported(each) for each in matches]
+        following = self._follow(hop, matches)
+        if exchange.alternate:
+            matched = any(each.by for each in matches)
+            following += self._alternate(exchange.alternate, hop, matched)
+        hop.notes = notes_on(exchange, self.vhost, self.question, matches)
+        return following
 
     def _by_name(self, default: DefaultExchange) -> list[BindingMatch]:
         """The implicit bindings of the default exchange, those that match alone."""
@@ -171,20 +155,20 @@ class Walk:
                 found[key.text] = BindingMatch(binding, because, [place])
         return list(found.values())
 
-    def _follow(self, hop: Hop, verdicts: list[BindingMatch]) -> list[Exchange]:
+    def _follow(self, hop: Hop, matches: list[BindingMatch]) -> list[Exchange]:
         """Take the queues that matched; the exchanges among them that are new to this walk."""
         following: list[Exchange] = []
         for place in range(len(self.keys)):  # as the router: all bindings for each key in turn
-            for verdict, said in zip(verdicts, hop.bindings, strict=True):
-                if place not in verdict.by:
+            for each, said in zip(matches, hop.bindings, strict=True):
+                if place not in each.by:
                     continue
-                destination = verdict.binding.destination
+                destination = each.binding.destination
                 if not isinstance(destination, Exchange):
                     self.queues[destination] = None
                 elif destination not in self.hops:
                     said.hop = self._enter(destination, f"bound to {exchange_name(hop.exchange)}")
                     following.append(destination)
-                elif said.hop is None and place == verdict.by[0]:
+                elif said.hop is None and place == each.by[0]:
                     said.because += "; the message has been there"
         return following
 
@@ -212,17 +196,13 @@ class Walk:
         return []
 
 
-def _reported(verdict: BindingMatch) -> BindingReport:
-    binding = verdict.binding
+def _reported(match: BindingMatch) -> BindingReport:
+    binding = match.binding
     destination = binding.destination
     kind = "exchange" if isinstance(destination, Exchange) else "queue"
     if isinstance(destination, ReplyQueue):
         kind = "reply"
+    arguments: dict[str, object] = dict(binding.arguments)
     return BindingReport(
-        destination.name,
-        kind,
-        binding.routing_key,
-        dict(binding.arguments),
-        bool(verdict.by),
-        verdict.because,
+        destination.name, kind, binding.routing_key, arguments, bool(match.by), match.because
     )

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections import deque
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from ..arguments import QueueDeclaration, QueueKind, QueueSettings
@@ -10,7 +12,7 @@ from ..message import Message
 from ..timers import Timer
 from .consumers import NOBODY, Consumer, Consumers
 from .entry import Entry
-from .ledgers import both
+from .ledgers import Ledger, both
 
 if TYPE_CHECKING:
     from ...storage.journal.places import QueuePlace
@@ -21,38 +23,12 @@ DELIVERY_BYTES = 200
 """What a delivery counts besides its body where the outbox of a connection is bounded."""
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class BaseQueue(ABC):
     """A queue of any kind; by itself it keeps nothing.
 
     Not thread-safe: the broker's lock is held around every call.
     """
-
-    __slots__ = (
-        "acked",
-        "before",
-        "came_back",
-        "consumers",
-        "declaration",
-        "declared",
-        "deleted",
-        "discarded",
-        "emptied",
-        "expiry",
-        "gets",
-        "gets_in_vain",
-        "gets_unacked",
-        "handed",
-        "lasting",
-        "ledger",
-        "name",
-        "owner",
-        "place",
-        "requeued",
-        "seq",
-        "settings",
-        "vhost",
-        "waiting",
-    )
 
     kind: ClassVar[QueueKind]
     """The value of `x-queue-type` that makes one."""
@@ -60,60 +36,63 @@ class BaseQueue(ABC):
     """Whether an entry that no consumer can take stays where it is."""
     keeps_places: ClassVar[bool] = False
     """Whether a consumer that has credit again in time keeps its place in the turn."""
-    expiring: bool = False
-    """Whether there may be entries that expire."""
 
-    def __init__(
-        self,
-        declaration: QueueDeclaration,
-        settings: QueueSettings,
-        vhost: VHost,
-        owner: Connection | None = None,
-        place: QueuePlace[Any] | None = None,
-    ) -> None:
-        self.name = declaration.name
-        self.declaration = declaration
-        self.lasting = declaration.lasting
-        """Whether it outlives the broker."""
-        self.declared = settings
-        """The settings of the arguments alone."""
-        self.settings = settings
-        """The settings in force: those of the arguments, merged with the policies that apply."""
-        self.vhost = vhost
-        self.owner = owner
-        """The connection that an exclusive queue belongs to."""
-        self.place = place
-        """Where the queue keeps what has to outlive the process."""
-        if place is not None:
-            place.queue = self
-        self.ledger = vhost.ledger if place is None else both(vhost.ledger, place)
-        self.seq = 0
-        """The number of the last entry."""
-        self.emptied = 0
-        """How many entries there had been when nobody was left who could take one."""
-        self.consumers = NOBODY  # of many queues for good
-        self.waiting = NOBODY.waiting
-        """Those of them that can take an entry now, next one first."""
-        # Counts that only grow, as few as there can be: the others follow from them.
-        self.handed = 0
-        """Deliveries that had to be settled."""
-        self.acked = 0
-        self.came_back = 0
-        """Those that were not acked, but requeued, rejected or lost."""
-        self.requeued = 0
-        """Those of them that went back to their places."""
-        self.gets = 0
-        """Deliveries that `get` took, and those of them that needed no ack."""
-        self.gets_unacked = 0
-        self.gets_in_vain = 0
-        self.discarded = 0
-        """Entries that left without a delivery, or were rejected; less those that the queue had
-        when it was made."""
-        self.before = 0
-        """The number of the last entry when it was made."""
-        self.deleted = False
-        self.expiry: Timer | None = None
-        if settings.expires is not None:
+    declaration: QueueDeclaration
+    settings: QueueSettings
+    """The settings in force: those of the arguments, merged with the policies that apply."""
+    vhost: VHost
+    owner: Connection | None = None
+    """The connection that an exclusive queue belongs to."""
+    place: QueuePlace[Any] | None = None
+    """Where the queue keeps what has to outlive the process."""
+
+    name: str = field(init=False)
+    lasting: bool = field(init=False)
+    """Whether it outlives the broker."""
+    declared: QueueSettings = field(init=False)
+    """The settings of the arguments alone."""
+    ledger: Ledger | None = field(init=False)
+    consumers: Consumers = NOBODY  # of many queues for good
+    waiting: deque[Consumer] = field(init=False)
+    """The consumers that can take an entry now, next one first."""
+    deleted: bool = False
+    expiry: Timer | None = None
+    """When the unused queue goes, by `x-expires`."""
+    expiring: bool = False
+    """Whether an entry with an expiry entered since the queue was last empty."""
+
+    seq: int = 0
+    """The number of the last entry."""
+    before: int = 0
+    """The number of the last entry when the queue was made."""
+    emptied: int = 0
+    """How many entries there had been when nobody was left who could take one."""
+    # Counts that only grow, as few as there can be: the others follow from them.
+    handed: int = 0
+    """Deliveries that had to be settled."""
+    acked: int = 0
+    came_back: int = 0
+    """Those that were not acked, but requeued, rejected or lost."""
+    requeued: int = 0
+    """Those of them that went back to their places."""
+    gets: int = 0
+    """Deliveries that `get` took, and those of them that needed no ack."""
+    gets_unacked: int = 0
+    gets_in_vain: int = 0
+    discarded: int = 0
+    """Entries that left without a delivery, or were rejected; less those that the queue had when
+    it was made."""
+
+    def __post_init__(self) -> None:
+        self.name = self.declaration.name
+        self.lasting = self.declaration.lasting
+        self.declared = self.settings
+        self.waiting = self.consumers.waiting
+        self.ledger = self.vhost.ledger
+        if self.place is not None:
+            self.place.queue = self
+            self.ledger = both(self.ledger, self.place)
+        if self.settings.expires is not None:
             self.touch()
 
     @property

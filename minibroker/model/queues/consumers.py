@@ -49,7 +49,7 @@ class Consumer:
     """As asked for: 0 means no limit."""
     callback: Callable[[Entry], None] | None = None
     credited: bool = False
-    """Whether it gets what it is granted, and nothing for an ack: see `channel.credit`."""
+    """Whether it gets what it is granted, and nothing for an ack: see `model.credit`."""
     arguments: Table = field(default_factory=dict)
     """What it was started with."""
     priority: int = field(init=False)
@@ -80,6 +80,7 @@ class Consumer:
         return f"<Consumer {self.tag!r} of queue {self.queue.name!r}>"
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class Consumers:
     """The consumers of one queue in the order in which they came, and the turn.
 
@@ -92,36 +93,21 @@ class Consumers:
     worked out who would have been: `_asked` has, by priority, the last turn that has passed.
     """
 
-    __slots__ = (
-        "_asked",
-        "_turn",
-        "all",
-        "by_priority",
-        "keeps_places",
-        "mixed",
-        "prioritised",
-        "several",
-        "single_active",
-        "stopped",
-        "waiting",
-    )
-
-    def __init__(self, single_active: bool = False, keeps_places: bool = False) -> None:
-        self.all: list[Consumer] = []
-        self.waiting: deque[Consumer] = deque()
-        self.stopped: deque[Consumer] = deque()
-        """Those whom their shared limit stopped together when an entry was there, in order."""
-        self.single_active = single_active
-        self.keeps_places = keeps_places
-        self.by_priority = True
-        """Whether the next single active consumer is one of the highest priority."""
-        self.prioritised = False
-        self.mixed = False
-        """Whether a limit that consumers share may stop some of them, and not the others."""
-        self.several = False
-        """Whether there is anybody to take turns with."""
-        self._turn = 0
-        self._asked: dict[int, int] = {}
+    single_active: bool = False
+    keeps_places: bool = False
+    all: list[Consumer] = field(default_factory=list)
+    waiting: deque[Consumer] = field(default_factory=deque)
+    stopped: deque[Consumer] = field(default_factory=deque)
+    """Those whom their shared limit stopped together when an entry was there, in order."""
+    by_priority: bool = True
+    """Whether the next single active consumer is one of the highest priority."""
+    prioritised: bool = False
+    mixed: bool = False
+    """Whether a limit that consumers share may stop some of them, and not the others."""
+    several: bool = False
+    """Whether there is anybody to take turns with."""
+    _turn: int = 0
+    _asked: dict[int, int] = field(default_factory=dict)
 
     def __len__(self) -> int:
         return len(self.all)
@@ -170,7 +156,7 @@ class Consumers:
             self.stopped.extend(self.waiting)
             self.waiting.clear()
         else:
-            self._exchange()
+            self._swap_lines()
         return self.stopped[0]
 
     def go_on(self) -> None:
@@ -181,10 +167,10 @@ class Consumers:
                 first = consumer.turn = first - 1
                 self.stopped.appendleft(consumer)
             self.waiting.clear()
-            self._exchange()
+            self._swap_lines()
             self._asked = dict.fromkeys(self._asked, first - 1)
 
-    def _exchange(self) -> None:
+    def _swap_lines(self) -> None:
         self.waiting, self.stopped = self.stopped, self.waiting
         self.all[0].queue.waiting = self.waiting
 

@@ -65,6 +65,6 @@ class KeptEntry(Entry):
         self.deliveries = deliveries
 
     def bring_forward(self, position: int, milliseconds: int) -> None:
-        """See `BaseQueue.bring_forward`."""
+        """Expire so much earlier, if the log had the message before a position."""
         if self.expires is not None and 0 < self.queue.original(self).position < position:
             self.expires -= milliseconds

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
 from ..message import Message
@@ -73,21 +74,19 @@ def both(first: Ledger | None, second: Ledger | None) -> Ledger | None:
     return _TwoLedgers(first, second)
 
 
+@dataclass(slots=True, eq=False)
 class _TwoLedgers:
-    __slots__ = ("_first", "_second")
-
-    def __init__(self, first: Ledger, second: Ledger) -> None:
-        self._first = first
-        self._second = second
+    first: Ledger
+    second: Ledger
 
     def entered(self, entry: Entry) -> None:
-        self._second.entered(entry)  # the journal, which may put another message into the entry
-        self._first.entered(entry)
+        self.second.entered(entry)  # the journal, which may put another message into the entry
+        self.first.entered(entry)
 
     def handed(self, entry: Entry) -> None:
-        self._first.handed(entry)
-        self._second.handed(entry)
+        self.first.handed(entry)
+        self.second.handed(entry)
 
     def left(self, entry: Entry) -> None:
-        self._first.left(entry)
-        self._second.left(entry)
+        self.first.left(entry)
+        self.second.left(entry)

@@ -1,13 +1,14 @@
 """What a queue holds, to look at from any mark on: nothing is taken, and little is loaded.
 
 Called under the broker's lock. An entry that is still there keeps its mark, so whoever looks on
-later goes on behind the last one that he has seen, whatever came or left meanwhile.
+later goes on behind the last one seen, whatever came or left meanwhile.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from heapq import nsmallest
+from operator import attrgetter
 from typing import Literal, NamedTuple, TypeAlias
 
 from .base import BaseQueue
@@ -17,6 +18,8 @@ from .queue import Queue
 from .quorum import QuorumQueue
 from .ready import Run
 from .stream import Stream
+
+_number = attrgetter("seq")
 
 AT_ONCE = 16
 """Entries that are loaded together: nobody may ask for more, and each has a body."""
@@ -89,18 +92,14 @@ def find(queue: BaseQueue, number: int) -> SeenEntry | None:
         return SeenEntry(Mark(READY, number), queue.offsets.at(number), "ready") if there else None
     if isinstance(queue, Queue):
         for run in queue.ready.runs():
-            sight = next(_ready(queue, run, number, 1), None)
-            if sight is not None and sight.mark.number == number:
-                return sight
+            seen = next(_ready(queue, run, number, 1), None)
+            if seen is not None and seen.mark.number == number:
+                return seen
     if isinstance(queue, QuorumQueue):
         for each, timer in queue.delayed.items():
             if each.seq == number:
                 return SeenEntry(Mark(DELAYED, number), each, "delayed", timer.when)
     return None
-
-
-def _number(entry: Entry) -> int:
-    return entry.seq
 
 
 def _ready(queue: Queue, run: Run, number: int, at_once: int = AT_ONCE) -> Iterator[SeenEntry]:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, cast
 from ..message import Message
 from .base import BaseQueue
 from .entry import Entry
-from .paged import AT_ONCE, HELD, HELD_BYTES, PAGE, PAGE_BYTES, Page
+from .paged import AT_ONCE, HELD, HELD_BYTES, PAGE, PAGE_BYTES, Page, first_number
 
 if TYPE_CHECKING:
     from ...storage.journal.places import QueuePlace
@@ -74,11 +74,11 @@ class Offsets:
             entry = self._held[place]
             assert entry is not None, f"nothing at offset {offset}"
             return entry
-        page = self._pages[bisect_right(self._pages, offset, key=_first) - 1]
-        return self._load(page)[offset - _first(page)]
+        page = self._pages[bisect_right(self._pages, offset, key=first_number) - 1]
+        return self._load(page)[offset - first_number(page)]
 
     def _load(self, page: Page) -> list[StreamEntry]:
-        first = _first(page)
+        first = first_number(page)
         loaded = self._loaded.get(first)
         if loaded is None:
             assert self._place is not None
@@ -102,7 +102,7 @@ class Offsets:
         if self._pages:
             page = self._pages[0]
             if self.first > page.seqs[-1]:
-                self._loaded.pop(_first(page), None)
+                self._loaded.pop(first_number(page), None)
                 del self._pages[0]
         else:
             self._held[self._gone] = None
@@ -168,7 +168,7 @@ class Offsets:
         self._pages = pages
         self._held = list(held)
         self.next = next_offset
-        self.first = _first(pages[0]) if pages else next_offset - len(held)
+        self.first = first_number(pages[0]) if pages else next_offset - len(held)
 
     def pieces(self) -> Iterator[Page | Entry]:
         """Everything in order, as objects or pages; of the first page some may be gone."""
@@ -179,15 +179,14 @@ class Offsets:
 
     def clear(self) -> list[StreamEntry]:
         """Remove all; returns those that were held, the place is told of the others."""
-        held: list[StreamEntry] = []
-        if self._pages and self.first > _first(self._pages[0]):
+        if self._pages and self.first > first_number(self._pages[0]):
             assert self._place is not None
             for _ in range(self._pages[0].seqs[-1] - self.first + 1):
                 self._place.left(self.let_go())
         for page in self._pages:
             assert self._place is not None
             self._place.discarded(page)
-        held += [entry for entry in self._held[self._gone :] if entry is not None]
+        held = [entry for entry in self._held[self._gone :] if entry is not None]
         self._pages.clear()
         self._held.clear()
         self._loaded.clear()
@@ -199,7 +198,3 @@ class Offsets:
         offsets = [offset for page in self._pages for offset in page.seqs if offset >= self.first]
         offsets += [entry.seq for entry in self._held[self._gone :] if entry is not None]
         assert offsets == list(range(self.first, self.next)), "offsets have gaps"
-
-
-def _first(page: Page) -> int:
-    return page.seqs[0]

@@ -132,7 +132,7 @@ class PagedFifo(Fifo):
         if self.behind:
             piece = self.behind[0]
             # Loaded before anything changes: it may fail, and be tried again.
-            entries = [piece] if not isinstance(piece, Page) else self.place.load(piece)
+            entries = self.place.load(piece) if isinstance(piece, Page) else [piece]
             if isinstance(piece, Page):
                 self.place.unparked(entries)
             self.behind.popleft()
@@ -249,7 +249,7 @@ class PagedFifo(Fifo):
         return bisect_left(self.behind, number, key=_last_number)
 
     def remove(self, entry: Entry) -> bool:
-        """See `Fifo`. An entry of a page is held in memory from now on, by whoever has it."""
+        """Take out an entry, wherever it is. One of a page counts as held in memory from now on."""
         if super().remove(entry):
             return True
         at = self._piece_with(entry.seq)
@@ -293,10 +293,7 @@ class PagedFifo(Fifo):
 
     def __iter__(self) -> Iterator[Entry]:
         for _, _, piece in self.pieces():
-            if isinstance(piece, Page):
-                yield from self.place.load(piece)
-            else:
-                yield piece
+            yield from self.place.load(piece) if isinstance(piece, Page) else (piece,)
 
     def _check(self) -> None:
         super()._check()

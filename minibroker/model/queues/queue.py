@@ -16,8 +16,8 @@ from ..message import Message
 from ..timers import Timer
 from .base import BaseQueue
 from .consumers import ASKED, Consumer
+from .deferred import DeferredWork
 from .entry import Entry, KeptEntry, new
-from .later import DeferredWork
 from .paged import Page, PagedFifo, Piece
 from .ready import Fifo, Levels, Ready
 
@@ -33,16 +33,7 @@ AT_ONCE = 1024
 class Queue(BaseQueue):
     """A classic queue."""
 
-    __slots__ = (
-        "deadline",
-        "expiring",
-        "later",
-        "plain",
-        "ready",
-        "ready_bytes",
-        "shared",
-        "weighs",
-    )
+    __slots__ = ("deadline", "later", "plain", "ready", "ready_bytes", "shared", "weighs")
 
     kind: ClassVar[QueueKind] = "classic"
     keeps_places: ClassVar[bool] = True
@@ -53,12 +44,6 @@ class Queue(BaseQueue):
     """Whether an entry behind others may expire as it comes in, because its priority has put it
     before them; RabbitMQ's classic queues do not look (`rabbit_amqqueue_process`)."""
 
-    plain: bool
-    """Whether no rule but order applies to new messages: publishing to such a queue is the path
-    that the call budget counts."""
-    weighs: bool
-    """Whether `ready_bytes` is kept."""
-
     def __init__(
         self,
         declaration: QueueDeclaration,
@@ -68,14 +53,15 @@ class Queue(BaseQueue):
         place: QueuePlace[Any] | None = None,
         ready: Ready | None = None,
     ) -> None:
-        """`ready` is what is kept already, if it is not the queue that says how."""
+        """`ready` holds entries already; without it the queue makes an empty one."""
         self.deadline: Timer | None = None
         """When the head is looked at, which may expire."""
-        self.expiring = False
-        """Whether an entry with an expiry entered since the queue was last empty."""
         self.ready_bytes = 0
         """Bytes of ready bodies, kept while a limit on them applies."""
         self.weighs = False
+        """Whether `ready_bytes` is kept."""
+        self.plain = False
+        """Whether no rule but order applies to new messages: that is the path with a budget."""
         self.shared = False
         """Whether a consumer may have to wait for others of its channel: it is asked for that."""
         self.later: DeferredWork | None = None
@@ -86,7 +72,7 @@ class Queue(BaseQueue):
 
     @property
     def count_returned(self) -> int:
-        """See `BaseQueue`."""
+        """How many ready entries had been handed out before."""
         return self.ready.count_returned
 
     def _choose_path(self) -> None:
@@ -174,7 +160,7 @@ class Queue(BaseQueue):
         return True
 
     def refuses(self, message: Message) -> bool:
-        """See `BaseQueue`: one that is full, and does not drop its head."""
+        """Whether the queue is full, and does not drop its head."""
         return self.settings.overflow != "drop-head" and self._overflows(1, len(message.body))
 
     def _enter(self, message: Message) -> Entry:
@@ -211,7 +197,7 @@ class Queue(BaseQueue):
         self.pump()
         for given_up in dropped:
             self.drop(given_up, "maxlen")
-        self._settle_down()
+        self._apply_limits()
 
     # -- out
 
@@ -280,7 +266,7 @@ class Queue(BaseQueue):
         return consumer.channel.shared.has_to_wait(consumer)
 
     def limit_changed(self) -> None:
-        """See `BaseQueue`."""
+        """Find out anew whether any consumer is under a limit that its channel shares."""
         consumers = self.consumers.all
         self.shared = any(each.channel.shared.most is not None for each in consumers)
         self._choose_path()
@@ -289,11 +275,8 @@ class Queue(BaseQueue):
         """Whether the head is to be looked at before it goes out; see `looks_behind`."""
         if self.looks_behind or self.later is not None:
             return True
-        return (
-            self.deadline is not None
-            and self.deadline.when is not None
-            and (self.deadline.when <= now)
-        )
+        due = None if self.deadline is None else self.deadline.when
+        return due is not None and due <= now
 
     def get(self) -> Entry | None:
         """Take the head for `basic.get`, None when nothing is ready.
@@ -311,11 +294,11 @@ class Queue(BaseQueue):
 
     @property
     def is_late(self) -> bool:
-        """See `BaseQueue`."""
+        """Whether the head may have expired."""
         return self.expiring and self._looks_at_head(self.vhost.now())
 
     def expire_head(self) -> bool:
-        """See `BaseQueue`."""
+        """Drop what is due at the head; whether there may be more."""
         return self.expiring and self._expire(self.vhost.now(), self.vhost.most)
 
     def _take(self) -> Entry | None:
@@ -327,7 +310,7 @@ class Queue(BaseQueue):
         return entry
 
     def withdraw(self, entry: Entry) -> bool:
-        """See `BaseQueue`."""
+        """Take out a ready entry; False if it is not there any more."""
         if not self.ready.remove(entry):
             return False
         self.discarded += 1
@@ -349,7 +332,7 @@ class Queue(BaseQueue):
             for entry in held:
                 self.ledger.left(entry)
         self._arm()
-        self._catch_up()
+        self._clear_postponed()
         return count
 
     # -- what comes later
@@ -366,17 +349,17 @@ class Queue(BaseQueue):
         self.later.set(error)
 
     def go_on(self) -> bool:
-        """See `BaseQueue`."""
+        """Do some of what was postponed; whether there is more."""
         later = self.later
         if later is None:
             return False
         later.clear()
         self._choose_path()
-        self._settle_down()
+        self._apply_limits()
         self.deal_some()
         if later.is_set:
             return later.error is None
-        self._catch_up()
+        self._clear_postponed()
         return False
 
     def _go_on(self, _: int) -> None:
@@ -385,8 +368,7 @@ class Queue(BaseQueue):
         if self.later is not None:
             self.later.tell()
 
-    def _catch_up(self) -> None:
-        """Nothing is left to do."""
+    def _clear_postponed(self) -> None:
         if self.later is not None:
             self.later.clear()
             self.later = None
@@ -394,7 +376,7 @@ class Queue(BaseQueue):
 
     # -- limits and deadlines
 
-    def _settle_down(self) -> None:
+    def _apply_limits(self) -> None:
         """After entries came in: those over the limits leave, and those that are due expire."""
         for entry in self._over_limits():
             self.drop(entry, "maxlen")
@@ -476,12 +458,12 @@ class Queue(BaseQueue):
         self._choose_path()
         if before.expires != settings.expires:
             self.touch()
-        self._settle_down()
+        self._apply_limits()
 
     # -- what is held, and what was there before a restart
 
     def page_out(self, written: int) -> bool:
-        """See `BaseQueue`."""
+        """Hold only the head of the backlog; whether there is more of that to do."""
         return self.ready.page_out(written)
 
     @property
@@ -490,12 +472,11 @@ class Queue(BaseQueue):
         return self.expiring
 
     def bring_forward(self, position: int, milliseconds: int) -> None:
-        """See `BaseQueue`. What is not held as an object is loaded with the right time."""
+        """Make the held entries before a position expire earlier; others are loaded that way."""
         for _, _, piece in self.ready.pieces():
             if isinstance(piece, KeptEntry):
                 piece.bring_forward(position, milliseconds)
-        if self.expiring:
-            self._arm()
+        self._arm()
 
     def revive(self, message: Message, seq: int, expires: int | None) -> Entry:
         """An entry that was not held as an object for a while, or comes from before a restart."""
@@ -510,8 +491,7 @@ class Queue(BaseQueue):
         self.refill(levels, came_back, seq)
         # What was unacked when the queue was written down did not count as expiring there.
         self.expiring = expiring or any(entry.expires is not None for entry in came_back)
-        if self.expiring:
-            self._arm()
+        self._arm()
 
     def refill(self, levels: dict[int, list[Piece]], came_back: list[Entry], seq: int) -> None:
         """Take over what was there before, for an empty queue that nobody knows yet.

@@ -60,12 +60,12 @@ class QuorumQueue(Queue):
 
     @property
     def entered(self) -> int:
-        """See `BaseQueue`: one that comes back has a new number."""
+        """How many entries came in; one that comes back has a new number, and does not count."""
         return super().entered - self.requeued - self.annotated
 
     @property
     def passed(self) -> int:
-        """See `BaseQueue`."""
+        """How many deliveries were settled at once; what waits for its retry is still here."""
         return super().passed - len(self.delayed)
 
     def _choose_path(self) -> None:
@@ -74,7 +74,7 @@ class QuorumQueue(Queue):
 
     def _enter(self, message: Message) -> QuorumEntry:
         plain = super()._enter(message)
-        return self._kept(message, plain.seq, plain.expires)
+        return self.revive(message, plain.seq, plain.expires)
 
     def revive(
         self,
@@ -84,17 +84,7 @@ class QuorumQueue(Queue):
         deliveries: int = 0,
         acquired: int = 0,
     ) -> QuorumEntry:
-        """An entry that was not held as an object for a while, or comes from before a restart."""
-        return self._kept(message, seq, expires, deliveries, acquired)
-
-    def _kept(
-        self,
-        message: Message,
-        seq: int,
-        expires: int | None,
-        deliveries: int = 0,
-        acquired: int = 0,
-    ) -> QuorumEntry:
+        """An entry with its counts: a new one, or one that is loaded from the log."""
         entry = QuorumEntry(self, message, seq, expires, acquired > 0, deliveries)
         entry.published = message
         entry.acquired = acquired
@@ -161,7 +151,7 @@ class QuorumQueue(Queue):
         for entry in entries:
             assert isinstance(entry, QuorumEntry)
             self.seq += 1  # they stand in the order in which they came back
-            older = self._kept(
+            older = self.revive(
                 entry.published,
                 self.seq,
                 entry.expires,
@@ -193,7 +183,7 @@ class QuorumQueue(Queue):
             watcher.annotated(entry, message)
         self.seq += 1
         self.annotated += 1
-        new = self._kept(message, self.seq, entry.expires, entry.deliveries, entry.acquired)
+        new = self.revive(message, self.seq, entry.expires, entry.deliveries, entry.acquired)
         new.consumer, new.tag = entry.consumer, entry.tag
         if place is not None:
             place.entered(new)
@@ -217,7 +207,7 @@ class QuorumQueue(Queue):
     def hold(self, entry: QuorumEntry, due: int) -> None:
         """Let a returned entry wait for its retry until a time (milliseconds since the epoch)."""
 
-        def release(now: int) -> None:  # noqa: ARG001 -- the signature of a timer's callback
+        def release(_now: int) -> None:
             del self.delayed[entry]
             self._put_back([entry], self.ready.put_back)
 
@@ -230,7 +220,7 @@ class QuorumQueue(Queue):
         return self.expiring or bool(self.delayed)
 
     def bring_forward(self, position: int, milliseconds: int) -> None:
-        """See `BaseQueue`."""
+        """Make what the log had before a position expire earlier, and its retries, too."""
         super().bring_forward(position, milliseconds)
         for entry, timer in self.delayed.items():
             entry.bring_forward(position, milliseconds)
@@ -238,7 +228,7 @@ class QuorumQueue(Queue):
                 timer.set(timer.when - milliseconds)
 
     def withdraw(self, entry: Entry) -> bool:
-        """See `BaseQueue`; also what waits for its retry."""
+        """Take out an entry that is ready or waits for its retry; False if it is neither."""
         timer = self.delayed.pop(entry, None) if isinstance(entry, QuorumEntry) else None
         if timer is None:
             return super().withdraw(entry)

@@ -25,7 +25,7 @@ NewFifo: TypeAlias = "Callable[[], Fifo]"
 
 RETURNED_FIRST = -1000
 """The rank of what came back and goes out before every priority."""
-_priority = attrgetter("message.properties.priority")
+_number = attrgetter("seq")
 
 
 class Run(NamedTuple):
@@ -237,7 +237,7 @@ class Levels:
 
     @property
     def count_returned(self) -> int:
-        """See `Fifo`."""
+        """How many of the entries had been taken before."""
         return sum(level.count_returned for _, level in self._all())
 
     def clear(self) -> list[Entry]:
@@ -252,13 +252,13 @@ class Levels:
         return any([level.page_out(written) for level in self.levels.values()])  # noqa: C419 -- each
 
     def pieces(self) -> Iterator[tuple[int, bool, Piece]]:
-        """See `Fifo`."""
+        """All there is, loading nothing: its priority, whether it came back, object or page."""
         for priority, level in self._all():
             for _, came_back, piece in level.pieces():
                 yield priority, came_back, piece
 
     def runs(self) -> Iterator[Run]:
-        """See `Fifo`."""
+        """The runs of all levels, in the order in which they go out."""
         if self.returned is not None:
             yield Run(RETURNED_FIRST, next(self.returned.runs()).pieces_from)
         for key, level in self.levels.items():
@@ -266,7 +266,7 @@ class Levels:
                 yield Run(2 * key + rank, pieces_from)
 
     def remove(self, entry: Entry) -> bool:
-        """See `Fifo`."""
+        """Take out an entry, wherever it is; False if it is not there."""
         if self.returned is not None and self.returned.remove(entry):
             self.size -= 1
             return True
@@ -358,10 +358,6 @@ def _place_of(entries: deque[Entry], number: int) -> int:
     while low and entries[low - 1].seq >= number:
         high, low, step = low - 1, max(low - 1 - step, 0), 2 * step
     return bisect_left(entries, number, low, high, key=_number)
-
-
-def _number(entry: Entry) -> int:
-    return entry.seq
 
 
 def _in_order(heap: list[int]) -> Iterator[int]:

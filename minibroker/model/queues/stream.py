@@ -18,8 +18,8 @@ from ..message import Message
 from ..timers import Timer
 from .base import BaseQueue
 from .consumers import Consumer
+from .deferred import DeferredWork
 from .entry import Entry
-from .later import DeferredWork
 from .ledgers import Ledger
 from .offsets import Offsets, StreamEntry
 from .paged import Page
@@ -79,12 +79,12 @@ class Stream(BaseQueue):
 
     @property
     def entered(self) -> int:
-        """See `BaseQueue`."""
+        """How many entries were ever appended."""
         return self.offsets.next
 
     @property
     def passed(self) -> int:
-        """None: readers of a stream have to ack."""
+        """Always 0: readers of a stream have to ack."""
         return 0
 
     def push(self, message: Message) -> bool:
@@ -149,7 +149,7 @@ class Stream(BaseQueue):
                     stored = self.offsets.at(position)
                     self.positions[consumer] = position + 1
                     settings = consumer.settings
-                    if settings.stream_filter is None or settings.wants(stored.message):
+                    if settings.stream_filter is None or settings.wants(stored.message.headers):
                         self._deal_to(consumer, stored)
                         continue
                     left -= 1
@@ -254,7 +254,7 @@ class Stream(BaseQueue):
         return self.message_count > 0
 
     def bring_forward(self, position: int, milliseconds: int) -> None:
-        """See `BaseQueue`: the entries are older."""
+        """Make the entries before a position older, and apply the retention."""
         self.offsets.bring_forward(position, milliseconds)
         self._retain(self.vhost.now())
 

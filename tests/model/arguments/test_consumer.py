@@ -9,19 +9,25 @@ import pytest
 
 from minibroker.errors import InternalError, PreconditionFailed
 from minibroker.model.arguments import ConsumerSettings, parse_consumer
-from minibroker.model.profile import get_profile
+from minibroker.model.profile import Profile, get_profile
 
 if TYPE_CHECKING:
     from minibroker.model.arguments import QueueKind
     from minibroker.wire.fields import FieldValue, Table
 
 
-V4_3 = get_profile("rabbitmq-4.3")
+V4_2, V4_3 = get_profile("rabbitmq-4.2"), get_profile("rabbitmq-4.3")
 
 
-def refusal(key: str, value: FieldValue, kind: QueueKind | None = None) -> str:
+def parse(
+    arguments: Table | None, kind: QueueKind = "classic", profile: Profile = V4_2
+) -> ConsumerSettings:
+    return parse_consumer(arguments, "q", "/", kind, profile)
+
+
+def refusal(key: str, value: FieldValue, kind: QueueKind = "classic") -> str:
     with pytest.raises(PreconditionFailed) as caught:
-        parse_consumer({key: value}, "q", "/", kind, V4_3)
+        parse({key: value}, kind, V4_3)
     return str(caught.value)
 
 
@@ -29,13 +35,13 @@ def refusal(key: str, value: FieldValue, kind: QueueKind | None = None) -> str:
 def test_a_consumer_without_arguments_has_the_defaults(
     arguments: dict[str, FieldValue] | None,
 ) -> None:
-    assert parse_consumer(arguments, "q") == ConsumerSettings(0, None, None)
+    assert parse(arguments) == ConsumerSettings(0, None, None)
 
 
 @pytest.mark.semantics(80)
 @pytest.mark.parametrize("priority", [10, -10, 0, 2**40])
 def test_a_priority_is_any_integer(priority: int) -> None:
-    assert parse_consumer({"x-priority": priority}, "q").priority == priority
+    assert parse({"x-priority": priority}).priority == priority
 
 
 @pytest.mark.parametrize(
@@ -52,14 +58,14 @@ def test_a_priority_of_another_type_is_refused(value: FieldValue, name: str) -> 
 @pytest.mark.semantics(87)
 def test_a_consumer_of_a_quorum_queue_may_have_a_timeout_of_its_own_from_4_3_on() -> None:
     own: Table = {"x-consumer-timeout": 60_000}
-    assert parse_consumer(own, "q", kind="quorum", profile=V4_3).timeout == 60_000
-    assert parse_consumer(own, "q", kind="quorum").timeout is None
-    assert parse_consumer(own, "q", kind="classic").timeout is None
+    assert parse(own, kind="quorum", profile=V4_3).timeout == 60_000
+    assert parse(own, kind="quorum").timeout is None
+    assert parse(own, kind="classic").timeout is None
     with pytest.raises(PreconditionFailed, match="queue type rabbit_classic_queue") as caught:
-        parse_consumer(own, "q", kind="classic", profile=V4_3)
+        parse(own, kind="classic", profile=V4_3)
     assert caught.value.log_text.endswith("; the profile rabbitmq-4.2 takes it")
-    assert refusal("x-consumer-timeout", -1).endswith("{value_negative,-1}")
-    assert refusal("x-consumer-timeout", "1").endswith('"expected integer, got longstr"')
+    assert refusal("x-consumer-timeout", -1, "quorum").endswith("{value_negative,-1}")
+    assert refusal("x-consumer-timeout", "1", "quorum").endswith('"expected integer, got longstr"')
 
 
 @pytest.mark.parametrize(
@@ -78,7 +84,7 @@ def test_a_consumer_of_a_quorum_queue_may_have_a_timeout_of_its_own_from_4_3_on(
 def test_a_stream_is_read_from_a_name_a_number_a_time_or_so_long_ago(
     value: FieldValue, offset: object
 ) -> None:
-    settings = parse_consumer({"x-stream-offset": value}, "q", "/", "stream")
+    settings = parse({"x-stream-offset": value}, kind="stream")
     assert settings.stream_offset == offset
 
 
@@ -96,7 +102,7 @@ def test_an_offset_that_is_no_age_is_refused(value: FieldValue, term: str) -> No
 @pytest.mark.parametrize("value", ["soon", "", "m", True, 1.5, None, [1], {}, b"first"])
 def test_an_offset_without_a_number_ends_the_connection_as_in_rabbitmq(value: FieldValue) -> None:
     with pytest.raises(InternalError, match="x-stream-offset of queue 'q' in vhost '/' is no"):
-        parse_consumer({"x-stream-offset": value}, "q", kind="stream")
+        parse({"x-stream-offset": value}, kind="stream")
 
 
 @pytest.mark.parametrize(
@@ -124,10 +130,10 @@ def test_whether_a_consumer_fails_over_is_true_or_false() -> None:
 
 def test_up_to_3_13_every_consumer_may_name_its_credit() -> None:
     credit: Table = {"x-credit": {"credit": 1, "drain": False}}
-    parse_consumer(credit, "q", kind="quorum", profile=get_profile("rabbitmq-3.13"))
+    parse(credit, kind="quorum", profile=get_profile("rabbitmq-3.13"))
     assert "rabbit_quorum_queue" in refusal("x-credit", credit["x-credit"], "quorum")
 
 
 def test_settings_of_another_virtual_host_say_so() -> None:
     with pytest.raises(PreconditionFailed, match="queue 'q' in vhost 'v'"):
-        parse_consumer({"x-priority": "1"}, "q", "v")
+        parse_consumer({"x-priority": "1"}, "q", "v", "classic", V4_2)

@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from minibroker.errors import PreconditionFailed
-from minibroker.model.arguments import parse_expiration, sender_selected
 from minibroker.model.arguments.checks import MAX_EXPIRY
+from minibroker.model.message import parse_expiration, sender_selected
 
 if TYPE_CHECKING:
     from minibroker.wire.fields import FieldValue

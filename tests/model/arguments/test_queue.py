@@ -10,7 +10,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from minibroker.errors import InternalError, PreconditionFailed
-from minibroker.model.arguments import QueueDeclaration, QueueSettings, parse_queue
+from minibroker.model.arguments import (
+    QueueDeclaration,
+    QueueSettings,
+    parse_name_prefix,
+    parse_queue,
+)
 from minibroker.model.arguments.table import QUEUE_ARGUMENTS
 from minibroker.model.profile import PROFILES, get_profile
 
@@ -291,9 +296,9 @@ def test_an_age_without_a_number_ends_the_connection_as_in_rabbitmq(age: str) ->
 
 @pytest.mark.semantics(28)
 def test_a_name_prefix_is_a_string_of_up_to_64_bytes_in_newer_profiles() -> None:
-    assert parse(x_name_prefix="mine-").name_prefix == "mine-"
-    assert parse(x_name_prefix="").name_prefix is None
-    assert parse(V3_10, x_name_prefix=5).name_prefix is None
+    for asked, profile, prefix in (("mine-", V4_2, "mine-"), ("", V4_2, None), (5, V3_10, None)):
+        declaration = QueueDeclaration("", arguments={"x-name-prefix": asked})
+        assert parse_name_prefix(declaration, profile) == prefix
     assert refusal(x_name_prefix=5).endswith("{unacceptable_type,signedint}")
     parse(x_name_prefix="x" * 64)
     assert refusal(x_name_prefix="é" * 33).endswith("name_prefix_too_long")

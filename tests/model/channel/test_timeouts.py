@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from minibroker.model.ack_timeouts import CHECKS, Timeouts
+from minibroker.model.ack_timeouts import CHECKS, AckTimeouts
 from minibroker.model.timers import Timers
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ class Watch:
 
     def __init__(self) -> None:
         self.timers = Timers()
-        self.timeouts = Timeouts()
+        self.timeouts = AckTimeouts()
         self.checked: list[int] = []
 
     def watch(self, now: int, last_tag: int, timeout: int = TIMEOUT) -> None:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from minibroker.errors import PreconditionFailed
 from minibroker.model.exchanges import Binding, ExchangeDeclaration
 from minibroker.model.exchanges.exchange import canonical
 from minibroker.model.message import Message
@@ -160,7 +161,8 @@ def test_the_alternate_exchange_is_the_argument_until_a_policy_says_otherwise(
 ) -> None:
     assert declare("direct").alternate is None
     assert declare("direct", {"alternate-exchange": "other"}).alternate == "other"
-    assert declare("direct", {"alternate-exchange": 5}).alternate is None
+    with pytest.raises(PreconditionFailed, match="for arg 'alternate-exchange'"):
+        declare("direct", {"alternate-exchange": 5})
 
 
 def test_a_declaration_is_of_a_plain_direct_exchange_by_default() -> None:

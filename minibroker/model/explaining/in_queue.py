@@ -22,11 +22,11 @@ def report(queue: BaseQueue, message: Message) -> QueueReport:
     elif queue.waiting:
         made.notes.append(f"hands it to a consumer at once; {len(queue.consumers.all)} there")
     else:
-        _settle_down(queue, message, full, made)
+        _without_consumer(queue, message, full, made)
     return made
 
 
-def _settle_down(queue: Queue, message: Message, full: str, made: QueueReport) -> None:
+def _without_consumer(queue: Queue, message: Message, full: str, made: QueueReport) -> None:
     """No consumer can take it now: it is kept as far as limit and time to live let it."""
     gone = _given_up(queue)
     if queue.settings.max_length == 0:

@@ -1,16 +1,13 @@
 """From a queue's declaration to its settings, or the error that refuses it.
 
-Whether the name is free, and
-whether a queue of that name is there already, is the virtual host's business: RabbitMQ compares
-with an existing queue (`check_equivalent_queue`) before it looks at any value.
+Only for a new queue: RabbitMQ compares with an existing one (`check_equivalent_queue`) before it
+looks at any value.
 """
 
 from __future__ import annotations
 
-from typing import cast
-
 from ...errors import AMQPError, InternalError, PreconditionFailed
-from ...wire.fields import FieldValue, Table, type_name
+from ...wire.fields import Table, type_name
 from ..profile import Profile, noted
 from .checks import Check, begins_with_number, parse_age, refuse_queue_mode, refuse_queue_version_1
 from .settings import KINDS, Overflow, QueueDeclaration, QueueKind, QueueSettings
@@ -29,10 +26,14 @@ _STREAM_SIZES: dict[str, tuple[int, int, str]] = {
     "x-stream-filter-size-bytes": (16, 255, "Invalid value for  x-stream-filter-size-bytes"),
 }
 
+_WITHOUT_QUEUE_MODES: dict[str, Check] = {
+    "x-queue-mode": refuse_queue_mode,
+    "x-queue-version": refuse_queue_version_1,
+}
 _FIELDS = {
     name: field
     for name in QUEUE_ARGUMENTS
-    if (field := name[2:].replace("-", "_")) in QueueSettings.__slots__ and field != "name_prefix"
+    if (field := name[2:].replace("-", "_")) in QueueSettings.__slots__
 }
 """Arguments that mean something here, and where their values go."""
 
@@ -58,7 +59,7 @@ def _parsed(declaration: QueueDeclaration, profile: Profile) -> QueueSettings:
         return QueueSettings()
     _check_dead_letter_exchange(declaration)
     _check_value(declaration, "x-queue-type")
-    kind = cast("QueueKind", arguments.get("x-queue-type", "classic"))
+    kind = declaration.kind
     _check_values(declaration, kind, profile)
     if kind == "classic":
         _check_transient(declaration, profile)
@@ -67,18 +68,8 @@ def _parsed(declaration: QueueDeclaration, profile: Profile) -> QueueSettings:
         _check_replicated(declaration, kind)
     if kind == "stream":
         _check_stream_sizes(arguments, profile)
-    settings = _settings(arguments, kind, profile)
-    settings.name_prefix = parse_name_prefix(declaration, profile)
-    return settings
-
-
-def restored_queue(declaration: QueueDeclaration, profile: Profile) -> QueueSettings:
-    """The settings of a queue that was declared before a restart.
-
-    Checked then: another profile does not refuse it now.
-    """
-    kind = cast("QueueKind", declaration.arguments.get("x-queue-type", "classic"))
-    return _settings(declaration.arguments, kind, profile)
+    parse_name_prefix(declaration, profile)
+    return restored_queue(declaration, profile)
 
 
 def parse_name_prefix(declaration: QueueDeclaration, profile: Profile) -> str | None:
@@ -106,8 +97,8 @@ def _check_dead_letter_exchange(declaration: QueueDeclaration) -> None:
         )
 
 
-def _check_value(declaration: QueueDeclaration, key: str, newer: Check | None = None) -> None:
-    arguments, check = declaration.arguments, newer or QUEUE_ARGUMENTS[key].check
+def _check_value(declaration: QueueDeclaration, key: str, stricter: Check | None = None) -> None:
+    arguments, check = declaration.arguments, stricter or QUEUE_ARGUMENTS[key].check
     age = arguments.get("x-max-age") if key == "x-max-age" else None
     if isinstance(age, str) and not begins_with_number(age):
         raise InternalError(f"x-max-age of {declaration} is no age: '{age}'")
@@ -119,23 +110,16 @@ def _check_value(declaration: QueueDeclaration, key: str, newer: Check | None = 
 
 def _check_values(declaration: QueueDeclaration, kind: QueueKind, profile: Profile) -> None:
     taken = kind_arguments(kind, profile)
+    stricter = _WITHOUT_QUEUE_MODES if profile.queue_mode_refused else {}
     for key in QUEUE_ARGUMENTS:
         if key in taken and (key != "x-delivery-limit" or profile.delivery_limit_checked):
-            _check_value(declaration, key, _newer(key, profile))
+            _check_value(declaration, key, stricter.get(key))
     refused = {name for other in KINDS for name in kind_arguments(other, profile)}
     for key in declaration.arguments:
         if key in refused and key not in taken:
             raise PreconditionFailed(
                 f"invalid arg '{key}' for {declaration} of queue type rabbit_{kind}_queue"
             )
-
-
-def _newer(key: str, profile: Profile) -> Check | None:
-    if profile.queue_mode_refused and key == "x-queue-mode":
-        return refuse_queue_mode
-    if profile.queue_mode_refused and key == "x-queue-version":
-        return refuse_queue_version_1
-    return None
 
 
 def _check_transient(declaration: QueueDeclaration, profile: Profile) -> None:
@@ -180,18 +164,27 @@ def _check_stream_sizes(arguments: Table, profile: Profile) -> None:
             raise PreconditionFailed(text)
 
 
-def _settings(arguments: Table, kind: QueueKind, profile: Profile) -> QueueSettings:
-    given: dict[str, FieldValue] = {}
-    for key, name in _FIELDS.items():
-        if key in arguments and is_known(key, profile):
-            given[name] = arguments[key]
-    settings = QueueSettings(kind=kind, given=frozenset(given))
+def restored_queue(declaration: QueueDeclaration, profile: Profile) -> QueueSettings:
+    """The settings of a declaration that was checked, maybe before a restart.
+
+    Nothing is refused here, even if the profile is another one now.
+    """
+    given = {
+        name: declaration.arguments[key]
+        for key, name in _FIELDS.items()
+        if key in declaration.arguments and is_known(key, profile)
+    }
+    settings = QueueSettings(kind=declaration.kind, given=frozenset(given))
     for name, value in given.items():
         setattr(settings, name, value)
     if settings.max_age is not None:
         settings.max_age = parse_age(str(settings.max_age))
-    if kind == "quorum":
-        _adjust_quorum(settings, profile)
+    if settings.kind == "quorum":
+        if "delivery_limit" not in given:
+            settings.delivery_limit = profile.quorum_delivery_limit
+        elif not isinstance(settings.delivery_limit, int) or settings.delivery_limit < 0:
+            settings.delivery_limit = None
+        settings.overflow = quorum_overflow(settings.overflow)
     if not isinstance(settings.consumer_timeout, int):  # up to 4.2 nobody looks at it before
         settings.consumer_timeout = None
     return settings
@@ -203,14 +196,6 @@ def is_known(key: str, profile: Profile) -> bool:
         return profile.queue_consumer_timeout
     since = QUEUE_ARGUMENTS[key].since
     return not since or getattr(profile, since) is True
-
-
-def _adjust_quorum(settings: QueueSettings, profile: Profile) -> None:
-    if "delivery_limit" not in settings.given:
-        settings.delivery_limit = profile.quorum_delivery_limit
-    elif not isinstance(settings.delivery_limit, int) or settings.delivery_limit < 0:
-        settings.delivery_limit = None
-    settings.overflow = quorum_overflow(settings.overflow)
 
 
 def quorum_overflow(overflow: Overflow) -> Overflow:
