@@ -24,7 +24,8 @@ if TYPE_CHECKING:
 X_DELAY = "x-delay"
 LONGEST = 2**32 - 1
 """Milliseconds. The plugin holds no longer: a message with a longer delay is routed at once."""
-INTEGER = re.compile(r"[+-]?[0-9]+")
+INTEGER = re.compile(r"([+-]?)0*([0-9]{1,100})")
+"""Bounded, as Python refuses to convert thousands of digits."""
 
 
 class DelayedExchange(Exchange):
@@ -167,8 +168,8 @@ class DelayedExchange(Exchange):
 
 def milliseconds_in(value: FieldValue) -> int:
     """A delay as a whole number; 0 for what is none. The plugin reads digits in a string too."""
-    if isinstance(value, str) and INTEGER.fullmatch(value):
-        return int(value)
+    if isinstance(value, str) and (match := INTEGER.fullmatch(value)):
+        return int(match[1] + match[2])
     if isinstance(value, bool) or not isinstance(value, int | float | Decimal):
         return 0
     return int(value) if math.isfinite(value) else 0

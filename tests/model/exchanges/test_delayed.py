@@ -121,6 +121,7 @@ def test_a_delay_is_any_number_and_is_negated_on_release(
         "soon",
         "1.5",
         " 1",
+        pytest.param("9" * 5000, id="thousands of digits"),
         float("nan"),
         float("inf"),
         Decimal("Infinity"),
