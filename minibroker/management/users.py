@@ -9,7 +9,7 @@ from __future__ import annotations
 import secrets
 from typing import TYPE_CHECKING, Any
 
-from ..model.passwords import SALT_SIZE, hash_password
+from ..model.passwords import SALT_SIZE, algorithm_of, hash_password
 from .asked import bad_request, not_found
 from .lists import Fields, detailed, listed, paged
 from .resource import Answer, Resource, put
@@ -30,7 +30,9 @@ def user_fields(shown: Shown) -> Fields[User]:
     return {
         "name": lambda user: user.name,
         "password_hash": lambda user: user.password or "",
-        "hashing_algorithm": lambda _: "rabbit_password_hashing_sha256",
+        "hashing_algorithm": lambda user: (
+            f"rabbit_password_hashing_{algorithm_of(user.password) if user.password else 'sha256'}"
+        ),
         "tags": lambda user: sorted(user.tags),
         "limits": lambda user: shown.broker.user_limits(user.name),
     }

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import base64
+import hashlib
+
 import pytest
 
 from minibroker import Broker, errors
@@ -40,6 +43,13 @@ def test_a_hash_of_rabbitmq_is_taken_as_it_is(ask, broker):
     ask("PUT", "/users/bob", {"password_hash": hashed, "tags": ""})
     assert broker.users.verify("bob", b"secret")
     assert ask("PUT", "/users/eve", {"password_hash": "?", "tags": ""}).status == 400
+
+
+def test_a_user_is_shown_with_the_algorithm_of_its_hash(ask):
+    salt = b"salt"
+    hashed = base64.b64encode(salt + hashlib.sha512(salt + b"secret").digest()).decode()
+    ask("PUT", "/users/ann", {"password_hash": hashed, "tags": ""})
+    assert ask.get("/users/ann")["hashing_algorithm"] == "rabbit_password_hashing_sha512"
 
 
 def test_a_password_can_be_hashed_for_a_file(ask, broker):
