@@ -181,7 +181,7 @@ def _ensure_ends(asked: Asked) -> None:
     """Raise Refused for a user or a virtual host in the path that there is not."""
     if "user" in asked.names:
         _find(asked)
-    if asked.names.get("vhost", "/") not in asked.broker.vhosts:
+    if "vhost" in asked.names and asked.names["vhost"] not in asked.broker.vhosts:
         raise not_found()
 
 

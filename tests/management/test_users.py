@@ -111,3 +111,11 @@ def test_what_is_said_by_the_api_outlives_the_broker(tmp_path):
         assert ask.get("/vhosts/v")["metadata"]["default_queue_type"] == "quorum"
         assert ask.get("/cluster-name") == {"name": "c"}
         assert {key[0] for key in broker.host.parameters} == {None, "v"}
+
+
+def test_permissions_are_listed_on_a_broker_without_the_default_virtual_host(ask):
+    ask("PUT", "/vhosts/shop", {})
+    assert ask("DELETE", "/vhosts/%2F").status == 204
+    for path in ("/permissions", "/users/guest/permissions"):
+        assert ask.get(path) == [{"user": "guest", "vhost": "shop", **ALL}]
+    assert ask.get("/topic-permissions") == []
