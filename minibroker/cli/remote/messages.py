@@ -50,6 +50,8 @@ def run_peek(api: Api, options: Options) -> int:
 
 def run_get(api: Api, options: Options) -> int:
     """Take messages out of a queue, and show them."""
+    if options.raw and not options.json and sys.stdout.isatty():
+        raise ValueError("--raw is for a file or a pipe: on a terminal a body could do anything")
     asked = {"count": options.count, "encoding": "auto", "ackmode": "ack_requeue_false"}
     found = api.ask("POST", "queues", options.vhost or "/", options.name, "get", body=asked)
     if options.json:
@@ -63,8 +65,6 @@ def run_get(api: Api, options: Options) -> int:
 
 def _write(messages: Iterable[Any]) -> None:
     """The bodies as they are, for a file or another program."""
-    if sys.stdout.isatty():
-        raise ValueError("--raw is for a file or a pipe: on a terminal a body could do anything")
     for each in messages:
         sys.stdout.buffer.write(_body(each) + b"\n")
     sys.stdout.buffer.flush()

@@ -205,6 +205,18 @@ def test_a_body_comes_from_standard_input_and_goes_to_a_file_as_it_is(
     assert (tmp_path / "body").read_bytes() == body + b"\n"
 
 
+def test_raw_bodies_are_refused_on_a_terminal_before_any_message_is_taken(
+    ours: Command, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ours("declare", "queue", "q")
+    ours("publish", "q", "1")
+    with monkeypatch.context() as patch:
+        patch.setattr(sys.stdout, "isatty", lambda: True)
+        ours("get", "q", "--raw", status=2)
+    assert "--raw is for a file or a pipe" in ours.errors
+    assert len(ours.json("get", "q")) == 1
+
+
 def test_a_user_may_move_only_what_it_may_read_and_write(ours: Command, broker: Broker) -> None:
     for queue in ("a", "b"):
         ours("declare", "queue", queue)
