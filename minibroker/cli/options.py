@@ -36,7 +36,7 @@ def collect(given: Mapping[str, Any], environment: Mapping[str, str]) -> dict[st
     """
     config = given.get("config") or environment.get(f"{PREFIX}CONFIG")
     of_rabbitmq = _rabbitmqs(config, environment)
-    content = _file(config) if config and not is_configuration(config) else {}
+    content = _file(config) if config and not is_configuration(expanded(config)) else {}
     tables = {
         name: [
             _table(each, name, str(config))

@@ -135,6 +135,13 @@ def test_a_directory_is_read_as_rabbitmq_does_and_the_last_line_counts(tmp_path:
     assert (values["heartbeat"], values["frame-max"]) == (3, 9000)
 
 
+def test_a_directory_may_begin_at_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    (tmp_path / "etc").mkdir()
+    (tmp_path / "etc" / "rabbitmq.conf").write_text("heartbeat = 1")
+    assert collect({"config": "~/etc"}, {})["heartbeat"] == 1
+
+
 def test_the_environment_of_rabbitmqs_image_is_heard_and_wins(tmp_path: Path) -> None:
     environment = {
         "RABBITMQ_DEFAULT_USER": "bob",
