@@ -65,7 +65,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         if option.flag:
             parser.add_argument(name, action="store_const", const="yes", help=option.help)
             continue
-        default = "" if option.default is None else f" (default: {option.default})"
+        value = option.default
+        shown = ", ".join(value) if isinstance(value, frozenset) else value
+        default = "" if value is None else f" (default: {shown})"
         parser.add_argument(
             name,
             action="append" if option.several else "store",

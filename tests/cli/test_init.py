@@ -62,6 +62,7 @@ def test_wrong_usage_ends_with_2_and_names_what_is_wrong(
         (["--version"], [minibroker.__version__]),
         (["tour", "--help"], ["Exit status:"]),
         (["serve", "--help"], ["--port PORT", "(default: 5672)", "MINIBROKER_PORT", "SIGHUP"]),
+        (["serve", "--help"], ["or none (default: guest)"]),
         (["log", "--help"], ["  check ", "  dump ", "  repair "]),
         (["log", "check", "--help"], ["DIR", "Exit status:"]),
         (["log", "dump", "--help"], ["--all", "--body-bytes N", "(default: 64"]),
@@ -69,8 +70,12 @@ def test_wrong_usage_ends_with_2_and_names_what_is_wrong(
     ],
 )
 def test_help_and_version_end_with_0(
-    arguments: list[str], words: list[str], capsys: pytest.CaptureFixture[str]
+    arguments: list[str],
+    words: list[str],
+    capsys: pytest.CaptureFixture[str],
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    monkeypatch.setenv("COLUMNS", "200")
     with pytest.raises(SystemExit) as ended:
         main(arguments)
     assert ended.value.code == 0
