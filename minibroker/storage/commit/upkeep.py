@@ -20,7 +20,7 @@ from ..journal import Storage, capture, is_timed, needed
 from ..journal import checkpoint as checkpoints
 from ..journal.facts import Fact, fact
 from ..journal.kinds import NEXT_PLACE
-from ..segments import SEGMENT_SIZE, Rewriting, Sizes, room_of, worth_rewriting
+from ..segments import SEGMENT_SIZE, Rewrite, Sizes, room_of, worth_rewriting
 
 if TYPE_CHECKING:
     from .committer import Committer
@@ -62,7 +62,7 @@ class Upkeep:
         self._checkpoint_size = storage.checkpoint_size
         self._checkpoint_due = 0
         self._set_due()
-        self._rewriting: Rewriting | None = None
+        self._rewriting: Rewrite | None = None
         self._steps: Generator[int, None, None]
         self._next_step = 0.0
         self._next_relief = 0.0
@@ -262,7 +262,7 @@ class Upkeep:
         with self.committer.lock:
             base, end = old[0].base, old[-1].end
             positions = needed(self.host, self.committer.journal, base, end)
-        self._rewriting = Rewriting(self.log, old, positions)
+        self._rewriting = Rewrite(self.log, old, positions)
         self._steps = iter(self._rewriting)
         return True
 

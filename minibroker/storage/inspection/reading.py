@@ -19,7 +19,7 @@ from ...errors import LogDamaged
 from ..journal import checkpoint
 from ..segments import FRAME_END, FRAME_HEADER, File, FileSystem, Log, Segment, frame, record
 from ..segments.frame import Frames, frames_behind
-from ..segments.recovery import Recovery, is_cut
+from ..segments.recovery import Recovery
 from ..segments.segment import HEADER_SIZE
 
 
@@ -262,7 +262,7 @@ class Survey:
     def _dense(self, file: File, segment: Segment) -> Iterator[Item]:
         last = segment is self.segments[-1]
         size = self.found.sizes[segment.name]
-        may_end_before = segment.end <= self.since and not is_cut(segment, size, self.segments)
+        may_end_before = self.found.may_end_before(segment)
         dense = DenseRecords(file, segment, size, None if last else segment.end, may_end_before)
         yield from dense
         self.end = max(self.end, dense.end)

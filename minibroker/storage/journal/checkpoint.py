@@ -9,22 +9,20 @@ import struct
 from collections.abc import Iterable, Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass
-from zlib import crc32
 
-from ...errors import LogDamaged, LogVersionUnknown
+from ...errors import LogDamaged
 from ..segments import TEMPORARY, FileSystem, record
+from ..segments.filesystem import PIECE
+from ..segments.segment import is_numbered, pack_header, unpack_header
 from .facts import Fact
 from .kinds import END
 
 MAGIC = b"\x89MBCKP\r\n"
 VERSION = 4
 _FIELDS = struct.Struct("<8sHQ16s")
-_CRC = struct.Struct("<I")
 _COUNT = struct.Struct("<Q")
-HEADER_SIZE = _FIELDS.size + _CRC.size
+HEADER_SIZE = _FIELDS.size + 4  # with the checksum
 SUFFIX = ".checkpoint"
-PIECE = 1 << 20
-"""Bytes that are written at a time."""
 
 
 def checkpoint_name(position: int) -> str:
@@ -34,8 +32,7 @@ def checkpoint_name(position: int) -> str:
 
 def is_checkpoint(name: str) -> bool:
     """Whether a file name is that of a checkpoint."""
-    stem = name.removesuffix(SUFFIX)
-    return stem != name and stem.isascii() and stem.isdigit()
+    return is_numbered(name, SUFFIX)
 
 
 def find(files: FileSystem) -> list[str]:
@@ -51,9 +48,8 @@ class Checkpoint:
     position: int
     """The log from here on tells what happened since."""
     identity: bytes
-    size: int
-    """Bytes of its file."""
     data: bytes
+    """The whole file."""
 
     def records(self) -> Iterator[tuple[int, int, bytes]]:
         """Offset, kind and payload of its records. Raises LogDamaged when one is damaged."""
@@ -73,17 +69,12 @@ class Checkpoint:
 def read(files: FileSystem, name: str) -> Checkpoint:
     """Read a checkpoint. Raises LogDamaged, LogVersionUnknown and OSError."""
     with closing(files.open(name)) as file:
-        size = files.list()[name]
-        data = file.read(0, size)
-    if len(data) >= HEADER_SIZE:
-        fields = data[: _FIELDS.size]
-        magic, version, position, identity = _FIELDS.unpack(fields)
-        whole = _CRC.unpack_from(data, _FIELDS.size)[0] == crc32(fields)
-        if magic == MAGIC and whole and version > VERSION:
-            raise LogVersionUnknown(f"{name} has format {version}, known is up to {VERSION}")
-        if magic == MAGIC and whole and checkpoint_name(position) == name:
-            return Checkpoint(name, position, identity, size, data)
-    raise LogDamaged("the header of the checkpoint is damaged", name, 0)
+        data = file.read(0, files.list()[name])
+    values = unpack_header(_FIELDS, MAGIC, VERSION, data, name)
+    if values is None or checkpoint_name(values[0]) != name:
+        raise LogDamaged("the header of the checkpoint is damaged", name, 0)
+    position, identity = values
+    return Checkpoint(name, position, identity, data)
 
 
 def write(files: FileSystem, position: int, identity: bytes, facts: Iterable[Fact]) -> int:
@@ -105,8 +96,7 @@ def write(files: FileSystem, position: int, identity: bytes, facts: Iterable[Fac
 
 
 def _pieces(position: int, identity: bytes, facts: Iterable[Fact]) -> Iterator[bytes]:
-    fields = _FIELDS.pack(MAGIC, VERSION, position, identity)
-    parts = [fields, _CRC.pack(crc32(fields))]
+    parts = [pack_header(_FIELDS, MAGIC, VERSION, position, identity)]
     size = count = 0
     for kind, payload in facts:
         parts.append(record.encode(kind, payload))

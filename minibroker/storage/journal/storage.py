@@ -66,5 +66,5 @@ def open_storage(
         recovery.verify()
     recovery.superfluous += names[1:]
     log = (recovery.finish if to_write else recovery.log)(identity, segment_size)
-    size = 0 if newest is None else newest.size
+    size = 0 if newest is None else len(newest.data)
     return Storage(log, state, since, size, records, recovery.torn)

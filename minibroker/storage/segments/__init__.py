@@ -8,11 +8,11 @@ while they are open. The format is specified in docs/log-format.md.
 
 from __future__ import annotations
 
-from .filesystem import DiskFileSystem, File, FileSystem, copy_file, sync_directory
+from .filesystem import TEMPORARY, DiskFileSystem, File, FileSystem, copy_file, sync_directory
 from .lock import DirectoryLock
 from .log import FRAME_END, FRAME_HEADER, SEGMENT_SIZE, Log
-from .reclaim import Rewriting, worth_rewriting
-from .recovery import TEMPORARY, Recovery
+from .reclaim import Rewrite, worth_rewriting
+from .recovery import Recovery
 from .segment import Segment
 from .space import Reserve, Sizes, room_of
 from .windows import on_disk
@@ -29,7 +29,7 @@ __all__ = [
     "Log",
     "Recovery",
     "Reserve",
-    "Rewriting",
+    "Rewrite",
     "Segment",
     "Sizes",
     "copy_file",

@@ -13,9 +13,11 @@ from typing import Protocol
 from ...common.userfiles import expanded
 
 PIECE = 1 << 20
-"""Bytes that are copied at a time."""
-
-_FLAGS = os.O_RDWR | getattr(os, "O_CLOEXEC", 0) | getattr(os, "O_BINARY", 0)
+"""Bytes of a large file that are copied or written at a time."""
+TEMPORARY = ".tmp"
+"""The suffix of files that were being written: without a rename they mean nothing."""
+FLAGS = os.O_RDWR | getattr(os, "O_CLOEXEC", 0) | getattr(os, "O_BINARY", 0)
+_sync_data = getattr(os, "fdatasync", os.fsync)
 
 
 class File(Protocol):
@@ -141,16 +143,14 @@ class DiskFileSystem:
 
     def open(self, name: str) -> DiskFile:
         """See `FileSystem`."""
-        return DiskFile(os.open(self.directory / name, _FLAGS), name)
+        return DiskFile(os.open(self.directory / name, FLAGS), name)
 
     def create(self, name: str) -> DiskFile:
         """See `FileSystem`."""
         # A new file and not the old one cut: after a failed sync nothing of it may be used again.
         with suppress(FileNotFoundError):
             (self.directory / name).unlink()
-        file = DiskFile(
-            os.open(self.directory / name, _FLAGS | os.O_CREAT | os.O_EXCL, 0o600), name
-        )
+        file = DiskFile(os.open(self.directory / name, FLAGS | os.O_CREAT | os.O_EXCL, 0o600), name)
         try:
             sync_directory(self.directory)
         except BaseException:
@@ -187,6 +187,3 @@ def sync_directory(directory: Path) -> None:
         os.fsync(descriptor)
     finally:
         os.close(descriptor)
-
-
-_sync_data = getattr(os, "fdatasync", os.fsync)

@@ -7,16 +7,28 @@ meanwhile by another one that holds the lock of whoever owns the log.
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections import OrderedDict
 from collections.abc import Iterable, Sequence
 from contextlib import closing, suppress
+from operator import attrgetter
 
 from ...errors import LogDamaged
 from . import frame, record
 from .filesystem import File, FileSystem
 from .segment import HEADER_SIZE, Segment, encode_header
 
+SEGMENT_SIZE = 64 << 20
+"""Bytes after which a new segment is begun."""
+FRAME_HEADER = frame.HEADER_SIZE
+"""From the position of a frame to that of its first record."""
+FRAME_END = len(frame.END)
+"""From behind its last record to the next frame."""
+ROOM = 4 << 20
+"""Bytes of room that a segment gets at a time, before they are needed."""
+MOST_ROOM = 8
+"""A segment never gets more room than this many times what it holds, at the least `LEAST_ROOM`."""
+LEAST_ROOM = 64 << 10
 MOST_FILES = 32
 """Files that are kept open for reading: a log has one for each 64 MiB."""
 LEAST, MOST = 4 << 10, 256 << 10
@@ -86,21 +98,8 @@ def read_records(file: File, segment: Segment, positions: Sequence[int]) -> list
     return records
 
 
-SEGMENT_SIZE = 64 << 20
-"""Bytes after which a new segment is begun."""
-FRAME_HEADER = frame.HEADER_SIZE
-"""From the position of a frame to that of its first record."""
-FRAME_END = len(frame.END)
-"""From behind its last record to the next frame."""
-ROOM = 4 << 20
-"""Bytes of room that a segment gets at a time, before they are needed."""
-MOST_ROOM = 8
-"""A segment never gets more room than this many times what it holds, at the least `LEAST_ROOM`."""
-LEAST_ROOM = 64 << 10
-
-
 class Log:
-    """The log in one directory. Made by `recovery.recover`.
+    """The log in one directory. `Recovery` opens it.
 
     Whatever raises OSError while writing leaves the log in need of `sync`, which writes what is
     not certain to be on the disk into a new segment, and may be called until it succeeds.
@@ -180,10 +179,7 @@ class Log:
         elif segment.end > segment.base and segment.size + len(encoded) > self.segment_size:
             self.roll()
             segment = self._create(position)
-        file = self._opened(segment)
-        self._make_room(file, segment, len(encoded))
-        file.write(segment.size, encoded)
-        segment.size += len(encoded)
+        self._extend(segment, encoded)
         segment.end = position + len(encoded)
 
     def roll(self) -> None:
@@ -224,8 +220,10 @@ class Log:
             self._room = 0
         return self._file
 
-    def _make_room(self, file: File, segment: Segment, size: int) -> None:
-        needed = segment.size + size
+    def _extend(self, segment: Segment, frames: bytes) -> None:
+        """Write at the end of the last segment, whose file gets its room ahead of time."""
+        file = self._opened(segment)
+        needed = segment.size + len(frames)
         if needed > self._room:
             step = min(ROOM, max(LEAST_ROOM, needed * MOST_ROOM))
             wanted = max(needed, min(needed + step, self.segment_size))
@@ -237,6 +235,8 @@ class Log:
                 wanted = needed  # the disk is nearly full: no more than it takes
                 file.resize(wanted)
             self._room = wanted
+        file.write(segment.size, frames)
+        segment.size = needed
 
     def _begin_anew(self) -> None:
         """Write what is not certain into a new segment: a file whose sync failed is not trusted.
@@ -251,11 +251,7 @@ class Log:
             last.end_at(self.synced)
             cut(self.files, last)
         segment = self._create(self.synced)
-        file = self._opened(segment)
-        encoded = b"".join(kept for _, kept in self._unsynced)
-        self._make_room(file, segment, len(encoded))
-        file.write(segment.size, encoded)
-        segment.size += len(encoded)
+        self._extend(segment, b"".join(kept for _, kept in self._unsynced))
         segment.end = self.end
 
     def _forget_file(self) -> None:
@@ -268,7 +264,7 @@ class Log:
 
     def find(self, position: int) -> Segment:
         """The segment that a position is in. Raises LogDamaged if there is none. O(log n)."""
-        place = bisect_right(self.segments, position, key=_base) - 1
+        place = bisect_right(self.segments, position, key=attrgetter("base")) - 1
         if place >= 0 and position < self.segments[place].end:
             return self.segments[place]
         raise LogDamaged(f"nothing is at position {position}", "log", position)
@@ -282,9 +278,7 @@ class Log:
         start = 0
         while start < len(positions):
             segment = self.find(positions[start])
-            stop = start + 1
-            while stop < len(positions) and positions[stop] < segment.end:
-                stop += 1
+            stop = bisect_left(positions, segment.end, start + 1)
             file = self._readers.file(segment)
             records += read_records(file, segment, positions[start:stop])
             start = stop
@@ -362,10 +356,6 @@ class Log:
             position = segment.end
         assert self.synced <= self.end, "synced beyond the end"
         assert self.broken or not self.segments or position == self.end, "the end is off"
-
-
-def _base(segment: Segment) -> int:
-    return segment.base
 
 
 def cut(files: FileSystem, segment: Segment) -> None:

@@ -6,14 +6,12 @@ given up at any point.
 
 from __future__ import annotations
 
-from array import array
 from collections.abc import Generator, Iterator
 from contextlib import closing
 
 from . import record
-from .filesystem import FileSystem
+from .filesystem import TEMPORARY
 from .log import Log
-from .recovery import TEMPORARY
 from .segment import HEADER_SIZE, Index, Segment, encode_header
 
 SLICE = 1 << 20
@@ -61,7 +59,7 @@ def _is_small(log: Log, segment: Segment) -> bool:
     return segment.index is not None and segment.size * SMALL < log.segment_size
 
 
-class Rewriting:
+class Rewrite:
     """Neighbouring segments on their way into one sparse segment.
 
     `positions` are those of the records that are needed, in ascending order. Iterating copies them
@@ -70,17 +68,16 @@ class Rewriting:
 
     def __init__(self, log: Log, old: list[Segment], positions: list[int]) -> None:
         self.old = old
-        self.new = Segment(old[0].base, old[-1].end, HEADER_SIZE, Index(array("Q"), array("I")))
+        self.new = Segment(old[0].base, old[-1].end, HEADER_SIZE, Index())
         self.new.basis = sum(segment.weight for segment in old)
         self.file_name = self.new.name + TEMPORARY
         self._log = log
-        self._files: FileSystem = log.files
         self._positions = positions
 
     def __iter__(self) -> Generator[int, None, None]:
         index = self.new.index
         assert index is not None
-        with closing(self._files.create(self.file_name)) as file:
+        with closing(self._log.files.create(self.file_name)) as file:
             file.write(0, encode_header(self.new, self._log.identity))
             for records in self._slices():
                 data = b"".join(encoded for _, encoded in records)

@@ -11,25 +11,19 @@ from dataclasses import dataclass, field
 
 from ...errors import LogDamaged
 from . import record
-from .filesystem import File, FileSystem
+from .filesystem import PIECE, TEMPORARY, File, FileSystem
 from .frame import Frames
 from .log import SEGMENT_SIZE, Log, cut
 from .segment import (
     HEADER_SIZE,
-    Index,
     Segment,
     is_segment,
     parse_header,
     position_of,
+    read_index,
     segment_name,
     was_written,
 )
-
-TEMPORARY = ".tmp"
-"""The suffix of files that were being written: without a rename they mean nothing."""
-FOOTER_ROOM = 16
-PIECE = 1 << 20
-"""Bytes that are written again at a time."""
 
 
 def refuse(error: LogDamaged) -> None:
@@ -72,7 +66,7 @@ class Recovery:
         self.superfluous = [name for name in self.sizes if name.endswith(TEMPORARY)]
         names = sorted(filter(is_segment, self.sizes))
         for name in names:
-            segment = self._look_at(name, last=name == names[-1])
+            segment = self._read_header(name, last=name == names[-1])
             before = self.segments[-1] if self.segments else None
             if segment is None:
                 continue
@@ -88,7 +82,7 @@ class Recovery:
 
     # -- which segments there are
 
-    def _look_at(self, name: str, last: bool) -> Segment | None:
+    def _read_header(self, name: str, last: bool) -> Segment | None:
         size = self.sizes[name]
         with closing(self.files.open(name)) as file:
             head = file.read(0, HEADER_SIZE)
@@ -99,7 +93,7 @@ class Recovery:
                     self.superfluous.append(name)
                     return None
                 self.damaged(error)
-                return _guessed(file, name, size)
+                return _guess_segment(file, name, size)
             if self.identity is None:
                 self.identity = identity
             if identity != self.identity:
@@ -108,17 +102,19 @@ class Recovery:
                 return None
             try:
                 if segment.index is not None:
-                    segment.index = _read_index(file, segment)
+                    segment.index = read_index(file, segment)
             except LogDamaged as error:
                 self.damaged(error)
                 self.unindexed.append(segment)
         return segment
 
+    def _after_checkpoint(self) -> list[Segment]:
+        """The segments that end behind `since`, and always the last one."""
+        return [each for each in self.segments[:-1] if each.end > self.since] + self.segments[-1:]
+
     def _check_gaps(self) -> None:
         position = self.since
-        for segment in self.segments:
-            if segment.end <= self.since and segment is not self.segments[-1]:
-                continue
+        for segment in self._after_checkpoint():
             if segment.index is not None and segment.end > self.since:
                 what = (
                     "the frames of the segment are gone, and so is the checkpoint that tells them"
@@ -135,12 +131,9 @@ class Recovery:
     def frames(self) -> Iterator[tuple[int, bytes]]:
         """The frames from `since` on: the position of the first record, and the records."""
         self.end = self._synced = self.since
-        for segment in self.segments:
-            if segment.index is not None or (
-                segment.end <= self.since and segment is not self.segments[-1]
-            ):
-                continue
-            yield from self._frames_of(segment, max(segment.base, self.since))
+        for segment in self._after_checkpoint():
+            if segment.index is None:
+                yield from self._frames_of(segment, max(segment.base, self.since))
 
     def _frames_of(self, segment: Segment, start: int) -> Iterator[tuple[int, bytes]]:
         last = segment is self.segments[-1]
@@ -168,13 +161,23 @@ class Recovery:
     def _verify_dense(self, segment: Segment) -> None:
         size = self.sizes[segment.name]
         limit = min(segment.end, self.since)
-        may_end_before = segment.end <= self.since and not is_cut(segment, size, self.segments)
+        may_end_before = self.may_end_before(segment)
         with closing(self.files.open(segment.name)) as file:
             frames = Frames(file, segment, segment.base, size, limit, may_end_before)
             for _ in frames:
                 pass
         if may_end_before:
             segment.end_at(frames.end)
+
+    def may_end_before(self, segment: Segment) -> bool:
+        """Whether nobody knows where a dense segment from before the checkpoint ends.
+
+        What a failed write left may stand behind its end, and the next segment, which said so, be
+        deleted. It is known only if another segment begins just where the file ends.
+        """
+        size = self.sizes[segment.name]
+        is_cut = any(segment.place(each.base) == size for each in self.segments)
+        return segment.end <= self.since and not is_cut
 
     def _verify_sparse(self, segment: Segment) -> None:
         assert segment.index is not None
@@ -230,32 +233,11 @@ def _never_finished(file: File, name: str, head: bytes, size: int) -> bool:
     return frames.end == base
 
 
-def _guessed(file: File, name: str, size: int) -> Segment:
+def _guess_segment(file: File, name: str, size: int) -> Segment:
     """A segment of which nothing but the name and the rest of the file is known."""
     base = position_of(name)
     segment = Segment(base, base + max(size - HEADER_SIZE, 0), size)
     with suppress(LogDamaged):
-        segment.index = _read_index(file, segment)
+        segment.index = read_index(file, segment)
         segment.end = segment.index.positions[-1] + 1 if segment.index.positions else base
     return segment
-
-
-def _read_index(file: File, segment: Segment) -> Index:
-    end = segment.size - FOOTER_ROOM
-    tail = file.read(max(end, 0), FOOTER_ROOM)
-    start = end - 12 * int.from_bytes(tail[:8], "little")
-    if start < HEADER_SIZE:
-        raise LogDamaged("the index is damaged", segment.name, max(end, 0))
-    index = Index.parse(file.read(start, segment.size - start), segment.name, start)
-    if index.offsets and (max(index.offsets) >= start or min(index.offsets) < HEADER_SIZE):
-        raise LogDamaged("the index leads out of the segment", segment.name, start)
-    return index
-
-
-def is_cut(segment: Segment, size: int, segments: list[Segment]) -> bool:
-    """Whether a dense segment ends with its file of so many bytes, and another one begins there.
-
-    Otherwise nobody knows where it ends, if that is before the checkpoint: what a failed write left
-    may stand behind it still, and the next segment, which said so, be deleted.
-    """
-    return any(segment.place(each.base) == size for each in segments)

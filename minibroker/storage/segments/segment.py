@@ -10,10 +10,12 @@ from __future__ import annotations
 import struct
 from array import array
 from bisect import bisect_left
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from typing import Any
 from zlib import crc32
 
 from ...errors import LogDamaged, LogVersionUnknown
+from .filesystem import File
 from .record import numbers, to_bytes
 
 MAGIC = b"\x89MBLOG\r\n"
@@ -34,7 +36,12 @@ def segment_name(base: int) -> str:
 
 def is_segment(name: str) -> bool:
     """Whether a file name is that of a segment."""
-    stem = name.removesuffix(SUFFIX)
+    return is_numbered(name, SUFFIX)
+
+
+def is_numbered(name: str, suffix: str) -> bool:
+    """Whether a file name is a position with that suffix."""
+    stem = name.removesuffix(suffix)
     return stem != name and stem.isascii() and stem.isdigit()
 
 
@@ -47,8 +54,8 @@ def position_of(name: str) -> int:
 class Index:
     """Where the records of a sparse segment are: positions in ascending order, file offsets."""
 
-    positions: array[int]
-    offsets: array[int]
+    positions: array[int] = field(default_factory=lambda: array("Q"))
+    offsets: array[int] = field(default_factory=lambda: array("I"))
 
     def encode(self) -> bytes:
         """As bytes, which stand at the end of the file."""
@@ -116,12 +123,45 @@ class Segment:
         assert self.weight >= 0, f"{self!r}: weight {self.weight}"
 
 
+def read_index(file: File, segment: Segment) -> Index:
+    """The index at the end of a sparse segment's file. Raises LogDamaged and OSError."""
+    end = max(segment.size - _FOOTER.size, 0)
+    start = end - 12 * int.from_bytes(file.read(end, _FOOTER.size)[:8], "little")
+    if start < HEADER_SIZE:
+        raise LogDamaged("the index is damaged", segment.name, end)
+    index = Index.parse(file.read(start, segment.size - start), segment.name, start)
+    if index.offsets and (max(index.offsets) >= start or min(index.offsets) < HEADER_SIZE):
+        raise LogDamaged("the index leads out of the segment", segment.name, start)
+    return index
+
+
+def pack_header(layout: struct.Struct, magic: bytes, version: int, *values: object) -> bytes:
+    """How segments and checkpoints begin: magic, version, some values, and their checksum."""
+    fields = layout.pack(magic, version, *values)
+    return fields + _CRC.pack(crc32(fields))
+
+
+def unpack_header(
+    layout: struct.Struct, magic: bytes, known: int, data: bytes, name: str
+) -> list[Any] | None:
+    """The values that `pack_header` got; None: they are damaged.
+
+    Raises LogVersionUnknown for a version above `known`.
+    """
+    fields, crc = data[: layout.size], data[layout.size : layout.size + _CRC.size]
+    if not fields.startswith(magic) or crc != _CRC.pack(crc32(fields)):
+        return None
+    _, version, *values = layout.unpack(fields)
+    if version > known:
+        raise LogVersionUnknown(f"{name} has format {version}, known is up to {known}")
+    return values
+
+
 def encode_header(segment: Segment, identity: bytes) -> bytes:
     """The header of a segment's file. `identity` tells the logs of brokers apart: 16 bytes."""
     kind = DENSE if segment.index is None else SPARSE
     end = 0 if segment.index is None else segment.end
-    fields = _FIELDS.pack(MAGIC, VERSION, kind, segment.base, end, segment.basis, identity)
-    return fields + _CRC.pack(crc32(fields))
+    return pack_header(_FIELDS, MAGIC, VERSION, kind, segment.base, end, segment.basis, identity)
 
 
 def parse_header(data: bytes, name: str, size: int) -> tuple[Segment, bytes]:
@@ -130,14 +170,11 @@ def parse_header(data: bytes, name: str, size: int) -> tuple[Segment, bytes]:
     A sparse one comes with an empty index. Raises LogDamaged that names the file, and
     LogVersionUnknown for a newer format.
     """
-    if len(data) >= HEADER_SIZE:
-        fields = data[: _FIELDS.size]
-        magic, version, kind, base, end, basis, identity = _FIELDS.unpack(fields)
-        whole = _CRC.unpack_from(data, _FIELDS.size)[0] == crc32(fields)
-        if magic == MAGIC and whole and version > VERSION:
-            raise LogVersionUnknown(f"{name} has format {version}, known is up to {VERSION}")
-        if magic == MAGIC and whole and segment_name(base) == name:
-            index = Index(array("Q"), array("I")) if kind == SPARSE else None
+    values = unpack_header(_FIELDS, MAGIC, VERSION, data, name)
+    if values is not None:
+        kind, base, end, basis, identity = values
+        if segment_name(base) == name:
+            index = Index() if kind == SPARSE else None
             end = base + size - HEADER_SIZE if index is None else end
             return Segment(base, end, size, index, basis=basis), identity
     raise LogDamaged("the header of the segment is damaged", name, 0)

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 
 from .filesystem import FileSystem
 
+RESERVE_FILE = "reserve"
 SEGMENTS = 64
 """How many segments a disk has room for, at the least."""
 LEAST_SEGMENT = 64 << 10
@@ -54,32 +55,27 @@ def room_of(files: FileSystem) -> int | None:
         return None
 
 
-RESERVE_FILE = "reserve"
-
-
+@dataclass(slots=True, eq=False)
 class Reserve:
-    """A file of so many bytes, which means nothing."""
+    """An empty file of `size` bytes, which is deleted to make room when the disk is full."""
 
-    __slots__ = ("_files", "error", "held", "size")
-
-    def __init__(self, files: FileSystem, size: int) -> None:
-        self._files = files
-        self.size = size
-        self.held = False
-        """Whether the room is taken, and can be given back."""
-        self.error: OSError | None = None
-        """Why it could not be taken the last time."""
+    files: FileSystem
+    size: int
+    held: bool = False
+    """Whether the room is taken, and can be given back."""
+    error: OSError | None = None
+    """Why it could not be taken the last time."""
 
     def hold(self) -> bool:
         """Take the room, if there is that much: whether it is held now."""
         if not self.held:
             try:
-                with closing(self._files.create(RESERVE_FILE)) as file:
+                with closing(self.files.create(RESERVE_FILE)) as file:
                     file.resize(self.size)
             except OSError as error:
                 self.error = error
                 with suppress(OSError):
-                    self._files.delete(RESERVE_FILE)
+                    self.files.delete(RESERVE_FILE)
             else:
                 self.held = True
         return self.held
@@ -87,4 +83,4 @@ class Reserve:
     def release(self) -> None:
         """Give the room back. Raises OSError."""
         self.held = False
-        self._files.delete(RESERVE_FILE)
+        self.files.delete(RESERVE_FILE)

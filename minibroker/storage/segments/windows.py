@@ -16,8 +16,7 @@ from itertools import count
 from threading import RLock
 from typing import TypeVar
 
-from .filesystem import DiskFileSystem
-from .recovery import TEMPORARY
+from .filesystem import TEMPORARY, DiskFileSystem
 
 Result = TypeVar("Result")
 
@@ -82,18 +81,18 @@ class WindowsFile:
         """See `File`."""
         with self._files.lock, self.lock:  # in the order in which `rename` takes them
             if self._descriptor >= 0:
-                self.part()
+                self.suspend()
                 self._files.closed(self)
 
-    def part(self) -> None:
-        """Let go of the file for a moment. Called with the lock."""
+    def suspend(self) -> None:
+        """Close the file for a moment. Called with the lock."""
         descriptor, self._descriptor = self._descriptor, -1
         os.close(descriptor)
 
     def resume(self, path: str) -> None:
-        """Go on with the same contents at another place. Called with the lock."""
+        """Go on with the same contents at another path. Called with the lock."""
         self.path = path
-        self._descriptor = _patiently(lambda: os.open(path, _FLAGS))
+        self._descriptor = _retry(lambda: os.open(path, _FLAGS))
 
 
 class WindowsFileSystem(DiskFileSystem):
@@ -108,12 +107,12 @@ class WindowsFileSystem(DiskFileSystem):
     def list(self) -> dict[str, int]:
         """See `FileSystem`. What is open and deleted is not there."""
         with self.lock:
-            aside = {each.path for each in self._open if each.path != self._place(each.name)}
+            aside = {each.path for each in self._open if each.path != self._path(each.name)}
             found = super().list()
-            return {name: size for name, size in found.items() if self._place(name) not in aside}
+            return {name: size for name, size in found.items() if self._path(name) not in aside}
 
     def free(self) -> int | None:
-        """See the base."""
+        """Bytes that may still be written here. Raises OSError."""
         return shutil.disk_usage(self.directory).free
 
     def open(self, name: str) -> WindowsFile:  # type: ignore[override]  # another `File`
@@ -128,28 +127,28 @@ class WindowsFileSystem(DiskFileSystem):
 
     def _opened(self, name: str, flags: int) -> WindowsFile:
         with self.lock:
-            file = WindowsFile(self, name, self._place(name), flags)
+            file = WindowsFile(self, name, self._path(name), flags)
             self._open.append(file)
             return file
 
     def closed(self, file: WindowsFile) -> None:
         """A file is not open any more; the last one of what is deleted takes that away."""
         self._open.remove(file)
-        aside = file.path != self._place(file.name)
+        aside = file.path != self._path(file.name)
         if aside and all(each.path != file.path for each in self._open):
             _discard(file.path)
 
     def rename(self, old: str, new: str) -> None:
         """See `FileSystem`."""
-        source, target = self._place(old), self._place(new)
+        source, target = self._path(old), self._path(new)
         with self.lock:
-            replaced, moved = self._part(target), self._part(source)
+            replaced, moved = self._suspend(target), self._suspend(source)
             aside = self._aside(new) if replaced else ""
             there, contents = target, source
             try:
                 if replaced:
-                    _keep(target, aside)
-                _patiently(lambda: os.replace(source, target))  # noqa: PTH105 -- see the module
+                    _link_or_copy(target, aside)
+                _retry(lambda: os.replace(source, target))  # noqa: PTH105 -- see the module
                 there, contents = aside, target
             finally:
                 _resume(replaced, there)
@@ -161,58 +160,58 @@ class WindowsFileSystem(DiskFileSystem):
 
     def delete(self, name: str) -> None:
         """See `FileSystem`."""
-        place = self._place(name)
+        path = self._path(name)
         with self.lock:
-            readers = self._part(place)
-            there = place
+            readers = self._suspend(path)
+            there = path
             try:
                 if readers:
                     aside = self._aside(name)
-                    _patiently(lambda: os.replace(place, aside))  # noqa: PTH105 -- see the module
+                    _retry(lambda: os.replace(path, aside))  # noqa: PTH105 -- see the module
                     there = aside
                 else:
                     with suppress(FileNotFoundError):
-                        _patiently(lambda: os.unlink(place))  # noqa: PTH108 -- see the module
+                        _retry(lambda: os.unlink(path))  # noqa: PTH108 -- see the module
             finally:
                 _resume(readers, there)
 
-    def _place(self, name: str) -> str:
+    def _path(self, name: str) -> str:
         return str(self.directory / name)
 
     def _aside(self, name: str) -> str:
-        """A place for what is still read; what a crash leaves there the next start removes."""
-        return self._place(f"{name}.{next(self._numbers)}{TEMPORARY}")
+        """A path for what is still read; what a crash leaves there the next start removes."""
+        return self._path(f"{name}.{next(self._numbers)}{TEMPORARY}")
 
-    def _part(self, place: str) -> Sequence[WindowsFile]:
-        """Those who have a file open, which let go of it until `_resume`."""
-        found = [each for each in self._open if each.path == place]
+    def _suspend(self, path: str) -> Sequence[WindowsFile]:
+        """Close every open file of a path, and keep it locked until `_resume`."""
+        found = [each for each in self._open if each.path == path]
         for each in found:
             each.lock.acquire()
-            each.part()
+            each.suspend()
         return found
 
 
-def _resume(files: Sequence[WindowsFile], place: str) -> None:
+def _resume(files: Sequence[WindowsFile], path: str) -> None:
     for each in files:
         with suppress(OSError):  # whoever reads hears that it is not open
-            each.resume(place)
+            each.resume(path)
         each.lock.release()
 
 
-def _discard(place: str) -> None:
+def _discard(path: str) -> None:
     with suppress(OSError):  # the next start does it
-        _patiently(lambda: os.unlink(place))  # noqa: PTH108 -- see the module
+        _retry(lambda: os.unlink(path))  # noqa: PTH108 -- see the module
 
 
-def _keep(place: str, aside: str) -> None:
-    """Give the contents of a file a second place. Some disks have no links: there it is a copy."""
+def _link_or_copy(path: str, aside: str) -> None:
+    """Give the contents of a file a second name. Some disks have no links: there it is a copy."""
     try:
-        os.link(place, aside)
+        os.link(path, aside)
     except OSError:
-        shutil.copyfile(place, aside)
+        shutil.copyfile(path, aside)
 
 
-def _patiently(step: Callable[[], Result]) -> Result:
+def _retry(step: Callable[[], Result]) -> Result:
     """Do what another program may be in the way of. Raises OSError when it still is later."""
     end = time.monotonic() + PATIENCE
     while True:

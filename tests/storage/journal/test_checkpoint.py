@@ -36,7 +36,7 @@ def contents(files: FaultyFiles, name: str = NAME) -> list[Fact]:
 def test_it_is_read_as_it_was_written(files: FaultyFiles) -> None:
     found = read(files, NAME)
     assert (found.position, found.identity) == (77, IDENTITY)
-    assert found.size == len(files.contents()[NAME])
+    assert found.data == files.contents()[NAME]
     assert contents(files) == FACTS
     assert not files.opened
 

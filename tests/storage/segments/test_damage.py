@@ -8,7 +8,7 @@ import pytest
 
 from faulty import FaultyFiles
 from minibroker.errors import LogDamaged, LogVersionUnknown
-from minibroker.storage.segments import Rewriting, record
+from minibroker.storage.segments import Rewrite, record
 from small_logs import body, create, open_log, read_all
 
 if TYPE_CHECKING:
@@ -64,7 +64,7 @@ def sparse() -> Sample:
             since = log.end
     old = log.segments[:2]
     kept = [position for position in positions[::2] if position < old[-1].end]
-    rewriting = Rewriting(log, old, kept)
+    rewriting = Rewrite(log, old, kept)
     list(rewriting)
     log.replace(old, rewriting.new, rewriting.file_name)
     files.delete(old[1].name)

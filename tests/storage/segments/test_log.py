@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from faulty import FaultyFiles
 from minibroker.errors import LogDamaged
-from minibroker.storage.segments import FRAME_END, FRAME_HEADER, Log, Rewriting, Segment, record
+from minibroker.storage.segments import FRAME_END, FRAME_HEADER, Log, Rewrite, Segment, record
 from minibroker.storage.segments.log import LEAST_ROOM
 from minibroker.storage.segments.segment import HEADER_SIZE
 from small_logs import SEGMENT, body, create, fill, open_log, read_all
@@ -227,7 +227,7 @@ def test_a_log_checks_itself() -> None:
 
 def sparse_for(log: Log, old: list[Segment]) -> tuple[Segment, str]:
     """A new segment in place of others, and the file that it was written to."""
-    rewriting = Rewriting(log, old, [segment.base + FRAME_HEADER for segment in old])
+    rewriting = Rewrite(log, old, [segment.base + FRAME_HEADER for segment in old])
     list(rewriting)
     return rewriting.new, rewriting.file_name
 

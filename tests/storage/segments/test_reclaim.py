@@ -14,7 +14,7 @@ from minibroker.errors import LogDamaged
 from minibroker.storage.segments import (
     TEMPORARY,
     Log,
-    Rewriting,
+    Rewrite,
     Segment,
     reclaim,
     record,
@@ -53,9 +53,9 @@ class Needed:
     def keep(self, numbers: set[int]) -> None:
         self.drop(*[each for number, each in enumerate(self.weights) if number not in numbers])
 
-    def begin(self, old: list[Segment]) -> Rewriting:
+    def begin(self, old: list[Segment]) -> Rewrite:
         needed = [each for each in sorted(self.weights) if old[0].base <= each < old[-1].end]
-        return Rewriting(self.log, old, needed)
+        return Rewrite(self.log, old, needed)
 
     def rewrite(self, old: list[Segment]) -> Segment:
         rewriting = self.begin(old)

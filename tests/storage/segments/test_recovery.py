@@ -9,7 +9,7 @@ import pytest
 
 from faulty import FaultyFiles
 from minibroker.errors import LogDamaged, LogVersionUnknown
-from minibroker.storage.segments import Recovery, Rewriting, record
+from minibroker.storage.segments import Recovery, Rewrite, record
 from minibroker.storage.segments.segment import (
     HEADER_SIZE,
     Index,
@@ -180,7 +180,7 @@ def rewritten(count: int = 6) -> tuple[FaultyFiles, list[int], int]:
     files, positions = filled(count)
     log = open_log(files, segment_size=300).log
     old = log.segments[:2]
-    rewriting = Rewriting(log, old, positions[:4:2])
+    rewriting = Rewrite(log, old, positions[:4:2])
     list(rewriting)
     log.replace(old, rewriting.new, rewriting.file_name)
     log.close()
