@@ -26,7 +26,7 @@ from ..model.passwords import SALT_SIZE, hash_password, is_hash
 from ..model.policy import ApplyTo, Policy
 from ..model.users import GUEST, NOBODY, User, Users
 from ..model.vhost import VHost
-from ..storage.journal import facts
+from ..storage.journal import facts, kinds
 from ..storage.journal.facts import Fact
 from ..wire.fields import FieldValue, copy_table
 
@@ -64,7 +64,7 @@ class Administration:
             check_name("virtual host name", name)
             if name not in self.vhosts:
                 self.vhosts[name] = VHost(name, self.host)
-                self._keep(facts.vhost_added(name))
+                self._keep(facts.fact(kinds.VHOST_ADDED, name))
 
     def describe_vhost(
         self,
@@ -142,7 +142,7 @@ class Administration:
             for user in self.users.by_name.values():
                 user.permissions.pop(name, None)
                 user.topics.pop(name, None)
-            self._keep(facts.vhost_removed(name))
+            self._keep(facts.fact(kinds.VHOST_REMOVED, name))
 
     def set_limits(
         self,
@@ -261,7 +261,7 @@ class Administration:
 
     def _set_password(self, name: str, hashed: str | None) -> None:
         self.users.get(name).password = hashed
-        self._keep(facts.password_set(name, hashed))
+        self._keep(facts.fact(kinds.PASSWORD_SET, name, hashed))
 
     def delete_user(self, name: str) -> None:
         """Delete a user; its connections are closed. Raises KeyError that names it.
@@ -272,7 +272,7 @@ class Administration:
         with self._lock:
             self._ensure_open()
             self.users.remove(name)
-            self._keep(facts.user_removed(name))
+            self._keep(facts.fact(kinds.USER_REMOVED, name))
             if (None, USER_LIMITS, name) in self.host.parameters:
                 self._set_parameter(None, USER_LIMITS, name, None)
             gone = ConnectionForced(f"user '{name}' is deleted")
@@ -354,7 +354,7 @@ class Administration:
             account = self.users.get(user)
             account.permissions.pop(vhost, None)
             account.topics.pop(vhost, None)
-            self._keep(facts.permissions_cleared(user, vhost))
+            self._keep(facts.fact(kinds.PERMISSIONS_CLEARED, user, vhost))
 
     # -- policies
 
@@ -400,7 +400,7 @@ class Administration:
             host = self._vhost(vhost)
             found = host.policies.delete(name, operator)
             if found:
-                self._keep(facts.policy_removed(vhost, name, operator))
+                self._keep(facts.fact(kinds.POLICY_REMOVED, vhost, name, operator))
         if found:
             self._apply_policies(host)
         return found
@@ -440,7 +440,7 @@ class Administration:
             }
 
     def _set_parameter(self, vhost: str | None, component: str, name: str, value: object) -> None:
-        fact = facts.parameter_set(vhost, component, name, value)
+        fact = facts.fact(kinds.PARAMETER_SET, vhost, component, name, value)
         if value is None:
             self.host.parameters.pop((vhost, component, name), None)
         else:

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from array import array
+from collections.abc import Iterator
 from typing import Any
 
+from ...model.queues.paged import Page
 from ...wire.amqp import decode_table
 from ...wire.as_json import for_people
 from ...wire.properties import FIELDS
 from ..journal import checkpoint, facts, kinds
-from ..journal.facts import NUMBER
 from ..journal.messages import NONSENSE, decode
 from ..segments import FileSystem
-from ..segments.record import numbers
 from ..segments.segment import position_of
 from .entries import places_of
 from .reading import DamagedRange, Record, Survey, newest_identity
@@ -20,7 +20,7 @@ from .salvage import checkpoint_items
 
 BODY_BYTES = 64
 """Bytes of a body that are shown."""
-Shown = dict[str, Any]
+Fields = dict[str, Any]
 
 KINDS = {number: name.lower() for name, number in vars(kinds).items() if isinstance(number, int)}
 
@@ -30,7 +30,7 @@ ROW = ("old_seq", "seq", "position", "share", "deliveries", "acquired", "due", "
 
 def dump(
     files: FileSystem, *, everything: bool = False, body_bytes: int = BODY_BYTES
-) -> Iterator[Shown]:
+) -> Iterator[Fields]:
     """The records of the newest checkpoint, and those of the log from there on.
 
     With `everything` those of all checkpoints and of the whole log. Goes on behind damage with an
@@ -40,7 +40,7 @@ def dump(
     since = position_of(names[0]) if names else 0
     for name in reversed(names) if everything else names[:1]:
         for item in checkpoint_items(files, name):
-            yield _skipped(item) if isinstance(item, DamagedRange) else _shown(item, body_bytes)
+            yield _skipped(item) if isinstance(item, DamagedRange) else _record(item, body_bytes)
     survey = Survey(files, since, newest_identity(files))
     for problem in survey.problems:
         yield {"file": problem.file, "offset": problem.offset, "damaged": problem.what}
@@ -49,10 +49,10 @@ def dump(
         if isinstance(item, DamagedRange):
             yield _skipped(item)
         elif item.position >= start:
-            yield _shown(item, body_bytes)
+            yield _record(item, body_bytes)
 
 
-def _skipped(hole: DamagedRange) -> Shown:
+def _skipped(hole: DamagedRange) -> Fields:
     return {
         "file": hole.file,
         "offset": hole.start,
@@ -61,8 +61,8 @@ def _skipped(hole: DamagedRange) -> Shown:
     }
 
 
-def _shown(item: Record, body_bytes: int) -> Shown:
-    found: Shown = {"file": item.file, "offset": item.offset}
+def _record(item: Record, body_bytes: int) -> Fields:
+    found: Fields = {"file": item.file, "offset": item.offset}
     if item.position:
         found["position"] = item.position
     found["kind"] = KINDS.get(item.kind, item.kind)
@@ -74,24 +74,24 @@ def _shown(item: Record, body_bytes: int) -> Shown:
     return {key: for_people(value, of_time=str) for key, value in found.items()}
 
 
-def _fields(item: Record, body_bytes: int) -> Shown:
-    special = SPECIAL.get(item.kind)
-    if special is not None:
-        return special(item.payload)
+def _fields(item: Record, body_bytes: int) -> Fields:
     if item.kind == kinds.MESSAGE:
         return _message(item, body_bytes)
-    names = kinds.FIELDS.get(item.kind)
-    if names is None:
-        raise ValueError(f"unknown kind of record: {item.kind}")
-    found: Shown = dict(zip(names.split(), facts.unpack(item.payload), strict=True))
+    values = facts.values_of(item.kind, item.payload)
+    found = {
+        name: value.tolist() if isinstance(value, array) else value
+        for name, value in zip(kinds.FIELDS[item.kind].split(), values, strict=True)
+    }
     for name in TABLES & found.keys():
         found[name] = decode_table(found[name])[0]
     if "rows" in found:
         found["rows"] = [dict(zip(ROW, row, strict=True)) for row in found["rows"]]
+    if "pages" in found:
+        found["pages"] = [_page(page) for page in found["pages"]]
     return found
 
 
-def _message(item: Record, body_bytes: int) -> Shown:
+def _message(item: Record, body_bytes: int) -> Fields:
     places = places_of(item.payload)
     message = decode(item.payload, item.position, places[0][1]).message
     properties = message.properties
@@ -113,41 +113,10 @@ def _message(item: Record, body_bytes: int) -> Shown:
     }
 
 
-def _seqs(payload: bytes) -> Shown:
-    number = NUMBER.unpack_from(payload)[0]
-    return {"place": number, "seqs": numbers(payload, NUMBER.size).tolist()}
-
-
-def _pages(payload: bytes) -> Shown:
-    number, priority = NUMBER.unpack_from(payload)[0], NUMBER.unpack_from(payload, 4)[0]
-    pages = [
-        {
-            "seqs": [first, first + count - 1] if seqs is None else numbers(seqs).tolist(),
-            "positions": numbers(positions).tolist(),
-            "weight": weight,
-        }
-        for first, count, weight, seqs, positions in facts.unpack(payload[2 * NUMBER.size :])
-    ]
-    return {"place": number, "priority": priority, "pages": pages}
-
-
-def _loose(payload: bytes) -> Shown:
-    number, priority = NUMBER.unpack_from(payload)[0], NUMBER.unpack_from(payload, 4)[0]
-    values = numbers(payload, 2 * NUMBER.size).tolist()
-    third = len(values) // 3
+def _page(page: Page) -> Fields:
+    seqs = page.seqs
     return {
-        "place": number,
-        "priority": priority,
-        "seqs": values[:third],
-        "positions": values[third : 2 * third],
-        "shares": values[2 * third :],
+        "seqs": [seqs.start, seqs.stop - 1] if isinstance(seqs, range) else list(seqs),
+        "positions": page.positions.tolist(),
+        "weight": page.weight,
     }
-
-
-SPECIAL: dict[int, Callable[[bytes], Shown]] = {
-    kinds.SETTLED: _seqs,
-    kinds.DELIVERED: _seqs,
-    kinds.PAGES: _pages,
-    kinds.LOOSE: _loose,
-}
-"""Records that are not MessagePack, besides messages."""

@@ -178,7 +178,7 @@ def _facts(
     if state.times is not None:
         yield facts.fact(kinds.TIME, *Times.restored(state.times).moved())
     for name in state.vhosts:
-        yield facts.vhost_added(name)
+        yield facts.fact(kinds.VHOST_ADDED, name)
     for kind, several in (
         (kinds.LIMITS_SET, state.limits),
         (kinds.PARAMETER_SET, state.parameters),
@@ -222,4 +222,4 @@ def _place(
             yield facts.loose(number, priority, some)
     delivered = sorted(place.delivered & there)
     if delivered:
-        yield facts.delivered(number, array("Q", delivered))
+        yield facts.delivered(number, delivered)

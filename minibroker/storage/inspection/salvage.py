@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from ...errors import LogDamaged
 from ...model.vhost import PREDECLARED
 from ..journal import checkpoint, kinds
-from ..journal.facts import NUMBER, unpack
+from ..journal.facts import NUMBER, values_of
 from ..journal.messages import NONSENSE
 from ..journal.state import BindingKey, PlaceState, State, apply, replay
 from ..segments import FileSystem, record
@@ -117,7 +117,7 @@ class LogBeforeCheckpoint:
 def number_of(kind: int, payload: bytes) -> int:
     """The number of the place that a record of a checkpoint is about."""
     if kind == kinds.PLACE:
-        return int(unpack(payload)[0])
+        return int(values_of(kind, payload)[0])
     return int.from_bytes(payload[: NUMBER.size], "little")
 
 

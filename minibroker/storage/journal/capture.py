@@ -7,7 +7,6 @@ page and a binding do not change, and lists of them are copied.
 
 from __future__ import annotations
 
-from array import array
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
@@ -19,9 +18,8 @@ from ...model.queues import BaseQueue, Entry, Queue, QuorumQueue, Stream
 from ...model.queues.paged import Page, Piece
 from ...model.queues.quorum import QuorumEntry
 from ...model.vhost import VHost
-from ..segments import record
 from . import facts, kinds
-from .facts import NUMBER, Fact
+from .facts import Fact
 from .journal import Journal, number_of
 from .places import HeldPlace, row
 
@@ -48,16 +46,16 @@ class _Contents(NamedTuple):
 def capture(host: Host) -> Iterator[Fact]:
     """Everything that has to outlive the process."""
     found: list[Fact] = [facts.limits_set(None, host.limits)]
-    found += [facts.vhost_added(name) for name in host.vhosts]
+    found += [facts.fact(kinds.VHOST_ADDED, name) for name in host.vhosts]
     for user in host.users.by_name.values():
         found.append(facts.user_added(user))
         if user.password is not None:
-            found.append(facts.password_set(user.name, user.password))
+            found.append(facts.fact(kinds.PASSWORD_SET, user.name, user.password))
         for where in {**user.permissions, **user.topics}:
             permissions, topics = user.permissions.get(where), user.topics.get(where, ())
             found.append(facts.permissions_set(user.name, where, permissions, topics))
     for key, value in host.parameters.items():
-        found.append(facts.parameter_set(*key, value))
+        found.append(facts.fact(kinds.PARAMETER_SET, *key, value))
     return chain(found, *[_vhost(vhost) for vhost in host.vhosts.values()])
 
 
@@ -166,7 +164,7 @@ def _entries(contents: _Contents, unacked: list[Entry]) -> Iterator[Fact]:
     yield facts.place(number, seq, expiring, rows=rows)
     yield from _levels(number, queue, pieces)
     if delivered:
-        yield facts.delivered(number, array("Q", sorted(delivered)))
+        yield facts.delivered(number, sorted(delivered))
 
 
 def _priority(queue: BaseQueue, entry: Entry) -> int | None:
@@ -192,23 +190,9 @@ def _levels(number: int, queue: BaseQueue, pieces: Iterable[tuple[int, Piece]]) 
             held.setdefault(priority, []).append(entry)
     for priority, several in pages.items():
         for start in range(0, len(several), PAGES):
-            yield _pages(number, priority, several[start : start + PAGES])
+            yield facts.pages(number, priority, several[start : start + PAGES])
     for priority, entries in held.items():
         yield facts.loose(number, priority, sorted(entries))
-
-
-def _pages(number: int, priority: int, pages: list[Page]) -> Fact:
-    rows = [
-        (
-            page.seqs[0],
-            len(page),
-            page.weight,
-            None if isinstance(page.seqs, range) else record.to_bytes(array("Q", page.seqs)),
-            record.to_bytes(page.positions),
-        )
-        for page in pages
-    ]
-    return kinds.PAGES, NUMBER.pack(number) + NUMBER.pack(priority) + facts.packed(rows)
 
 
 # -- what is needed of the log

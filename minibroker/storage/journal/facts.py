@@ -1,7 +1,8 @@
-"""What is told in records besides messages: their contents as bytes, and back.
+"""All records other than messages: their values as bytes, and back.
 
-Each function gives kind and payload of one record. Numbers that are many are arrays of 64 bits,
-little-endian; everything else is MessagePack, with AMQP tables as AMQP encodes them.
+`fact` makes most of them, as MessagePack; the other functions take the values out of an object of
+the model. Long lists of numbers are arrays of 64 bits, little-endian; AMQP tables are encoded as
+AMQP does it. `values_of` reads any of them.
 """
 
 from __future__ import annotations
@@ -18,14 +19,17 @@ from ...model.exchanges import Binding, Exchange
 from ...model.limits import Limits
 from ...model.policy import Policy
 from ...model.queues import BaseQueue
+from ...model.queues.paged import Page
 from ...model.users import User
 from ...wire.amqp import encode_table
-from ..segments import record
+from ..segments.record import numbers, to_bytes
 from . import kinds
 
 Fact = tuple[int, bytes]
 """Kind and payload of a record."""
 NUMBER = struct.Struct("<I")
+_LEVEL = struct.Struct("<II")
+"""The number of a place, and a priority in it."""
 
 
 def packed(values: object) -> bytes:
@@ -43,33 +47,42 @@ def fact(kind: int, *values: object) -> Fact:
     return kind, packed(values)
 
 
-def unpack(payload: bytes) -> list[Any]:
-    """The values of a record that is MessagePack."""
-    values: list[Any] = msgpack.unpackb(payload, strict_map_key=False)
-    return values
+def values_of(kind: int, payload: bytes) -> list[Any]:
+    """The values in a record, as `kinds.FIELDS` names them.
 
-
-# -- what happens to messages
-
-
-def settled(place: int, seqs: array[int]) -> Fact:
-    """Entries of a place are done with."""
-    return kinds.SETTLED, NUMBER.pack(place) + record.to_bytes(seqs)
-
-
-def delivered(place: int, seqs: array[int]) -> Fact:
-    """Consumers have entries of a place."""
-    return kinds.DELIVERED, NUMBER.pack(place) + record.to_bytes(seqs)
-
-
-def returned(place: int, rows: list[list[object]]) -> Fact:
-    """Entries came back. Of each: old and new sequence number, position and share of its message,
-    deliveries, acquired, when it is due or None, whether to the tail.
+    Raises ValueError for an unknown kind, and one of `messages.NONSENSE` for a wrong payload.
     """
-    return fact(kinds.RETURNED, place, rows)
+    if kind not in kinds.FIELDS:
+        raise ValueError(f"unknown kind of record: {kind}")
+    if kind in {kinds.SETTLED, kinds.DELIVERED}:
+        return [*NUMBER.unpack_from(payload), numbers(payload, NUMBER.size)]
+    if kind == kinds.PAGES:
+        rows = msgpack.unpackb(payload[_LEVEL.size :])
+        return [*_LEVEL.unpack_from(payload), [_page(*row) for row in rows]]
+    if kind == kinds.LOOSE:
+        level, values = _LEVEL.unpack_from(payload), numbers(payload, _LEVEL.size)
+        third = len(values) // 3
+        return [*level, values[:third], values[third : 2 * third], values[2 * third :]]
+    found: list[Any] = msgpack.unpackb(payload, strict_map_key=False)
+    return found
 
 
-# -- what was in a place
+def _page(first: int, count: int, weight: int, seqs: bytes | None, positions: bytes) -> Page:
+    found = range(first, first + count) if seqs is None else numbers(seqs)
+    return Page(found, numbers(positions), weight)
+
+
+# -- the entries of a place
+
+
+def settled(place: int, seqs: Iterable[int]) -> Fact:
+    """Entries of a place are done with."""
+    return kinds.SETTLED, NUMBER.pack(place) + to_bytes(array("Q", seqs))
+
+
+def delivered(place: int, seqs: Iterable[int]) -> Fact:
+    """Consumers have entries of a place."""
+    return kinds.DELIVERED, NUMBER.pack(place) + to_bytes(array("Q", seqs))
 
 
 def place(
@@ -82,28 +95,33 @@ def place(
 ) -> Fact:
     """A place: the last number in it, whether entries expire, where a stream begins and its bytes.
 
-    `rows` are as in `returned`, with an old number of 0: what came back to a quorum queue.
+    `rows` tell what came back to a quorum queue: see `places.row`; the old number is 0 here.
     """
     return fact(kinds.PLACE, number, last_seq, expiring, first, size, rows)
 
 
+def pages(number: int, priority: int, several: Sequence[Page]) -> Fact:
+    """Entries of a place, by whole pages."""
+    rows = [
+        (
+            page.seqs[0],
+            len(page),
+            page.weight,
+            None if isinstance(page.seqs, range) else to_bytes(array("Q", page.seqs)),
+            to_bytes(page.positions),
+        )
+        for page in several
+    ]
+    return kinds.PAGES, _LEVEL.pack(number, priority) + packed(rows)
+
+
 def loose(number: int, priority: int, entries: Sequence[tuple[int, int, int]]) -> Fact:
     """Entries of a place one by one: number, position and share, in the order of numbers."""
-    columns = b"".join(record.to_bytes(array("Q", column)) for column in zip(*entries, strict=True))
-    return kinds.LOOSE, NUMBER.pack(number) + NUMBER.pack(priority) + columns
+    columns = b"".join(to_bytes(array("Q", column)) for column in zip(*entries, strict=True))
+    return kinds.LOOSE, _LEVEL.pack(number, priority) + columns
 
 
 # -- what there is
-
-
-def vhost_added(name: str) -> Fact:
-    """There is a virtual host."""
-    return fact(kinds.VHOST_ADDED, name)
-
-
-def vhost_removed(name: str) -> Fact:
-    """A virtual host is gone, with all that is in it."""
-    return fact(kinds.VHOST_REMOVED, name)
 
 
 def exchange_added(vhost: str, exchange: Exchange, place: int) -> Fact:
@@ -154,21 +172,6 @@ def user_added(user: User) -> Fact:
     return fact(kinds.USER_ADDED, user.name, sorted(user.tags), user.connections)
 
 
-def password_set(name: str, hashed: str | None) -> Fact:
-    """What a user logs in with, hashed; None: no password."""
-    return fact(kinds.PASSWORD_SET, name, hashed)
-
-
-def user_removed(name: str) -> Fact:
-    """A user is gone, with its permissions."""
-    return fact(kinds.USER_REMOVED, name)
-
-
-def permissions_cleared(user: str, vhost: str) -> Fact:
-    """A user may not do anything in a virtual host any more."""
-    return fact(kinds.PERMISSIONS_CLEARED, user, vhost)
-
-
 def permissions_set(
     user: str, vhost: str, permissions: Permissions | None, topics: Iterable[TopicPermissions]
 ) -> Fact:
@@ -194,16 +197,6 @@ def policy_set(vhost: str, policy: Policy, operator: bool) -> Fact:
         policy.priority,
         policy.apply_to,
     )
-
-
-def policy_removed(vhost: str, name: str, operator: bool) -> Fact:
-    """A policy is gone."""
-    return fact(kinds.POLICY_REMOVED, vhost, name, operator)
-
-
-def parameter_set(vhost: str | None, component: str, name: str, value: object) -> Fact:
-    """There is a parameter of a virtual host, or with None of the broker; or, with None, none."""
-    return fact(kinds.PARAMETER_SET, vhost, component, name, value)
 
 
 def limits_set(vhost: str | None, limits: Limits) -> Fact:

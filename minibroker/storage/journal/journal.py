@@ -204,7 +204,7 @@ class Journal:
 
     def parameter_set(self, vhost: str, component: str, name: str, value: object) -> None:
         """A parameter has another value; with None it is gone."""
-        self.append(facts.parameter_set(vhost, component, name, value))
+        self.append(facts.fact(kinds.PARAMETER_SET, vhost, component, name, value))
 
     def bound(self, vhost: str, binding: Binding) -> None:
         """There is a new binding between durable ends."""

@@ -44,6 +44,8 @@ NEXT_PLACE: Final = 43
 END: Final = 63
 
 FIELDS = {
+    SETTLED: "place seqs",
+    DELIVERED: "place seqs",
     RETURNED: "place rows",
     STREAM: "place first size",
     TIME: "time wall doubts steps",
@@ -66,5 +68,7 @@ FIELDS = {
     LIMITS_SET: "vhost queues exchanges connections",
     NEXT_PLACE: "place",
     PLACE: "place last_seq expiring first size rows",
+    PAGES: "place priority pages",
+    LOOSE: "place priority seqs positions shares",
 }
-"""The names of the values of those that are MessagePack."""
+"""The names of the values in each kind of record but a message: see `facts.values_of`."""

@@ -6,7 +6,6 @@ loads from the log what its queue does not hold as objects.
 
 from __future__ import annotations
 
-from array import array
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
@@ -49,7 +48,7 @@ class Place:
         self.settled: list[int] = []
         self.delivered: list[int] = []
         self.came_back: list[tuple[int, QuorumEntry, int | None, bool]] = []
-        """What a quorum queue got again: new number, older entry, when it is due, to the tail."""
+        """What a quorum queue got back: old number, new entry, when it is due, to the tail."""
         self.touched = False
         """Whether it is on the journal's list of places that have something to say."""
 
@@ -106,9 +105,9 @@ class Place:
         # What is settled already need not be known to have been delivered.
         delivered = set(self.delivered).difference(self.settled)
         if delivered:
-            news.append(facts.delivered(self.number, array("Q", delivered)))
+            news.append(facts.delivered(self.number, delivered))
         if self.settled:
-            news.append(facts.settled(self.number, array("Q", self.settled)))
+            news.append(facts.settled(self.number, self.settled))
         said += news
         self.came_back = []
         self.delivered = []
@@ -148,7 +147,7 @@ class QueuePlace(Place, Generic[QueueT]):
             self.settled.append(entry.seq)
             self.journal.dropped.append(message)
 
-    def returned(self, entry: Entry, older: Entry, due: int | None, to_the_tail: bool) -> None:
+    def returned(self, entry: Entry, new: Entry, due: int | None, to_the_tail: bool) -> None:
         """Only quorum queues count."""
 
     def forget(self) -> None:
@@ -259,12 +258,12 @@ class QuorumPlace(QueuePlace[QuorumQueue]):
         """The queue is done with an entry."""
         self.settle(entry.seq, self.queue.original(entry))
 
-    def returned(self, entry: Entry, older: Entry, due: int | None, to_the_tail: bool) -> None:
+    def returned(self, entry: Entry, new: Entry, due: int | None, to_the_tail: bool) -> None:
         """An entry came back as another one."""
-        assert isinstance(older, QuorumEntry)
+        assert isinstance(new, QuorumEntry)
         if not self.touched:
             self._touch()
-        self.came_back.append((entry.seq, older, due, to_the_tail))
+        self.came_back.append((entry.seq, new, due, to_the_tail))
 
 
 class StreamPlace(QueuePlace[Stream]):
@@ -332,12 +331,16 @@ class HeldPlace(Place):
 
 def _returned(number: int, came_back: list[tuple[int, QuorumEntry, int | None, bool]]) -> Fact:
     """Told when the messages have their positions."""
-    rows = [[new, *row(older, due, to_tail)] for new, older, due, to_tail in came_back]
-    return facts.returned(number, rows)
+    rows = [[seq, *row(entry, due, to_tail)] for seq, entry, due, to_tail in came_back]
+    return facts.fact(kinds.RETURNED, number, rows)
 
 
 def row(entry: Entry, due: int | None, to_the_tail: bool) -> list[object]:
-    """What a quorum queue knows of an entry that came back, as `facts.returned` has it."""
+    """What a quorum queue knows of an entry that came back.
+
+    Its new number, position and share of its message, deliveries, acquired, when it is due or None,
+    and whether it goes to the tail. In a record its old number stands before them.
+    """
     assert isinstance(entry, QuorumEntry)
     message = entry.published
     place = entry.seq, message.position, message.share

@@ -13,9 +13,8 @@ from typing import Any
 
 from ...model.queues.paged import Page
 from ..segments import record
-from ..segments.record import numbers
 from . import kinds
-from .facts import NUMBER, unpack
+from .facts import NUMBER, values_of
 from .messages import COMPRESSED, FIXED, MARKED, MARKS, PLACE, SPILLED
 
 MANY = 1 << 16
@@ -107,13 +106,13 @@ class PlaceState:
         if not any(level.pages for level in self.levels.values()):
             self.settled.clear()
 
-    def come_back(self, row: list[Any]) -> None:
-        """An entry came back with another number."""
-        old, new, *counts = row
-        self.rows.pop(old, None)
-        self.settled.add(old)
-        self.rows[new] = Row(*counts)
-        self.last_seq = max(self.last_seq, new)
+    def come_back(self, rows: list[list[Any]]) -> None:
+        """Entries came back to a quorum queue, each with another number."""
+        for old, new, *counts in rows:
+            self.rows.pop(old, None)
+            self.settled.add(old)
+            self.rows[new] = Row(*counts)
+            self.last_seq = max(self.last_seq, new)
 
 
 @dataclass(slots=True)
@@ -173,11 +172,9 @@ class State:
 
     def remove_end(self, vhost: str, is_queue: bool, name: str) -> None:
         """A queue or exchange is gone: its bindings are, too."""
-        for key in list(self._bound.pop((vhost, is_queue, name), ())):
-            del self.bindings[key]
-            for end in _ends(key):
-                if end in self._bound:
-                    self._bound[end].pop(key, None)
+        for key in list(self._bound.get((vhost, is_queue, name), ())):
+            self.unbind(key)
+        self._bound.pop((vhost, is_queue, name), None)
 
     def remove_exchange(self, vhost: str, name: str) -> None:
         """An exchange is gone, with what it held."""
@@ -221,9 +218,6 @@ class State:
 def _ends(key: BindingKey) -> tuple[tuple[str, bool, str], tuple[str, bool, str]]:
     vhost, source, to_queue, destination, _, _ = key
     return (vhost, False, source), (vhost, to_queue, destination)
-
-
-SIZE = NUMBER  # what lz4 puts before a compressed body: its size
 
 
 def replay(state: State, position: int, records: bytes) -> int:
@@ -276,8 +270,8 @@ def _message(state: State, records: bytes, start: int, length: int, position: in
         if time:
             place.expiring = True
         if place.is_stream:
-            size = start + length - body
-            place.size += SIZE.unpack_from(records, body)[0] if flags & COMPRESSED else size
+            size = start + length - body  # lz4 puts the size before a compressed body
+            place.size += NUMBER.unpack_from(records, body)[0] if flags & COMPRESSED else size
 
 
 def _spilled(state: State, records: bytes, start: int, places: int) -> None:
@@ -294,48 +288,24 @@ def _spilled(state: State, records: bytes, start: int, places: int) -> None:
 
 def apply(state: State, kind: int, payload: bytes) -> None:
     """Apply a record that is no message. Raises ValueError for a kind that there is not."""
+    values = values_of(kind, payload)
     if kind in SETTINGS:
         name, size = SETTINGS[kind]
-        values = unpack(payload)
         getattr(state, name)[values[0] if size == 1 else tuple(values[:size])] = values
-    elif kind in OF_VALUES:
-        OF_VALUES[kind](state, *unpack(payload))
-    elif kind in OF_NUMBERS:
-        OF_NUMBERS[kind](state, NUMBER.unpack_from(payload)[0], payload)
+    elif kind in OF_ENTRIES:
+        number, *rest = values
+        if number in state.places:  # otherwise it was deleted since
+            OF_ENTRIES[kind](state.places[number], *rest)
     else:
-        raise ValueError(f"unknown kind of record: {kind}")
+        OF_STATE[kind](state, *values)
 
 
-# -- what happened to messages: a place that there is not was deleted since
-
-
-def _settled(state: State, number: int, payload: bytes) -> None:
-    if number in state.places:
-        state.places[number].settle(numbers(payload, NUMBER.size))
-
-
-def _delivered(state: State, number: int, payload: bytes) -> None:
-    if number in state.places:
-        state.places[number].delivered.update(numbers(payload, NUMBER.size))
-
-
-def _returned(state: State, number: int, rows: list[list[Any]]) -> None:
-    if number in state.places:
-        for row in rows:
-            state.places[number].come_back(row)
-
-
-def _stream(state: State, number: int, first: int, size: int) -> None:
-    if number in state.places:
-        place = state.places[number]
-        place.first, place.size = first, size
+def _stream(place: PlaceState, first: int, size: int) -> None:
+    place.first, place.size = first, size
 
 
 def _time(state: State, time: int, wall: int, doubts: list[Any], steps: list[Any]) -> None:
     state.times = [time, wall, doubts, steps]
-
-
-# -- what there is
 
 
 def _exchange_added(state: State, vhost: str, name: str, *values: Any) -> None:
@@ -358,35 +328,25 @@ def _parameter_set(state: State, *values: Any) -> None:
         state.parameters[tuple(key)] = list(values)
 
 
-# -- what was in a place
-
-
 def _place(state: State, number: int, last_seq: int, expiring: bool, *values: Any) -> None:
     place = state.places[number]
     place.last_seq, place.expiring = last_seq, expiring
     place.first, place.size, rows = values
-    for row in rows:
-        place.come_back(row)
+    place.come_back(rows)
 
 
 def _next_place(state: State, number: int) -> None:
     state.next_place = max(state.next_place, number)
 
 
-def _pages(state: State, number: int, payload: bytes) -> None:
-    level = state.places[number].level(NUMBER.unpack_from(payload, NUMBER.size)[0])
-    for first, count, weight, seqs, positions in unpack(payload[2 * NUMBER.size :]):
-        found = range(first, first + count) if seqs is None else numbers(seqs)
-        level.pages.append(Page(found, numbers(positions), weight))
+def _pages(state: State, number: int, priority: int, pages: list[Page]) -> None:
+    state.places[number].level(priority).pages += pages
 
 
-def _loose(state: State, number: int, payload: bytes) -> None:
-    level = state.places[number].level(NUMBER.unpack_from(payload, NUMBER.size)[0])
-    values = numbers(payload, 2 * NUMBER.size)
-    third = len(values) // 3
-    level.seqs.extend(values[:third])
-    level.positions.extend(values[third : 2 * third])
-    level.shares.extend(values[2 * third :])
+def _loose(state: State, number: int, priority: int, *columns: array[int]) -> None:
+    level = state.places[number].level(priority)
+    for column, more in zip((level.seqs, level.positions, level.shares), columns, strict=True):
+        column.extend(more)
 
 
 SETTINGS = {
@@ -397,9 +357,14 @@ SETTINGS = {
     kinds.LIMITS_SET: ("limits", 1),
 }
 """Records whose values are kept as they are: in which dict, and how many of them are the key."""
-OF_VALUES: dict[int, Callable[..., object]] = {
-    kinds.RETURNED: _returned,
+OF_ENTRIES: dict[int, Callable[..., object]] = {
+    kinds.SETTLED: PlaceState.settle,
+    kinds.DELIVERED: lambda place, seqs: place.delivered.update(seqs),
+    kinds.RETURNED: PlaceState.come_back,
     kinds.STREAM: _stream,
+}
+"""What the records about entries do to their place."""
+OF_STATE: dict[int, Callable[..., object]] = {
     kinds.TIME: _time,
     kinds.VHOST_ADDED: lambda state, name: state.vhosts.setdefault(name),
     kinds.VHOST_REMOVED: State.remove_vhost,
@@ -414,13 +379,8 @@ OF_VALUES: dict[int, Callable[..., object]] = {
     kinds.POLICY_REMOVED: lambda state, *key: state.policies.pop(key, None),
     kinds.PARAMETER_SET: _parameter_set,
     kinds.PLACE: _place,
+    kinds.PAGES: _pages,
+    kinds.LOOSE: _loose,
     kinds.NEXT_PLACE: _next_place,
 }
 """What each other kind does to a state with the values in it."""
-OF_NUMBERS: dict[int, Callable[[State, int, bytes], None]] = {
-    kinds.SETTLED: _settled,
-    kinds.DELIVERED: _delivered,
-    kinds.PAGES: _pages,
-    kinds.LOOSE: _loose,
-}
-"""The same for those that begin with the number of a place, and have many numbers."""

@@ -9,7 +9,7 @@ from faulty import FaultyFiles
 from minibroker import Broker, ManualClock
 from minibroker.model.access import TopicPermissions
 from minibroker.model.queues import Queue
-from minibroker.storage.journal import facts
+from minibroker.storage.journal import facts, kinds
 from minibroker.storage.journal.checkpoint import is_checkpoint
 from minibroker.storage.segments import Recovery, record
 from minibroker.storage.segments.segment import is_segment, parse_header
@@ -118,7 +118,7 @@ def small_log(vhosts: int) -> dict[str, bytes]:
     list(recovery.frames())
     log = recovery.finish(b"a small log.....", 1024)
     for number in range(vhosts):
-        log.append([record.encode(*facts.vhost_added(f"vhost {number}"))])
+        log.append([record.encode(*facts.fact(kinds.VHOST_ADDED, f"vhost {number}"))])
         log.sync()
     log.roll()
     log.close()

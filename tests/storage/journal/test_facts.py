@@ -13,7 +13,7 @@ from minibroker.model.limits import Limits
 from minibroker.model.policy import Policy
 from minibroker.model.users import User
 from minibroker.storage.journal import facts, kinds
-from minibroker.storage.journal.facts import Fact, unpack
+from minibroker.storage.journal.facts import Fact, values_of
 from minibroker.storage.journal.state import PlaceState, QueueState, Row, State, apply
 from minibroker.storage.segments import record
 from minibroker.storage.segments.record import numbers, to_bytes
@@ -65,14 +65,14 @@ def test_numbers_are_little_endian_on_every_machine(
 
 
 def test_entries_are_settled_and_delivered(state: State) -> None:
-    applied(facts.settled(7, array("Q", [1, 3])), facts.delivered(7, array("Q", [2])), state=state)
+    applied(facts.settled(7, [1, 3]), facts.delivered(7, [2]), state=state)
     place = state.places[7]
     assert (place.settled, place.delivered) == ({1, 3}, {2})
 
 
 def test_entries_come_back_with_what_was_counted(state: State) -> None:
     rows: list[list[object]] = [[3, 9, 100, 20, 1, 2, None, True], [4, 10, 200, 30, 2, 2, 5, False]]
-    applied(facts.returned(7, rows), state=state)
+    applied(facts.fact(kinds.RETURNED, 7, rows), state=state)
     place = state.places[7]
     assert place.rows == {9: Row(100, 20, 1, 2, None, True), 10: Row(200, 30, 2, 2, 5, False)}
     assert (place.settled, place.last_seq) == ({3, 4}, 10)
@@ -105,9 +105,9 @@ def test_what_a_place_was(state: State) -> None:
 
 def test_what_happens_in_a_place_that_there_is_not_is_ignored() -> None:
     state = applied(
-        facts.settled(9, array("Q", [1])),
-        facts.delivered(9, array("Q", [1])),
-        facts.returned(9, [[1, 2, 3, 4, 5, 6, None, False]]),
+        facts.settled(9, [1]),
+        facts.delivered(9, [1]),
+        facts.fact(kinds.RETURNED, 9, [[1, 2, 3, 4, 5, 6, None, False]]),
         facts.fact(kinds.STREAM, 9, 1, 1),
         facts.fact(kinds.QUEUE_REMOVED, 9),
         facts.fact(kinds.EXCHANGE_REMOVED, "/", "x"),
@@ -126,7 +126,7 @@ def test_virtual_hosts_come_and_go_with_all_that_is_in_them(channel: Channel) ->
     between = Binding(exchange, channel.vhost.exchanges["amq.fanout"], "k", {})
     user = User("u", permissions={"/": Permissions("a", "b", "c")})
     state = applied(
-        facts.vhost_added("v"),
+        facts.fact(kinds.VHOST_ADDED, "v"),
         facts.user_added(user),
         facts.permissions_set("u", "/", user.permissions["/"], user.topics.get("/", ())),
         facts.policy_set("/", Policy("p", "^", {"max-length": 1}), False),
@@ -135,7 +135,7 @@ def test_virtual_hosts_come_and_go_with_all_that_is_in_them(channel: Channel) ->
         facts.queue_added(queue, 5),
         facts.bound(kinds.BOUND, "/", binding),
         facts.bound(kinds.BOUND, "/", between),
-        facts.vhost_removed("/"),
+        facts.fact(kinds.VHOST_REMOVED, "/"),
     )
     assert list(state.vhosts) == ["v"]
     assert list(state.users) == ["u"]
@@ -216,8 +216,8 @@ def test_users_permissions_policies_and_limits_are_as_they_were_set_last() -> No
         facts.policy_set("/", policy, True),
         facts.limits_set(None, Limits()),
         facts.limits_set("v", Limits(1, None, 3)),
-        facts.policy_removed("/", "p", True),
-        facts.policy_removed("/", "unknown", True),
+        facts.fact(kinds.POLICY_REMOVED, "/", "p", True),
+        facts.fact(kinds.POLICY_REMOVED, "/", "unknown", True),
     )
     assert state.users == {"u": ["u", ["a", "b"], 3]}
     assert state.permissions == {("u", "/"): ["u", "/", ["c", "w", "r"], [["x", "tw", "tr"]]]}
@@ -234,4 +234,4 @@ def test_numbers_of_places_go_on_from_where_they_were() -> None:
 
 def test_values_that_were_read_make_the_same_record_again() -> None:
     fact = facts.limits_set("v", Limits(1, 2, 3))
-    assert facts.fact(fact[0], *unpack(fact[1])) == fact
+    assert facts.fact(fact[0], *values_of(*fact)) == fact

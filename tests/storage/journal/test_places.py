@@ -11,7 +11,7 @@ from minibroker.errors import InternalError
 from minibroker.events import Confirmed
 from minibroker.model.queues.paged import Page
 from minibroker.storage.journal import kinds
-from minibroker.storage.journal.facts import NUMBER, unpack
+from minibroker.storage.journal.facts import NUMBER, values_of
 from minibroker.storage.journal.messages import decode
 from minibroker.storage.segments import record
 from minibroker.storage.segments.record import numbers
@@ -48,7 +48,7 @@ def batch(world: Restarts) -> list[tuple[int, Any]]:
 def contents(kind: int, payload: bytes) -> Any:
     if kind in {kinds.SETTLED, kinds.DELIVERED}:
         return list(numbers(payload, NUMBER.size))
-    return payload if kind == kinds.MESSAGE else unpack(payload)
+    return payload if kind == kinds.MESSAGE else values_of(kind, payload)
 
 
 @pytest.fixture

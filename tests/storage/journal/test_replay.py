@@ -92,7 +92,7 @@ def test_marks_are_passed_over(state: State) -> None:
 
 
 def test_other_facts_between_messages_are_applied_in_their_turn(state: State) -> None:
-    settled = facts.settled(1, array("Q", [1]))
+    settled = facts.settled(1, [1])
     records = written(item(1, 1, b""), settled, facts.fact(kinds.QUEUE_REMOVED, 2), item(2, 1, b""))
     assert replay(state, 0, records) == 4
     assert state.places[1].settled == {1}

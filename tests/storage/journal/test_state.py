@@ -63,9 +63,9 @@ def test_numbers_of_settled_entries_are_kept_while_a_page_may_have_them(
 
 def test_what_came_back_and_is_settled_or_came_back_again_is_not_there_twice() -> None:
     place = PlaceState()
-    place.come_back([1, 5, 100, 10, 1, 1, None, False])
-    place.come_back([5, 6, 100, 10, 2, 2, None, False])
-    place.come_back([2, 7, 200, 10, 1, 1, None, False])
+    place.come_back([[1, 5, 100, 10, 1, 1, None, False]])
+    place.come_back([[5, 6, 100, 10, 2, 2, None, False]])
+    place.come_back([[2, 7, 200, 10, 1, 1, None, False]])
     assert list(place.rows) == [6, 7]
     place.settle(array("Q", [6]))
     assert list(place.rows) == [7]

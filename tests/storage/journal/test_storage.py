@@ -137,7 +137,7 @@ def test_records_that_make_no_sense_are_damage_with_a_place() -> None:
     with pytest.raises(LogDamaged, match=r"a record makes no sense: unknown kind of record: 99"):
         opened(log_of((99, b"")))
     with pytest.raises(LogDamaged, match=r"a record makes no sense"):
-        opened(log_of((kinds.QUEUE_ADDED, facts.vhost_added("v")[1])))
+        opened(log_of((kinds.QUEUE_ADDED, facts.fact(kinds.VHOST_ADDED, "v")[1])))
     with pytest.raises(LogDamaged, match=r"a record makes no sense"):
         opened(log_of((kinds.MESSAGE, b"x")))
     with pytest.raises(LogDamaged, match=r"a record makes no sense"):
@@ -148,7 +148,7 @@ def test_records_that_make_no_sense_are_damage_with_a_place() -> None:
     "fact",
     [
         (99, b""),
-        (kinds.QUEUE_ADDED, facts.vhost_added("v")[1]),
+        (kinds.QUEUE_ADDED, facts.fact(kinds.VHOST_ADDED, "v")[1]),
         facts.place(7, 1),
         (kinds.VHOST_ADDED, b""),
         (kinds.SETTLED, b"x"),
@@ -158,7 +158,7 @@ def test_records_that_make_no_sense_are_damage_with_a_place() -> None:
 )
 def test_a_checkpoint_that_makes_no_sense_is_damage_with_a_place(fact: Fact) -> None:
     files = FaultyFiles()
-    checkpoints.write(files, 0, IDENTITY, [facts.vhost_added("v"), fact])
+    checkpoints.write(files, 0, IDENTITY, [facts.fact(kinds.VHOST_ADDED, "v"), fact])
     name = checkpoints.checkpoint_name(0)
     with pytest.raises(LogDamaged, match=f"{name}, offset [0-9]+: a record makes no sense"):
         opened(files)
