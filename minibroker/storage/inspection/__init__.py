@@ -8,20 +8,9 @@ happens on a disk.
 
 from __future__ import annotations
 
-from .check import Report, check
+from .check import check
 from .directory import DiskArchive, NotALog, open_directory
 from .dump import dump
-from .reading import Problem
-from .repair import Repair, repair
+from .repair import repair
 
-__all__ = [
-    "DiskArchive",
-    "NotALog",
-    "Problem",
-    "Repair",
-    "Report",
-    "check",
-    "dump",
-    "open_directory",
-    "repair",
-]
+__all__ = ["DiskArchive", "NotALog", "check", "dump", "open_directory", "repair"]

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import closing
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from threading import RLock
 
 from ...errors import LogDamaged
@@ -16,29 +16,29 @@ from ..commit.committer import Committer
 from ..commit.policy import DurabilityOptions
 from ..journal import LogClock, checkpoint, open_storage, restore
 from ..segments import FileSystem, Reserve
-from .entries import contents, name_of_place
+from .entries import name_of_place, stored_entries
 from .reading import Problem
-from .salvage import Salvage, mend, salvage
+from .salvage import SalvagedLog, mend, salvage
 
 
 @dataclass(slots=True)
 class Report:
     """What was found in a directory."""
 
-    problems: list[Problem] = field(default_factory=list)
+    problems: list[Problem]
     """What is damaged; nothing in a log that is whole."""
-    segments: int = 0
-    size: int = 0
+    segments: int
+    size: int
     """Bytes of the segments."""
-    records: int = 0
-    queues: int = 0
-    messages: int = 0
+    records: int
+    queues: int
+    messages: int
     """Entries in queues, and messages that exchanges hold."""
-    checkpoint: str | None = None
+    checkpoint: str | None
     """The file of the newest checkpoint."""
-    torn: tuple[str, int] | None = None
+    torn: tuple[str, int] | None
     """File and offset of a write that was never finished, which is no damage."""
-    left_over: list[str] = field(default_factory=list)
+    left_over: list[str]
     """Files that are not needed any more, which is none either."""
 
     def summary(self) -> Iterator[str]:
@@ -60,17 +60,18 @@ def check(files: FileSystem) -> Report:
     """Look at a directory that nobody has open. Raises LogVersionUnknown and OSError."""
     names = checkpoint.find(files)
     found = salvage(files, names[0] if names else None)
-    survey = found.survey
+    recovery = found.scanner.recovery
     report = Report(
-        segments=len(survey.segments),
-        size=sum(segment.size for segment in survey.segments),
+        problems=found.problems,
+        segments=len(recovery.segments),
+        size=sum(segment.size for segment in recovery.segments),
         records=found.records,
         queues=len(found.state.queues),
+        messages=0,
         checkpoint=found.checkpoint,
-        torn=survey.torn,
-        left_over=[*survey.found.superfluous, *names[1:]],
+        torn=recovery.torn,
+        left_over=[*recovery.superfluous, *names[1:]],
     )
-    report.problems = found.problems
     if not found.problems:
         # Of what is lost everything else that refers to it would be reported, too.
         where = found.checkpoint or "log"
@@ -82,19 +83,16 @@ def check(files: FileSystem) -> Report:
     return report
 
 
-def _look_up(found: Salvage, report: Report) -> None:
+def _look_up(found: SalvagedLog, report: Report) -> None:
     """Whether the log has the message of each entry."""
     known = {(problem.file, problem.offset) for problem in report.problems}
-    with closing(found.survey.log()) as log:
+    with closing(found.scanner.log()) as log:
         for number, place in found.state.places.items():
-            for content in contents(number, place, log):
+            for entry in stored_entries(number, place, log):
                 report.messages += 1
-                if content.problem is None:
-                    continue
-                file, offset, what = content.problem
-                if (file, offset) not in known:
-                    name = name_of_place(found.state, number)
-                    report.problems.append(Problem(file, offset, f"{what} ({name})"))
+                if entry.problem is not None and entry.problem[:2] not in known:
+                    what = f"{entry.problem.what} ({name_of_place(found.state, number)})"
+                    report.problems.append(entry.problem._replace(what=what))
 
 
 def _why_refused(files: FileSystem) -> Problem | None:
@@ -104,13 +102,10 @@ def _why_refused(files: FileSystem) -> Problem | None:
     """
     try:
         storage = open_storage(files, bytes(16), to_write=False)
-        try:
+        with closing(storage.log):
             clock = LogClock(storage, Host(lambda: 0, str))
-            reserve = Reserve(files, 0)
-            options = DurabilityOptions()
-            restore(storage.state, Committer(storage, clock, RLock(), reserve, options).journal)
-        finally:
-            storage.log.close()
+            committer = Committer(storage, clock, RLock(), Reserve(files, 0), DurabilityOptions())
+            restore(storage.state, committer.journal)
     except LogDamaged as error:
-        return Problem(error.file, error.offset, error.what)
+        return Problem.of(error)
     return None

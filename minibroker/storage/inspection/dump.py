@@ -11,12 +11,10 @@ from ...wire.amqp import decode_table
 from ...wire.as_json import for_people
 from ...wire.properties import FIELDS
 from ..journal import checkpoint, facts, kinds
-from ..journal.messages import NONSENSE, decode
+from ..journal.messages import NONSENSE, decode, places_of
 from ..segments import FileSystem
 from ..segments.segment import position_of
-from .entries import places_of
-from .reading import DamagedRange, Record, Survey, newest_identity
-from .salvage import checkpoint_items
+from .reading import DamagedRange, LogScanner, Record, checkpoint_items
 
 BODY_BYTES = 64
 """Bytes of a body that are shown."""
@@ -41,11 +39,11 @@ def dump(
     for name in reversed(names) if everything else names[:1]:
         for item in checkpoint_items(files, name):
             yield _skipped(item) if isinstance(item, DamagedRange) else _record(item, body_bytes)
-    survey = Survey(files, since, newest_identity(files))
-    for problem in survey.problems:
+    scanner = LogScanner(files, since)
+    for problem in scanner.problems:
         yield {"file": problem.file, "offset": problem.offset, "damaged": problem.what}
     start = 0 if everything else since
-    for item in survey.items(start):
+    for item in scanner.items(start):
         if isinstance(item, DamagedRange):
             yield _skipped(item)
         elif item.position >= start:

@@ -12,14 +12,14 @@ from typing import NamedTuple
 
 from ...errors import LogDamaged
 from ..journal import kinds
-from ..journal.messages import FIXED, MARKED, MARKS, NONSENSE, PLACE, decode
+from ..journal.messages import NONSENSE, decode, places_of
 from ..journal.state import PlaceState, State
 from ..segments import FileSystem, Log, Segment
 from ..segments.segment import HEADER_SIZE, Index
 from .reading import Problem, Record, records_of
 
 
-class Content(NamedTuple):
+class StoredEntry(NamedTuple):
     """An entry of a place, and what the log has of it."""
 
     level: int
@@ -38,72 +38,52 @@ class Content(NamedTuple):
     """Why it cannot be read; None: it can."""
 
 
-def contents(number: int, place: PlaceState, log: Log) -> Iterator[Content]:
+def stored_entries(number: int, place: PlaceState, log: Log) -> Iterator[StoredEntry]:
     """The entries of a place that are not settled. Raises OSError."""
-    for content in _left(place):
+    for entry in _unsettled(place):
         try:
-            ((kind, payload),) = log.read([content.position])
+            ((kind, payload),) = log.read([entry.position])
         except LogDamaged as error:
-            yield content._replace(problem=Problem(error.file, error.offset, error.what))
+            yield entry._replace(problem=Problem.of(error))
         else:
-            yield _judged(content, kind, payload, number, log)
+            yield _checked(entry, kind, payload, number, log)
 
 
-def _left(place: PlaceState) -> Iterator[Content]:
-    settled = place.settled
+def _unsettled(place: PlaceState) -> Iterator[StoredEntry]:
     for priority, level in place.levels.items():
-        for page in level.pages:
-            for seq, position in zip(page.seqs, page.positions, strict=True):
-                if seq not in settled and seq >= place.first:
-                    yield Content(priority, seq, position, is_row=False)
-        for seq, position in zip(level.seqs, level.positions, strict=True):
-            if seq not in settled and seq >= place.first:
-                yield Content(priority, seq, position, is_row=False)
+        for piece in (*level.pages, level):
+            for seq, position in zip(piece.seqs, piece.positions, strict=True):
+                if seq not in place.settled and seq >= place.first:
+                    yield StoredEntry(priority, seq, position, is_row=False)
     for seq, row in place.rows.items():
-        yield Content(0, seq, row.position, is_row=True)
+        yield StoredEntry(0, seq, row.position, is_row=True)
 
 
-def _judged(content: Content, kind: int, payload: bytes, number: int, log: Log) -> Content:
+def _checked(entry: StoredEntry, kind: int, payload: bytes, number: int, log: Log) -> StoredEntry:
     """The entry with what its record says, or with what is wrong with that."""
     try:
         what = None if kind == kinds.MESSAGE else "the record is no message"
         if what is None:
-            message, seq, time = decode(payload, content.position, number)
-            content = content._replace(share=message.share, size=len(message.body), time=time)
-            if seq != content.seq and not content.is_row:
-                what = f"the message is number {seq} of its place, not {content.seq}"
+            message, seq, time = decode(payload, entry.position, number)
+            entry = entry._replace(share=message.share, size=len(message.body), time=time)
+            if seq != entry.seq and not entry.is_row:
+                what = f"the message is number {seq} of its place, not {entry.seq}"
     except NONSENSE as error:
         what = f"the record makes no sense: {error}"
     if what is None:
-        return content
-    segment = log.find(content.position)
-    return content._replace(
-        problem=Problem(segment.name, segment.offset(content.position) or 0, what)
-    )
+        return entry
+    segment = log.find(entry.position)
+    return entry._replace(problem=Problem(segment.name, segment.offset(entry.position) or 0, what))
 
 
 def positions_by_entry(state: State, base: int, end: int) -> dict[tuple[int, int], int]:
     """Where the messages are that entries need between two positions, by place and number."""
     return {
-        (number, content.seq): content.position
+        (number, entry.seq): entry.position
         for number, place in state.places.items()
-        for content in _left(place)
-        if base <= content.position < end
+        for entry in _unsettled(place)
+        if base <= entry.position < end
     }
-
-
-def places_of(payload: bytes) -> list[tuple[int, int, int, int]]:
-    """Of the places of a message: where in the record it stands, number, seq and time.
-
-    Raises struct.error for what is no message.
-    """
-    flags, _, exchange, key, places, header = FIXED.unpack_from(payload)
-    at = FIXED.size + exchange + key + header
-    if flags & MARKED:
-        at += MARKS.size + int(MARKS.unpack_from(payload, at)[0])
-    offsets = range(at, at + places * PLACE.size, PLACE.size)
-    unpacked = ((offset, PLACE.unpack_from(payload, offset)) for offset in offsets)
-    return [(offset, number, seq, time) for offset, (number, seq, time) in unpacked]
 
 
 def name_of_place(state: State, number: int) -> str:

@@ -1,7 +1,8 @@
 """Reading segments and checkpoints record by record, going on behind what is damaged.
 
-`Survey` has all files of a log, with all that is off at once. A segment whose header is damaged is
-still read: its name says where it begins.
+`LogScanner` goes through the files of a log as `Recovery` does, but collects the problems instead
+of raising the first. A segment whose header is damaged is still read: its name says where it
+begins.
 
 What is whole is found by its checksums and by where it has to stand. Nothing is searched for inside
 of bodies, where somebody may have published what looks like a record. It changes nothing.
@@ -11,16 +12,17 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterator
 from contextlib import closing
-from dataclasses import dataclass, field
 from typing import NamedTuple, TypeAlias
 from zlib import crc32
 
 from ...errors import LogDamaged
-from ..journal import checkpoint
+from ..journal import checkpoint, kinds
 from ..segments import FRAME_END, FRAME_HEADER, File, FileSystem, Log, Segment, frame, record
 from ..segments.frame import Frames, frames_behind
 from ..segments.recovery import Recovery
 from ..segments.segment import HEADER_SIZE
+
+UNFINISHED = "the checkpoint does not end where it should"
 
 
 class Problem(NamedTuple):
@@ -29,6 +31,11 @@ class Problem(NamedTuple):
     file: str
     offset: int
     what: str
+
+    @classmethod
+    def of(cls, error: LogDamaged) -> Problem:
+        """The problem that an error tells of."""
+        return cls(error.file, error.offset, error.what)
 
     def __str__(self) -> str:
         return f"{self.file}, offset {self.offset}: {self.what}"
@@ -123,10 +130,33 @@ def _leads_to_the_end(data: bytes, at: int) -> bool:
     return at == len(data)
 
 
-# -- segments
+# -- checkpoints and segments
 
 
-def read_sparse(file: File, segment: Segment) -> Iterator[Item]:
+def checkpoint_items(files: FileSystem, name: str) -> Iterator[Item]:
+    """What is in a checkpoint. Raises LogVersionUnknown and OSError."""
+    start = checkpoint.HEADER_SIZE
+    try:
+        checkpoint.read(files, name)
+    except LogDamaged as error:
+        yield DamagedRange(name, 0, start, error.what)
+    with closing(files.open(name)) as file:
+        data = file.read(start, files.list()[name])
+    count, ended = 0, False
+    for item in records_of(data, name, start, 0, search=True):
+        if isinstance(item, DamagedRange):
+            yield item
+        elif item.kind != kinds.END:
+            count, ended = count + 1, False
+            yield item
+        else:
+            ended = int.from_bytes(item.payload, "little") == count
+    if not ended:
+        end = start + len(data)
+        yield DamagedRange(name, end, end, UNFINISHED)
+
+
+def sparse_items(file: File, segment: Segment) -> Iterator[Item]:
     """The records of a sparse segment, as its index has them. Raises OSError."""
     assert segment.index is not None
     data = file.read(0, segment.size)
@@ -141,145 +171,117 @@ def read_sparse(file: File, segment: Segment) -> Iterator[Item]:
         yield DamagedRange(segment.name, offset, end, "the record is damaged")
 
 
-@dataclass(slots=True)
-class DenseRecords:
-    """The records of a dense segment, those in damaged frames included.
+def dense_items(frames: Frames) -> Iterator[Item]:
+    """The records of a dense segment, those in damaged frames included. Raises OSError.
 
-    After iterating, `end` is the position behind the last frame, and `torn` whether a write behind
-    it was never finished. Raises OSError.
+    Afterwards `frames.end` and `frames.torn` say how the segment ends.
     """
-
-    file: File
-    segment: Segment
-    size: int
-    """Bytes of the file."""
-    limit: int | None
-    """The position at which the next segment takes over; None for the last one."""
-    may_end_before: bool = False
-    """See `Frames`."""
-    end: int = field(init=False, default=0)
-    torn: bool = field(init=False, default=False)
-
-    def __iter__(self) -> Iterator[Item]:
-        self.end = self.segment.base
-        while self.limit is None or self.end < self.limit:
-            where = self.segment, self.end, self.size, self.limit
-            frames = Frames(self.file, *where, self.may_end_before)
-            try:
-                for first, data in frames:
-                    yield from self._records(data, first)
-            except LogDamaged as error:
-                self.end = yield from self._damaged(frames.end, error.what)
-                if not frames.end < self.end < self.segment.base + self.size - HEADER_SIZE:
-                    return
-                continue
-            self.end, self.torn = frames.end, frames.torn
+    segment = frames.segment
+    frames.end = frames.start
+    while frames.limit is None or frames.start < frames.limit:
+        try:
+            for first, data in frames:
+                yield from records_of(data, segment.name, segment.place(first), first, search=False)
+            return
+        except LogDamaged as error:
+            position = frames.end
+            after = yield from _damaged_frame(frames, position, error.what)
+        frames.start, frames.end, frames.torn = after, after, False
+        if after <= position or segment.place(after) >= frames.size:
             return
 
-    def _records(self, data: bytes, first: int) -> Iterator[Item]:
-        return records_of(data, self.segment.name, self.segment.place(first), first, search=False)
 
-    def _damaged(self, position: int, what: str) -> Generator[Item, None, int]:
-        """What is whole in a damaged frame, and the position behind it."""
-        name, offset = self.segment.name, self.segment.place(position)
-        header = frame.parse(self.file.read(offset, FRAME_HEADER))
-        is_whole = header is not None and header.position == position
-        if header is not None and is_whole and self.segment.place(header.end) <= self.size:
-            after, size = header.end, header.length
-        else:
-            after, size = self._find_after(position)
-        data = self.file.read(offset + FRAME_HEADER, size) if size > 0 else b""
-        items = list(self._records(data, position + FRAME_HEADER))
-        if is_whole and any(isinstance(item, DamagedRange) for item in items):
-            yield from items
-        elif items and isinstance(items[0], DamagedRange):
-            yield items[0]._replace(start=offset, what=what)
-            yield from items[1:]
-        else:
-            yield DamagedRange(
-                name, offset, min(offset + FRAME_HEADER, self.segment.place(after)), what
-            )
-            yield from items
-        return after
+def _damaged_frame(frames: Frames, position: int, what: str) -> Generator[Item, None, int]:
+    """Yields what is whole in the frame at a position, and returns the position behind it."""
+    file, segment = frames.file, frames.segment
+    offset = segment.place(position)
+    header = frame.parse(file.read(offset, FRAME_HEADER))
+    is_whole = header is not None and header.position == position
+    if header is not None and is_whole and segment.place(header.end) <= frames.size:
+        after, size = header.end, header.length
+    else:
+        after, size = _next_frame(frames, offset)
+    start = offset + FRAME_HEADER
+    data = file.read(start, size) if size > 0 else b""
+    items = list(records_of(data, segment.name, start, position + FRAME_HEADER, search=False))
+    if is_whole and any(isinstance(item, DamagedRange) for item in items):
+        yield from items
+    elif items and isinstance(items[0], DamagedRange):
+        yield items[0]._replace(start=offset, what=what)
+        yield from items[1:]
+    else:
+        yield DamagedRange(segment.name, offset, min(start, segment.place(after)), what)
+        yield from items
+    return after
 
-    def _find_after(self, position: int) -> tuple[int, int]:
-        """The position of the next frame, and how many bytes of records there may be up to it."""
-        offset = self.segment.place(position)
-        stop = self.size
-        if self.limit is not None:
-            stop = min(stop, self.segment.place(self.limit))
-        found = next(frames_behind(self.file, self.segment, offset + 1, stop), None)
-        if found is None and self.limit is None:
-            stop = offset + len(self.file.read(offset, stop - offset).rstrip(b"\0"))
-        elif found is not None:
-            stop = self.segment.place(found.position)
-        stop = max(stop, offset)
-        after = stop - HEADER_SIZE + self.segment.base
-        if self.limit is not None and found is None:
-            after = max(after, self.limit)
-        return after, stop - offset - FRAME_HEADER - FRAME_END
+
+def _next_frame(frames: Frames, offset: int) -> tuple[int, int]:
+    """The position of the frame behind a damaged one, and how many bytes of records may lie
+    between them.
+    """
+    file, segment, limit = frames.file, frames.segment, frames.limit
+    stop = frames.size if limit is None else min(frames.size, segment.place(limit))
+    found = next(frames_behind(file, segment, offset + 1, stop), None)
+    if found is not None:
+        stop = segment.place(found.position)
+    elif limit is None:
+        stop = offset + len(file.read(offset, stop - offset).rstrip(b"\0"))
+    stop = max(stop, offset)
+    after = stop - HEADER_SIZE + segment.base
+    if limit is not None and found is None:
+        after = max(after, limit)
+    return after, stop - offset - FRAME_HEADER - FRAME_END
 
 
 # -- a directory
 
 
-class Survey:
+class LogScanner:
     """The segments of a directory. `since` is the position of the checkpoint, 0 without one.
 
-    `identity` is what every file has to carry; None: whatever the first one does. Raises
-    LogVersionUnknown and OSError.
+    Raises LogVersionUnknown and OSError.
     """
 
-    def __init__(self, files: FileSystem, since: int = 0, identity: bytes | None = None) -> None:
-        self.files = files
-        self.since = since
+    def __init__(self, files: FileSystem, since: int = 0) -> None:
         self.problems: list[Problem] = []
-        self.found = Recovery(files, since, identity, self._add)
-        """Which files there are."""
-        self.segments = self.found.segments
-        self.torn: tuple[str, int] | None = None
-        """File and offset of a write that was never finished."""
-        self.end = since
-        """The position behind the log; known once `items` were read."""
+        self.recovery = Recovery(files, since, newest_identity(files), self._note)
+        """Which files there are; once `items` were read, also where and how the log ends."""
+        self.recovery.end = since
 
-    def _add(self, error: LogDamaged) -> None:
-        self.problems.append(Problem(error.file, error.offset, error.what))
-
-    # -- what is in them
+    def _note(self, error: LogDamaged) -> None:
+        self.problems.append(Problem.of(error))
 
     def items(self, start: int = 0) -> Iterator[Item]:
         """Everything in the segments that end behind a position."""
-        for segment in self.segments:
-            if segment.end < start and segment is not self.segments[-1]:
+        recovery = self.recovery
+        for segment in recovery.segments:
+            if segment.end < start and segment is not recovery.segments[-1]:
                 continue
-            with closing(self.files.open(segment.name)) as file:
+            with closing(recovery.files.open(segment.name)) as file:
                 if segment.index is not None:
-                    yield from read_sparse(file, segment)
-                    self.end = max(self.end, segment.end)
+                    yield from sparse_items(file, segment)
+                    recovery.end = max(recovery.end, segment.end)
                 else:
                     yield from self._dense(file, segment)
 
     def _dense(self, file: File, segment: Segment) -> Iterator[Item]:
-        last = segment is self.segments[-1]
-        size = self.found.sizes[segment.name]
-        may_end_before = self.found.may_end_before(segment)
-        dense = DenseRecords(file, segment, size, None if last else segment.end, may_end_before)
-        yield from dense
-        self.end = max(self.end, dense.end)
-        if not (last or may_end_before):
-            return
-        segment.end_at(dense.end)
-        if not last:
-            return
-        if dense.torn:
-            self.torn = segment.name, segment.size
-        if dense.end < self.since:
+        recovery = self.recovery
+        last, size = segment is recovery.segments[-1], recovery.sizes[segment.name]
+        limit = None if last else segment.end
+        frames = Frames(file, segment, segment.base, size, limit, recovery.may_end_before(segment))
+        yield from dense_items(frames)
+        recovery.end = max(recovery.end, frames.end)
+        if last or frames.may_end_before:
+            segment.end_at(frames.end)
+        if last and frames.torn:
+            recovery.torn = segment.name, segment.size
+        if last and frames.end < recovery.since:
             what = "the segment is shorter than it was"
             self.problems.append(Problem(segment.name, min(segment.size, size), what))
 
     def log(self) -> Log:
         """To read records by their positions; to be closed. Nothing may be written to it."""
-        return Log(self.files, self.found.identity or bytes(16), self.segments, self.end)
+        return self.recovery.log(bytes(16))
 
 
 def newest_identity(files: FileSystem) -> bytes | None:

@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-from array import array
-from bisect import bisect_left
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from dataclasses import astuple, dataclass, field
+from functools import partial
 
 from ..journal import checkpoint, facts, kinds
 from ..journal.clock import Times
 from ..journal.facts import Fact
-from ..journal.messages import PLACE
+from ..journal.messages import PLACE, places_of
 from ..journal.state import PlaceState, State
 from ..segments import FRAME_HEADER, SEGMENT_SIZE, Log, record
-from .entries import contents, places_of
+from .entries import stored_entries
 
 FRAME = 1 << 20
 """Bytes of records in one frame, about."""
@@ -45,17 +44,17 @@ def left_of(state: State, log: Log) -> dict[int, RemainingEntries]:
     found: dict[int, RemainingEntries] = {}
     for number, place in state.places.items():
         left = found[number] = RemainingEntries()
-        for content in contents(number, place, log):
-            if content.problem is not None:
+        for stored in stored_entries(number, place, log):
+            if stored.problem is not None:
                 left.lost += 1
-            elif content.is_row:
-                left.rows.append(content.seq)
+            elif stored.is_row:
+                left.rows.append(stored.seq)
             else:
-                left.size += content.size
-                entry = content.seq, content.position, content.share
+                left.size += stored.size
+                entry = stored.seq, stored.position, stored.share
                 # Without a priority is as with the lowest one, in every kind of queue.
-                left.entries.setdefault(max(content.level, 0), []).append(entry)
-            place.expiring |= content.time > 0
+                left.entries.setdefault(max(stored.level, 0), []).append(entry)
+            place.expiring |= stored.time > 0
         for entries in left.entries.values():
             entries.sort()
             # Known already, unless the record that says so is lost.
@@ -74,7 +73,7 @@ def _missing(place: PlaceState, left: RemainingEntries) -> int:
     return 0
 
 
-def _positions(state: State, left: dict[int, RemainingEntries]) -> array[int]:
+def _positions(state: State, left: dict[int, RemainingEntries]) -> list[int]:
     """Where the messages are that somebody needs, in ascending order."""
     found: set[int] = set()
     for number, each in left.items():
@@ -82,23 +81,10 @@ def _positions(state: State, left: dict[int, RemainingEntries]) -> array[int]:
             found.update(position for _, position, _ in entries)
         rows = state.places[number].rows
         found.update(rows[seq].position for seq in each.rows)
-    return array("Q", sorted(found))
+    return sorted(found)
 
 
 # -- writing
-
-
-@dataclass(slots=True)
-class Moved:
-    """Where records are in the new log."""
-
-    old: array[int]
-    """In ascending order."""
-    new: array[int] = field(default_factory=lambda: array("Q"))
-
-    def __call__(self, position: int) -> int:
-        """The new position of a record."""
-        return self.new[bisect_left(self.old, position)]
 
 
 def rebuild(
@@ -108,14 +94,14 @@ def rebuild(
 
     First segments, then a checkpoint, which makes the log whole. Raises LogDamaged and OSError.
     """
-    moved = Moved(_positions(state, left))
     offsets = {
         number: _new_offsets(state.places[number], each)
         for number, each in left.items()
         if each.moved
     }
     with closing(Log(old.files, identity, [], start, SEGMENT_SIZE)) as new:
-        _copy_messages(old, new, moved, RewrittenPlaces(offsets, Times.restored(state.times)))
+        adjust = partial(_adjusted, offsets, Times.restored(state.times))
+        moved = _copy_messages(old, new, _positions(state, left), adjust)
         new.roll()
     checkpoint.write(old.files, new.end, identity, _facts(state, left, offsets, moved))
 
@@ -127,41 +113,40 @@ def _new_offsets(place: PlaceState, left: RemainingEntries) -> dict[int, int]:
     return {entry[0]: first + number for number, entry in enumerate(entries[: left.moved])}
 
 
-@dataclass(slots=True)
-class RewrittenPlaces:
-    """What messages say of their places, where that is another thing in the new log."""
-
-    offsets: dict[int, dict[int, int]]
-    """The new offsets of streams, by place and old offset."""
-    times: Times
-    """The time of the old log: what followed from positions is written out."""
-
-    def again(self, payload: bytes, position: int) -> bytes:
-        """A message as it has to be written."""
-        if not self.offsets and not self.times.steps:
-            return payload
-        changed = bytearray(payload)
-        for at, number, seq, time in places_of(payload):
-            new_seq = self.offsets.get(number, {}).get(seq, seq)
-            new_time = self.times.read(position, time) if time else 0
-            PLACE.pack_into(changed, at, number, new_seq, new_time)
-        return bytes(changed)
+def _adjusted(
+    offsets: dict[int, dict[int, int]], times: Times, payload: bytes, position: int
+) -> bytes:
+    """A message for the new log: with the new `offsets` of streams, by place and old offset, and
+    with the times that followed from its position in the old one.
+    """
+    if not offsets and not times.steps:
+        return payload
+    changed = bytearray(payload)
+    for at, number, seq, time in places_of(payload):
+        new_seq = offsets.get(number, {}).get(seq, seq)
+        new_time = times.read(position, time) if time else 0
+        PLACE.pack_into(changed, at, number, new_seq, new_time)
+    return bytes(changed)
 
 
-def _copy_messages(old: Log, new: Log, moved: Moved, written: RewrittenPlaces) -> None:
+def _copy_messages(
+    old: Log, new: Log, positions: list[int], adjust: Callable[[bytes, int], bytes]
+) -> dict[int, int]:
+    """Returns the new position of each record, by its old one."""
+    moved: dict[int, int] = {}
     parts: list[bytes] = []
     size = 0
-    for first in range(0, len(moved.old), TOGETHER):
-        some = moved.old[first : first + TOGETHER]
+    for first in range(0, len(positions), TOGETHER):
+        some = positions[first : first + TOGETHER]
         for position, (kind, payload) in zip(some, old.read(some), strict=True):
-            encoded = record.encode(kind, written.again(payload, position))
-            moved.new.append(new.end + FRAME_HEADER + size)
-            parts.append(encoded)
-            size += len(encoded)
-        if size >= FRAME or first + TOGETHER >= len(moved.old):
+            moved[position] = new.end + FRAME_HEADER + size
+            parts.append(record.encode(kind, adjust(payload, position)))
+            size += len(parts[-1])
+        if size >= FRAME or first + TOGETHER >= len(positions):
             new.append(parts)
             new.sync()  # what is not synced is held in memory
             parts, size = [], 0
+    return moved
 
 
 # -- the checkpoint
@@ -171,7 +156,7 @@ def _facts(
     state: State,
     left: dict[int, RemainingEntries],
     offsets: dict[int, dict[int, int]],
-    moved: Moved,
+    moved: dict[int, int],
 ) -> Iterator[Fact]:
     """A state as `capture` gives the broker that it would fill."""
     yield facts.fact(kinds.NEXT_PLACE, state.next_place)
@@ -199,13 +184,17 @@ def _facts(
 
 
 def _place(
-    number: int, place: PlaceState, left: RemainingEntries, offsets: dict[int, int], moved: Moved
+    number: int,
+    place: PlaceState,
+    left: RemainingEntries,
+    offsets: dict[int, int],
+    moved: dict[int, int],
 ) -> Iterator[Fact]:
     rows: list[list[object]] = []
     for seq in left.rows:
         row = place.rows[seq]
         counts = row.share, row.deliveries, row.acquired, row.due, row.to_the_tail
-        rows.append([0, seq, moved(row.position), *counts])
+        rows.append([0, seq, moved[row.position], *counts])
     first, count = place.first, sum(map(len, left.entries.values()))
     if place.is_stream and (count or left.lost):
         first = place.last_seq - count + 1
@@ -216,7 +205,7 @@ def _place(
         there.update(seq for seq, _, _ in entries)
         for start in range(0, len(entries), AT_ONCE):
             some = [
-                (offsets.get(seq, seq), moved(position), share)
+                (offsets.get(seq, seq), moved[position], share)
                 for seq, position, share in entries[start : start + AT_ONCE]
             ]
             yield facts.loose(number, priority, some)

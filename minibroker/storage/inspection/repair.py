@@ -20,14 +20,15 @@ from dataclasses import dataclass, field
 
 from ...errors import LogError
 from ..journal import checkpoint
+from ..journal.state import State
 from ..segments import TEMPORARY, FileSystem
 from ..segments.segment import is_segment, position_of
 from .check import check
 from .directory import DiskArchive
 from .entries import name_of_place, reindex
-from .reading import DamagedRange, Problem
+from .reading import Problem, Record, checkpoint_items
 from .rebuild import RemainingEntries, left_of, rebuild
-from .salvage import Salvage, checkpoint_items, mend, salvage
+from .salvage import SalvagedLog, mend, salvage
 
 STEP = 4096
 """The new log begins at a multiple of it."""
@@ -68,12 +69,12 @@ def repair(
     found = salvage(files, _choose(files))
     done.lost += _what_is_lost(found)
     done.lost += mend(found.state)
-    with closing(found.survey.log()) as old:
-        for segment in found.survey.found.unindexed:
+    with closing(found.scanner.log()) as old:
+        for segment in found.scanner.recovery.unindexed:
             reindex(files, segment, found.state)
         left = left_of(found.state, old)
         _add_suspects(found, left)
-        _tell(found, left, done)
+        _count_messages(found.state, left, done)
         if dry_run:
             return done
         there = set(files.list())
@@ -118,24 +119,19 @@ def _choose(files: FileSystem) -> str | None:
     """
     names = checkpoint.find(files)
     for name in names:
-        if _is_whole(files, name) and not (
-            name != names[0] and salvage(files, name).survey.found.has_gap
-        ):
+        is_whole = all(isinstance(item, Record) for item in checkpoint_items(files, name))
+        if is_whole and (name == names[0] or not salvage(files, name).scanner.recovery.has_gap):
             return name
     for name in names:
-        if not all(isinstance(item, DamagedRange) for item in checkpoint_items(files, name)):
+        if any(isinstance(item, Record) for item in checkpoint_items(files, name)):
             return name
     return None
-
-
-def _is_whole(files: FileSystem, name: str) -> bool:
-    return not any(isinstance(item, DamagedRange) for item in checkpoint_items(files, name))
 
 
 # -- what to say
 
 
-def _what_is_lost(found: Salvage) -> list[str]:
+def _what_is_lost(found: SalvagedLog) -> list[str]:
     lost: list[str] = []
     if found.checkpoint is None and found.unknown:
         lost.append(
@@ -143,22 +139,22 @@ def _what_is_lost(found: Salvage) -> list[str]:
             "cannot be restored"
         )
     if found.unknown and found.problems:
-        count = sum(found.unknown.values())
+        count = found.unknown.total()
         lost.append(
             f"{count} messages of {len(found.unknown)} places that are not known: their queues "
             "were deleted, or their declarations are lost"
         )
-    if found.checkpoint_problems:
+    if found.checkpoint_damaged:
         lost.append("what damaged records of the checkpoint said, but for what was found again")
     lost += found.found_again
-    if found.silent or found.survey.found.has_gap:
+    if found.damaged_after_checkpoint or found.scanner.recovery.has_gap:
         lost.append(
             "whatever else damaged records said, such as acks: messages may be delivered again"
         )
     return lost
 
 
-def _add_suspects(found: Salvage, left: dict[int, RemainingEntries]) -> None:
+def _add_suspects(found: SalvagedLog, left: dict[int, RemainingEntries]) -> None:
     """Count the messages of which only a damaged record tells."""
     for number, seq in set(found.suspects):
         place = found.state.places.get(number)
@@ -167,22 +163,16 @@ def _add_suspects(found: Salvage, left: dict[int, RemainingEntries]) -> None:
         left[number].lost += 1
 
 
-def _tell(found: Salvage, left: dict[int, RemainingEntries], done: Repair) -> None:
+def _count_messages(state: State, left: dict[int, RemainingEntries], done: Repair) -> None:
     for number, each in left.items():
-        name = name_of_place(found.state, number)
+        name = name_of_place(state, number)
         if each.lost:
             done.lost.append(f"{name}: {_messages(each.lost)} lost")
         if each.moved:
             done.lost.append(f"{name}: the {each.moved} oldest offsets move up to close the gap")
-    done.kept = [
-        f"{name_of_place(found.state, number)}: {_messages(_count(each))}"
-        for number, each in left.items()
-    ]
+        count = len(each.rows) + sum(map(len, each.entries.values()))
+        done.kept.append(f"{name}: {_messages(count)}")
 
 
 def _messages(count: int) -> str:
     return f"{count} message{'s' if count != 1 else ''}"
-
-
-def _count(left: RemainingEntries) -> int:
-    return len(left.rows) + sum(map(len, left.entries.values()))

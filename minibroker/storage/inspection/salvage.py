@@ -5,20 +5,27 @@ As `open_storage`, which stops at the first thing that is off; this one goes on.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
-from contextlib import closing, suppress
+from contextlib import suppress
 from dataclasses import dataclass, field
 
-from ...errors import LogDamaged
 from ...model.vhost import PREDECLARED
-from ..journal import checkpoint, kinds
+from ..journal import kinds
 from ..journal.facts import NUMBER, values_of
-from ..journal.messages import NONSENSE
+from ..journal.messages import NONSENSE, places_of
 from ..journal.state import BindingKey, PlaceState, State, apply, replay
 from ..segments import FileSystem, record
 from ..segments.segment import HEADER_SIZE, position_of
-from .entries import entries_of, name_of_place, places_of
-from .reading import DamagedRange, Item, Problem, Record, Survey, newest_identity, records_of
+from .entries import entries_of, name_of_place
+from .reading import (
+    UNFINISHED,
+    DamagedRange,
+    LogScanner,
+    Problem,
+    Record,
+    checkpoint_items,
+)
 
 DECLARED = "vhosts", "limits", "parameters", "users", "passwords", "permissions", "policies"
 """What a state has of records that stand for themselves."""
@@ -39,17 +46,11 @@ class LogBeforeCheckpoint:
     holes: list[DamagedRange] = field(default_factory=list)
     """What is damaged in the checkpoint."""
 
-    def expect(self, places: dict[int, PlaceState]) -> None:
-        """There are these places: a segment that was rewritten does not tell of them any more."""
-        for number, place in places.items():
-            self.state.add_place(number, _empty(place))
-
-    def complete(self, state: State, is_open: bool) -> list[str]:
-        """Put into the state of the checkpoint what it lacks, and say what that was.
-
-        `is_open`: nobody knows how much is missing, because the checkpoint does not end.
-        """
+    def complete(self, state: State) -> list[str]:
+        """Put into the state of the checkpoint what it lacks, and say what that was."""
         found: list[str] = []
+        # Of a checkpoint that does not end nobody knows how much is missing.
+        is_open = any(hole.what == UNFINISHED for hole in self.holes)
         if is_open:
             self._declarations(state)
         for number, records in self.unplaced.items():
@@ -122,7 +123,7 @@ def number_of(kind: int, payload: bytes) -> int:
 
 
 def _empty(place: PlaceState) -> PlaceState:
-    return type(place)(place.by_priority, place.is_stream)
+    return PlaceState(place.by_priority, place.is_stream)
 
 
 def _add_missing(place: PlaceState, older: PlaceState) -> int:
@@ -166,58 +167,61 @@ def forget_doubles(place: PlaceState) -> None:
         place.settled.update(seq for seq, position, _ in level.rows() if position in back)
 
 
-UNFINISHED = "the checkpoint does not end where it should"
-
-
 @dataclass(slots=True)
-class Salvage:
-    """What was read, and what could not be."""
+class SalvagedLog:
+    """What could be read of a log, and what could not."""
 
-    survey: Survey
+    scanner: LogScanner
     checkpoint: str | None
     """The file that it began with."""
     state: State = field(default_factory=State)
     problems: list[Problem] = field(default_factory=list)
-    checkpoint_problems: int = 0
-    """How many of them are in the checkpoint."""
+    checkpoint_damaged: bool = False
     records: int = 0
     """Records that were read, all of them."""
-    silent: bool = False
+    damaged_after_checkpoint: bool = False
     """Whether something is damaged that only the log tells, and no checkpoint."""
     suspects: list[tuple[int, int]] = field(default_factory=list)
     """Place and number of messages whose records are damaged, as far as that can be told."""
-    unknown: dict[int, int] = field(default_factory=dict)
+    unknown: Counter[int] = field(default_factory=Counter)
     """Messages of places that there are not, by the number of the place."""
     found_again: list[str] = field(default_factory=list)
     """What a damaged checkpoint did not tell, in words."""
-    older: LogBeforeCheckpoint | None = None
-    """What the log before a damaged checkpoint tells."""
 
 
-def salvage(files: FileSystem, name: str | None) -> Salvage:
+def salvage(files: FileSystem, name: str | None) -> SalvagedLog:
     """Read a directory, beginning with that checkpoint; None: from the beginning of the log.
 
     Raises LogVersionUnknown and OSError.
     """
     since = 0 if name is None else position_of(name)
-    survey = Survey(files, since, newest_identity(files))
-    found = Salvage(survey, name)
-    if name is not None:
-        _read_checkpoint(found, files, name)
-    is_mended = found.older is not None
-    for item in survey.items():
-        if found.older is not None and isinstance(item, Record) and item.position >= since:
-            _complete(found)
-        _take(found, item, since)
-    if found.older is not None:
-        _complete(found)
-    for place in found.state.places.values() if is_mended else ():
-        forget_doubles(place)
-    found.problems += survey.problems
+    found = SalvagedLog(LogScanner(files, since), name)
+    older = None if name is None else _read_checkpoint(found, files, name)
+    found.checkpoint_damaged = older is not None
+    for item in found.scanner.items():
+        if isinstance(item, DamagedRange):
+            _note_damage(found, item, since)
+            continue
+        found.records += 1
+        if item.position >= since:
+            if older is not None:
+                found.found_again, older = older.complete(found.state), None
+            _replay(found, found.state, item)
+        elif older is not None:  # otherwise the checkpoint knows what became of it
+            _replay(found, older.state, item)
+    if older is not None:
+        found.found_again = older.complete(found.state)
+    if found.checkpoint_damaged:
+        for place in found.state.places.values():
+            forget_doubles(place)
+    found.problems += found.scanner.problems
     return found
 
 
-def _read_checkpoint(found: Salvage, files: FileSystem, name: str) -> None:
+def _read_checkpoint(
+    found: SalvagedLog, files: FileSystem, name: str
+) -> LogBeforeCheckpoint | None:
+    """Apply what is whole in a checkpoint. Returns where to look for the rest, if any."""
     older = LogBeforeCheckpoint()
     found.state.vhosts.clear()  # it names them all
     for item in checkpoint_items(files, name):
@@ -235,74 +239,34 @@ def _read_checkpoint(found: Salvage, files: FileSystem, name: str) -> None:
     for number, items in older.unplaced.items():
         what = f"the declaration of place {number} is missing"
         found.problems.append(Problem(name, items[0].offset, what))
-    found.checkpoint_problems = len(found.problems)
-    if found.problems:
-        older.expect(found.state.places)
-        found.older = older
+    if not found.problems:
+        return None
+    # A segment that was rewritten does not declare these places any more.
+    for number, place in found.state.places.items():
+        older.state.add_place(number, _empty(place))
+    return older
 
 
-def _complete(found: Salvage) -> None:
-    older, found.older = found.older, None
-    assert older is not None
-    is_open = any(hole.what == UNFINISHED for hole in older.holes)
-    found.found_again = older.complete(found.state, is_open)
+def _note_damage(found: SalvagedLog, hole: DamagedRange, since: int) -> None:
+    found.problems.append(hole.problem)
+    if position_of(hole.file) + hole.start - HEADER_SIZE >= since:
+        found.damaged_after_checkpoint = True
+        if hole.kind == kinds.MESSAGE:
+            found.suspects += entries_of(hole.payload)
 
 
-def _nonsense(item: Record, error: Exception) -> Problem:
-    return Problem(item.file, item.offset, f"the record makes no sense: {error}")
-
-
-def checkpoint_items(files: FileSystem, name: str) -> Iterator[Item]:
-    """What is in a checkpoint. Raises LogVersionUnknown and OSError."""
-    start = checkpoint.HEADER_SIZE
+def _replay(found: SalvagedLog, state: State, item: Record) -> None:
     try:
-        checkpoint.read(files, name)
-    except LogDamaged as error:
-        yield DamagedRange(name, 0, start, error.what)
-    with closing(files.open(name)) as file:
-        data = file.read(start, files.list()[name])
-    count, ended = 0, False
-    for item in records_of(data, name, start, 0, search=True):
-        if isinstance(item, DamagedRange):
-            yield item
-        elif item.kind != kinds.END:
-            count, ended = count + 1, False
-            yield item
-        else:
-            ended = int.from_bytes(item.payload, "little") == count
-    if not ended:
-        end = start + len(data)
-        yield DamagedRange(name, end, end, UNFINISHED)
-
-
-def _take(found: Salvage, item: Item, since: int) -> None:
-    if isinstance(item, DamagedRange):
-        found.problems.append(item.problem)
-        if position_of(item.file) + item.start - HEADER_SIZE >= since:
-            found.silent = True
-            if item.kind == kinds.MESSAGE:
-                found.suspects += entries_of(item.payload)
-        return
-    found.records += 1
-    state = found.state
-    if item.position < since:
-        if found.older is None:
-            return  # the checkpoint knows what became of it
-        state = found.older.state
-    try:
-        if state is found.state:
-            _look_for_unknown(found, item)
+        if state is found.state and item.kind == kinds.MESSAGE:
+            numbers = [number for _, number, _, _ in places_of(item.payload)]
+            found.unknown.update(number for number in numbers if number not in state.places)
         replay(state, item.position, record.encode(item.kind, item.payload))
     except NONSENSE as error:
         found.problems.append(_nonsense(item, error))
 
 
-def _look_for_unknown(found: Salvage, item: Record) -> None:
-    if item.kind != kinds.MESSAGE:
-        return
-    for _, number, _, _ in places_of(item.payload):
-        if number not in found.state.places:
-            found.unknown[number] = found.unknown.get(number, 0) + 1
+def _nonsense(item: Record, error: Exception) -> Problem:
+    return Problem(item.file, item.offset, f"the record makes no sense: {error}")
 
 
 # -- what does not fit together, because a record that said so is lost: a broker cannot be filled so

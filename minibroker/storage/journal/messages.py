@@ -251,6 +251,20 @@ def find_place(payload: bytes, at: int, places: int, place: int) -> tuple[int, i
     raise ValueError(f"the record has no place {place}")
 
 
+def places_of(payload: bytes) -> list[tuple[int, int, int, int]]:
+    """Of the places of a message: where in the record it stands, number, seq and time.
+
+    Raises struct.error for what is no message.
+    """
+    flags, _, exchange, key, places, header = FIXED.unpack_from(payload)
+    at = FIXED.size + exchange + key + header
+    if flags & MARKED:
+        at += MARKS.size + int(MARKS.unpack_from(payload, at)[0])
+    offsets = range(at, at + places * PLACE.size, PLACE.size)
+    unpacked = ((offset, PLACE.unpack_from(payload, offset)) for offset in offsets)
+    return [(offset, number, seq, time) for offset, (number, seq, time) in unpacked]
+
+
 def decode(
     payload: bytes,
     position: int,

@@ -6,34 +6,34 @@ from array import array
 
 from faulty import FaultyFiles
 from minibroker.storage.inspection.entries import (
-    contents,
     name_of_place,
-    places_of,
     positions_by_entry,
+    stored_entries,
 )
-from minibroker.storage.inspection.salvage import Salvage, salvage
+from minibroker.storage.inspection.salvage import SalvagedLog, salvage
 from minibroker.storage.journal import kinds
+from minibroker.storage.journal.messages import places_of
 
 from .logs import checkpoint_of, damaged, sparse_of
 
 Contents = dict[str, bytes]
 
 
-def salvaged(files: Contents) -> Salvage:
+def salvaged(files: Contents) -> SalvagedLog:
     """The state of a log."""
     return salvage(FaultyFiles(files), checkpoint_of(files))
 
 
-def number_of(found: Salvage, name: str) -> int:
+def number_of(found: SalvagedLog, name: str) -> int:
     """The place of a queue."""
     return next(number for number, queue in found.state.queues.items() if queue.name == name)
 
 
 def test_every_entry_of_a_whole_log_is_found_in_its_place(whole: Contents) -> None:
     found = salvaged(whole)
-    log = found.survey.log()
+    log = found.scanner.log()
     for number, place in found.state.places.items():
-        entries = list(contents(number, place, log))
+        entries = list(stored_entries(number, place, log))
         assert [entry.problem for entry in entries] == [None] * len(entries)
         assert not any(entry.seq in place.settled for entry in entries)
         assert all(entry.share > entry.size > 0 for entry in entries)
@@ -44,8 +44,8 @@ def test_an_entry_whose_record_is_damaged_is_named_and_the_others_are_not(whole:
     before = salvaged(whole)
     number = number_of(before, "jobs")
     found = salvaged(damaged(whole, sparse_of(whole), len(whole[sparse_of(whole)]) // 2))
-    log = found.survey.log()
-    problems = [each.problem for each in contents(number, found.state.places[number], log)]
+    log = found.scanner.log()
+    problems = [each.problem for each in stored_entries(number, found.state.places[number], log)]
     log.close()
     (problem,) = (each for each in problems if each is not None)
     assert (problem.file, problem.what) == (sparse_of(whole), "the record is damaged")
@@ -56,12 +56,12 @@ def test_an_entry_of_another_place_or_number_is_a_problem(whole: Contents) -> No
     found = salvaged(whole)
     number = number_of(found, "jobs")
     place = found.state.places[number]
-    log = found.survey.log()
-    assert all(each.problem for each in contents(99, place, log))
+    log = found.scanner.log()
+    assert all(each.problem for each in stored_entries(99, place, log))
     for level in place.levels.values():
         level.pages.clear()
         level.seqs = array("Q", [seq + 1000 for seq in level.seqs])
-    whats = {each.problem.what for each in contents(number, place, log) if each.problem}
+    whats = {each.problem.what for each in stored_entries(number, place, log) if each.problem}
     log.close()
     assert any(what.startswith("the message is number ") for what in whats)
 
@@ -81,7 +81,7 @@ def test_places_are_named_by_their_queues_and_exchanges(whole: Contents) -> None
 
 def test_where_entries_have_their_messages_is_known_by_place_and_number(whole: Contents) -> None:
     found = salvaged(whole)
-    log = found.survey.log()
+    log = found.scanner.log()
     positions = positions_by_entry(found.state, 0, log.end)
     assert positions
     for (number, seq), position in positions.items():

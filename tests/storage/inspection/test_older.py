@@ -6,7 +6,7 @@ from array import array
 
 import pytest
 
-from minibroker.storage.inspection.reading import DamagedRange, Record
+from minibroker.storage.inspection.reading import UNFINISHED, DamagedRange, Record
 from minibroker.storage.inspection.salvage import LogBeforeCheckpoint, number_of
 from minibroker.storage.journal import facts, kinds
 from minibroker.storage.journal.state import Level, PlaceState, QueueState, State
@@ -40,7 +40,7 @@ def test_entries_that_the_checkpoint_lacks_are_added_in_order_and_said() -> None
     )
     older.state.places[1].settled = {1}
     older.holes = [hole(kinds.LOOSE, facts.loose(1, 0, [(3, 300, 3)])[1])]
-    assert older.complete(now, is_open=False) == [
+    assert older.complete(now) == [
         "queue 'jobs' in vhost '/': 2 messages that the checkpoint did not tell of found again in "
         "the log before; some of them may have been acked"
     ]
@@ -55,7 +55,7 @@ def test_places_that_are_whole_get_nothing_back() -> None:
         LogBeforeCheckpoint(state("one", "two", seqs=(1, 2))),
     )
     older.holes = [hole(kinds.LOOSE, facts.loose(2, 0, [(2, 200, 2)])[1])]
-    older.complete(now, is_open=False)
+    older.complete(now)
     assert now.places[1].levels[0].seqs.tolist() == [2]
     assert now.places[2].levels[0].seqs.tolist() == [1, 2]
 
@@ -64,7 +64,7 @@ def test_places_that_are_whole_get_nothing_back() -> None:
 def test_a_damaged_declaration_gives_no_messages_back(kind: int) -> None:
     now, older = state("jobs", seqs=(2,)), LogBeforeCheckpoint(state("jobs", seqs=(1, 2)))
     older.holes = [hole(kind)]
-    assert older.complete(now, is_open=False) == []
+    assert older.complete(now) == []
 
 
 def test_a_declaration_that_is_missing_is_taken_from_the_log() -> None:
@@ -72,9 +72,7 @@ def test_a_declaration_that_is_missing_is_taken_from_the_log() -> None:
     told = facts.loose(1, 0, [(2, 200, 2)])
     older.unplaced = {1: [Record("1.checkpoint", 9, 0, *told)]}
     older.holes = [hole(kinds.QUEUE_ADDED)]
-    assert older.complete(now, is_open=False) == [
-        "queue 'jobs' in vhost '/': found again in the log before"
-    ]
+    assert older.complete(now) == ["queue 'jobs' in vhost '/': found again in the log before"]
     assert now.places[1].levels[0].seqs.tolist() == [2]
 
 
@@ -84,7 +82,8 @@ def test_a_checkpoint_that_does_not_end_is_completed_with_all_that_is_known() ->
     older.state.vhosts["other"] = None
     older.state.parameters["/", "shovel", "s"] = ["/", "shovel", "s", {}]
     older.state.bind(("/", "amq.fanout", True, "more", "", b""))
-    older.complete(now, is_open=True)
+    older.holes = [DamagedRange("1.checkpoint", 60, 60, UNFINISHED)]
+    older.complete(now)
     assert [each.name for each in now.queues.values()] == ["jobs", "more"]
     assert now.places[2].levels[0].seqs.tolist() == [1]
     assert (list(now.users), list(now.vhosts), len(now.bindings)) == (["me"], ["/", "other"], 1)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from faulty import FaultyFiles
-from minibroker.storage.inspection.reading import DamagedRange, DenseRecords, Record, records_of
+from minibroker.storage.inspection.reading import DamagedRange, Record, dense_items, records_of
 from minibroker.storage.journal.kinds import MESSAGE, USER_ADDED
 from minibroker.storage.segments import Segment, frame, record
 from minibroker.storage.segments.segment import HEADER_SIZE, segment_name
@@ -84,11 +84,11 @@ class Frames:
             position = len(self.data) - HEADER_SIZE
             self.data += frame.encode(position, position if number else 0, each)
 
-    def read(self, data: bytes, limit: int | None = None) -> tuple[str, DenseRecords]:
+    def read(self, data: bytes, limit: int | None = None) -> tuple[str, frame.Frames]:
         """What is in the segment with these bytes."""
         files = FaultyFiles({segment_name(0): data})
-        dense = DenseRecords(files.open(segment_name(0)), self.segment, len(data), limit)
-        return letters(list(dense)), dense
+        dense = frame.Frames(files.open(segment_name(0)), self.segment, 0, len(data), limit)
+        return letters(list(dense_items(dense))), dense
 
 
 def test_each_damaged_byte_of_a_frame_costs_one_record_at_the_most() -> None:

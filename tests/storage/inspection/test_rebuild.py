@@ -5,7 +5,7 @@ from __future__ import annotations
 from faulty import FaultyFiles
 from minibroker import Broker, ManualClock
 from minibroker.storage.inspection.rebuild import RemainingEntries, left_of, rebuild
-from minibroker.storage.inspection.salvage import Salvage, salvage
+from minibroker.storage.inspection.salvage import SalvagedLog, salvage
 from minibroker.storage.journal import open_storage
 from minibroker.storage.journal.clock import Step
 
@@ -18,11 +18,11 @@ Contents = dict[str, bytes]
 
 def rebuilt(
     contents: Contents,
-) -> tuple[Salvage, dict[int, RemainingEntries], list[str], FaultyFiles]:
+) -> tuple[SalvagedLog, dict[int, RemainingEntries], list[str], FaultyFiles]:
     """A log, rebuilt beside itself."""
     files = FaultyFiles(contents)
     found = salvage(files, checkpoint_of(contents))
-    log = found.survey.log()
+    log = found.scanner.log()
     left = left_of(found.state, log)
     rebuild(found.state, left, log, START, IDENTITY)
     log.close()
@@ -63,7 +63,7 @@ def test_only_messages_that_somebody_needs_are_copied(running: Contents) -> None
 def test_a_log_without_messages_needs_no_segment() -> None:
     files = FaultyFiles()
     found = salvage(files, None)
-    log = found.survey.log()
+    log = found.scanner.log()
     rebuild(found.state, {}, log, 4096, IDENTITY)
     log.close()
     assert list(files.contents()) == ["00000000000000004096.checkpoint"]

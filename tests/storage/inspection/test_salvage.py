@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from faulty import FaultyFiles
-from minibroker.storage.inspection.reading import DamagedRange
-from minibroker.storage.inspection.salvage import checkpoint_items, salvage
+from minibroker.storage.inspection.reading import DamagedRange, checkpoint_items
+from minibroker.storage.inspection.salvage import salvage
 from minibroker.storage.journal import open_storage
 from minibroker.storage.segments.segment import position_of
 
@@ -53,7 +53,7 @@ def test_a_damaged_message_is_suspected_of_having_been_in_its_queue(running: Con
     found = salvage(FaultyFiles(damaged(running, name, place + 10)), checkpoint_of(running))
     (new,) = (number for number, queue in found.state.queues.items() if queue.name == "new")
     assert found.suspects == [(new, 40)]
-    assert found.silent
+    assert found.damaged_after_checkpoint
 
 
 def test_messages_of_queues_that_are_not_known_are_counted(whole: Contents) -> None:
