@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from minibroker.model.channel import Channel
     from minibroker.storage.commit.committer import Committer
     from minibroker.storage.commit.upkeep import Upkeep
+    from minibroker.storage.commit.writer import LogWriter
 
 __all__ = ["PERSISTENT", "Restarts", "persistent"]
 
@@ -53,6 +54,11 @@ class Restarts:
         return self.broker._durability.committer
 
     @property
+    def writer(self) -> LogWriter:
+        """Who writes the batches."""
+        return self.committer.writer
+
+    @property
     def upkeep(self) -> Upkeep:
         """Who makes checkpoints and rewrites."""
         assert self.broker._durability is not None
@@ -89,18 +95,18 @@ class Restarts:
 
     def checkpoint(self) -> None:
         """Commit, and write a checkpoint."""
-        with self.committer.exclusively():
+        with self.writer.exclusively():
             self.upkeep.make_checkpoint()
 
     def tidy(self) -> None:
         """Delete and rewrite all that can be, without a look at the clock or a checkpoint."""
         upkeep = self.upkeep
-        with self.committer.exclusively():
-            self.committer.write(sync=True)
+        with self.writer.exclusively():
+            self.writer.write(sync=True)
             for _ in range(1000):
                 upkeep._next_step = 0
                 upkeep.tidy()
-                if not upkeep._rewriting and not worth_rewriting(upkeep.log, upkeep.checkpoint):
+                if not upkeep._rewrite and not worth_rewriting(upkeep.log, upkeep.checkpoint):
                     return
         raise AssertionError("tidying does not end")
 

@@ -198,7 +198,7 @@ class Teller:
         """What the worker does besides commits."""
         durability = self.broker._durability
         assert durability is not None
-        with durability.committer.exclusively():
+        with durability.committer.writer.exclusively():
             if checkpoint:
                 durability.committer.upkeep.make_checkpoint()
             durability.committer.upkeep._next_step = 0.0

@@ -44,7 +44,7 @@ def small_log(closed: bool) -> tuple[FaultyFiles, dict[str, list[int] | None]]:
                 channel.ack(got.entry.tag)
             durability = broker._durability
             assert durability is not None
-            with durability.committer.exclusively():
+            with durability.committer.writer.exclusively():
                 durability.committer.upkeep.make_checkpoint()
     channel.publish("", "plain", b"25 " + b"x" * 175, PERSISTENT)
     broker.sync()

@@ -20,7 +20,8 @@ from typing import TYPE_CHECKING, Any
 from unittest.mock import patch
 
 from minibroker.common import turns
-from minibroker.storage.commit import committer, durability
+from minibroker.storage.commit import durability
+from minibroker.storage.commit.committer import Committer
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -170,8 +171,7 @@ class Turns:
             for name, module in list(sys.modules.items())
             if name.startswith("minibroker.") and getattr(module, "threading", None) is threading
         ]
-        timed = (durability, "Committer"), (committer, "Upkeep"), (committer, "Worker")
-        classes = {(module, name): getattr(module, name) for module, name in timed}
+        timed = patch.object(durability, "Committer", partial(Committer, now=self.seconds))
         secret = Random(self.random.random())
         names = patch.object(secrets, "token_urlsafe", lambda size: secret.randbytes(size).hex())
         numbers = patch.object(secrets, "token_bytes", secret.randbytes)
@@ -179,19 +179,15 @@ class Turns:
         clock = patch.multiple(turns, monotonic=self.work, time=sleeping)
         for module in users:
             module.threading = self
-        for (module, name), each in classes.items():
-            setattr(module, name, partial(each, now=self.seconds))
         gc.collect(0)
         gc.disable()
         try:
-            with names, numbers, clock:
+            with timed, names, numbers, clock:
                 yield
         finally:
             gc.enable()
             for module in users:
                 module.threading = threading
-            for (module, name), each in classes.items():
-                setattr(module, name, each)
 
 
 class Thread:

@@ -1,12 +1,13 @@
 """A broker's log in use: when and by whom it is written, and kept small.
 
-`committer` writes batches, `worker` is the thread that does it in time, `upkeep` makes checkpoints
-and gives space back, `policy` has the options, and `durability` puts them together for a broker.
+`writer` writes batches, `upkeep` makes checkpoints and gives space back, `worker` is the thread
+that does both in time, and `committer` says who does it when. `durability` opens and closes all
+this for a broker, with the `options` that it was given.
 """
 
 from __future__ import annotations
 
 from .durability import Durability
-from .policy import DurabilityOptions
+from .options import DurabilityOptions
 
 __all__ = ["Durability", "DurabilityOptions"]

@@ -8,7 +8,7 @@ import secrets
 import sys
 import threading
 import weakref
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from shutil import rmtree
 from tempfile import mkdtemp
@@ -32,8 +32,7 @@ from ..segments import (
     sync_directory,
 )
 from .committer import Committer
-from .policy import DurabilityOptions
-from .upkeep import Upkeep
+from .options import DurabilityOptions
 
 
 class Durability:
@@ -68,15 +67,11 @@ class Durability:
             self._release()
             raise
         storage.state.places.clear()
-        self.committer.hold_reserve()
-        self.committer.tell_low()
+        self._writer, self._upkeep = self.committer.writer, self.committer.upkeep
+        self._writer.hold_reserve()
+        self._writer.tell_low()
         _open.add(self)
         _close_with_children()
-
-    @property
-    def upkeep(self) -> Upkeep:
-        """Who makes checkpoints and frees room; the committer has it."""
-        return self.committer.upkeep
 
     def catch_up(self) -> None:
         """Run what fell due while the log was closed; under the lock, before anybody else has it.
@@ -108,11 +103,11 @@ class Durability:
         begun = Path(mkdtemp(prefix=f"{target.name}.", suffix=".tmp", dir=target.parent))
         try:
             with ExitStack() as stack:
-                position, facts, opened = _opened(self.committer, stack)
+                position, facts, opened = self._open_segments(stack)
                 files = on_disk(begun)
                 for name, size, file in opened:
                     copy_file(file, files, name, size)
-                checkpoints.write(files, position, self.committer.log.identity, facts)
+                checkpoints.write(files, position, self._writer.log.identity, facts)
             try:
                 begun.replace(target)
             except PermissionError:  # Windows replaces no directory, not even an empty one
@@ -125,15 +120,31 @@ class Durability:
             rmtree(begun, ignore_errors=True)
             raise
 
+    def _open_segments(
+        self, stack: ExitStack
+    ) -> tuple[int, list[Fact], list[tuple[str, int, File]]]:
+        """Everything to be copied, as it is at one moment: a checkpoint, and the open segments."""
+        log = self._writer.log
+        with self._writer.exclusively() as mine:
+            taken = self._upkeep.write_and_capture() if mine else None
+            if taken is None:
+                raise LogError(f"no snapshot while the log cannot be written: {self._writer.error}")
+            log.roll()
+            opened = [
+                (each.name, each.size, stack.enter_context(closing(log.files.open(each.name))))
+                for each in log.segments
+            ]
+            return *taken, opened
+
     def forked(self) -> None:
         """In a forked child: nothing is written, and the parent's files are given back.
 
         They would take room on the disk here after the parent has deleted them.
         """
         _open.discard(self)
-        self.committer.worker = None
+        self.committer.forked()
         if self._directory is not None:
-            self.committer.log.close()
+            self._writer.log.close()
 
     def close(self) -> None:
         """Write what there is, and a checkpoint, and let go of the directory.
@@ -143,27 +154,27 @@ class Durability:
         _open.discard(self)
         self.committer.stop()
         try:
-            with self.committer.exclusively() as mine:
+            with self._writer.exclusively() as mine:
                 if mine:
                     self._finish()
-                elif self.committer.failed:  # the worker gave up, and said why
-                    raise LogError(f"nothing more could be written: {self.committer.error}")
+                elif self._writer.failed:  # the worker gave up, and said why
+                    raise LogError(f"nothing more could be written: {self._writer.error}")
         finally:
-            self.committer.log.close()
+            self._writer.log.close()
             self._release()
 
     def _finish(self) -> None:
-        committer, upkeep = self.committer, self.upkeep
-        committer.write(sync=True)
-        has_news = committer.log.end > upkeep.checkpoint or self.clock.has_news
-        if not committer.failed and has_news:
+        writer, upkeep = self._writer, self._upkeep
+        writer.write(sync=True)
+        has_news = writer.log.end > upkeep.checkpoint or self.clock.has_news
+        if not writer.failed and has_news:
             upkeep.attempt(upkeep.make_checkpoint)
-        error = committer.error
+        error = writer.error
         if error is None:
             upkeep.attempt(upkeep.finish)
         upkeep.close()
         with suppress(OSError):
-            committer.reserve.release()
+            writer.reserve.release()
         if error is not None:
             raise LogError(
                 f"the last of what happened could not be written: {error}; what was confirmed is "
@@ -215,20 +226,3 @@ def _close_with_children() -> None:
         return
     utils = (sys.modules.get(f"{package}.util") for package in ("multiprocessing", "billiard"))
     _finalizers[:] = [util.Finalize(None, _close_all, exitpriority=0) for util in utils if util]
-
-
-def _opened(
-    committer: Committer, stack: ExitStack
-) -> tuple[int, list[Fact], list[tuple[str, int, File]]]:
-    """Everything to be copied, as it is at one moment: the checkpoint, and the open segments."""
-    with committer.exclusively() as mine:
-        taken = committer.upkeep.write_and_capture() if mine else None
-        if taken is None:
-            raise LogError(f"no snapshot while the log cannot be written: {committer.error}")
-        committer.log.roll()
-        opened: list[tuple[str, int, File]] = []
-        for segment in committer.log.segments:
-            file = committer.log.files.open(segment.name)
-            stack.callback(file.close)
-            opened.append((segment.name, segment.size, file))
-        return *taken, opened

@@ -6,24 +6,19 @@ Done by the one who commits, between commits, a slice at a time.
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import suppress
 from itertools import chain
-from typing import TYPE_CHECKING
 
 from ...common.failures import reason_of
 from ...common.signals import is_of_a_handler
 from ...errors import LogDamaged
-from ...model.host import Host
 from ..journal import Storage, capture, is_timed, needed
 from ..journal import checkpoint as checkpoints
 from ..journal.facts import Fact, fact
 from ..journal.kinds import NEXT_PLACE
-from ..segments import SEGMENT_SIZE, Rewrite, Sizes, room_of, worth_rewriting
-
-if TYPE_CHECKING:
-    from .committer import Committer
+from ..segments import Rewrite, Sizes, room_of, worth_rewriting
+from .writer import LogWriter
 
 RATE = 32 << 20
 """Bytes per second that rewriting copies at the most, while the log is not too large."""
@@ -43,18 +38,12 @@ class Upkeep:
     """Checkpoints and space of one log. All but what says otherwise is for the one who commits."""
 
     def __init__(
-        self,
-        committer: Committer,
-        host: Host,
-        storage: Storage,
-        segment_size: int = SEGMENT_SIZE,
-        now: Callable[[], float] = time.monotonic,
+        self, writer: LogWriter, storage: Storage, segment_size: int, now: Callable[[], float]
     ) -> None:
         """`segment_size` is how large segments may be where the disk has room for many."""
-        self.committer = committer
-        self.log = committer.log
-        self.files = committer.log.files
-        self.host = host
+        self.writer = writer
+        self.log = writer.log
+        self.files = writer.log.files
         self.segment_size = segment_size
         self.now = now
         self.checkpoint = storage.checkpoint
@@ -62,7 +51,7 @@ class Upkeep:
         self._checkpoint_size = storage.checkpoint_size
         self._checkpoint_due = 0
         self._set_due()
-        self._rewriting: Rewrite | None = None
+        self._rewrite: Rewrite | None = None
         self._steps: Generator[int, None, None]
         self._next_step = 0.0
         self._next_relief = 0.0
@@ -85,13 +74,11 @@ class Upkeep:
         self.attempt(self._commit)
 
     def _commit(self) -> None:
-        if not self.committer.failed and (
-            self.log.end >= self._checkpoint_due or self._needs_room()
-        ):
+        if not self.writer.failed and (self.log.end >= self._checkpoint_due or self._needs_room()):
             self.make_checkpoint()
         else:
-            self.committer.write()
-        if not self.committer.failed:
+            self.writer.write()
+        if not self.writer.failed:
             self.tidy()
 
     def attempt(self, work: Callable[[], None]) -> None:
@@ -135,24 +122,24 @@ class Upkeep:
         """Commit, and give what the log amounts to, up to which position; None: it failed."""
         facts: list[Iterable[Fact]] = []
         wrong: list[Exception] = []
-        if len(self.committer.journal.items) > ENCODED_AT_ONCE:
-            self.committer.write()
-        if not self.committer.healed():
+        if len(self.writer.journal.items) > ENCODED_AT_ONCE:
+            self.writer.write()
+        if not self.writer.healed():
             return None
 
         def captured() -> None:
             try:
-                facts.append([fact(NEXT_PLACE, self.committer.journal.next_place)])
-                if is_timed(self.host):
-                    facts.append([self.committer.journal.clock.fact()])
-                facts.append(capture(self.host))
+                facts.append([fact(NEXT_PLACE, self.writer.journal.next_place)])
+                if is_timed(self.writer.host):
+                    facts.append([self.writer.journal.clock.fact()])
+                facts.append(capture(self.writer.host))
             except Exception as error:
                 if is_of_a_handler(error):
                     raise
                 wrong.append(error)  # the batch is written all the same
 
-        self.committer.write(sync=True, captured=captured)
-        if self.committer.failed:
+        self.writer.write(sync=True, captured=captured)
+        if self.writer.failed:
             return None
         if wrong:
             raise wrong[0]
@@ -172,7 +159,7 @@ class Upkeep:
 
     def _needs_room(self) -> bool:
         """Whether the disk is full: a checkpoint now may let segments be deleted."""
-        if not self.committer.low or self.now() < self._next_relief:
+        if not self.writer.low or self.now() < self._next_relief:
             return False
         self._next_relief = self.now() + RETRY
         return self.log.end > self.checkpoint
@@ -180,24 +167,24 @@ class Upkeep:
     @property
     def due(self) -> float | None:
         """Seconds until there is something to do; None: nothing is known of. Under the lock."""
-        if self.committer.failed:
+        if self.writer.failed:
             return None
         if self.log.end >= self._checkpoint_due:
             return 0
-        if self._rewriting is None and self._seen == self.committer.progress.syncs:
+        if self._rewrite is None and self._seen == self.writer.progress.syncs:
             return None
         return max(0.0, self._next_step - self.now())
 
     @property
     def _is_too_large(self) -> bool:
-        taken = self.log.size + self._checkpoint_size + self.committer.reserve.size
+        taken = self.log.size + self._checkpoint_size + self.writer.reserve.size
         return taken > 2 * self.log.weight + 2 * self.log.segment_size
 
     def tidy(self) -> None:
         """Delete what nobody needs, and rewrite a slice of what hardly anybody needs."""
         if self.now() < self._next_step:
             return
-        self._seen = self.committer.progress.syncs
+        self._seen = self.writer.progress.syncs
         self._delete_dead()
         copied = 0
         while not copied or (self._is_too_large and copied < AT_ONCE):
@@ -219,8 +206,8 @@ class Upkeep:
         self._delete_dead()
 
     def _delete_dead(self) -> None:
-        busy = [] if self._rewriting is None else self._rewriting.old
-        with self.committer.lock:
+        busy = [] if self._rewrite is None else self._rewrite.old
+        with self.writer.lock:
             dead = self.log.take_dead(self.checkpoint, busy)
         self._delete(segment.name for segment in dead)
 
@@ -238,9 +225,9 @@ class Upkeep:
     def _step(self) -> int:
         """Rewrite a slice; how many bytes, 0 if there is nothing to do."""
         try:
-            if self._rewriting is None and not self._begin():
+            if self._rewrite is None and not self._begin_rewrite():
                 return 0
-            return next(self._steps, 0) or self._finish()
+            return next(self._steps, 0) or self._finish_rewrite()
         except (OSError, LogDamaged) as error:
             if is_of_a_handler(error):
                 raise
@@ -248,31 +235,30 @@ class Upkeep:
             self._give_up()
             return 0
 
-    def _begin(self) -> bool:
-        with self.committer.lock:
+    def _begin_rewrite(self) -> bool:
+        with self.writer.lock:
             # On a full disk there is only the room that was kept free for this.
-            most = self.committer.reserve.size // 2 if self.committer.low else None
+            most = self.writer.reserve.size // 2 if self.writer.low else None
             old = worth_rewriting(self.log, self.checkpoint, most)
         if not old:
             return False
         # What was settled and is not on the disk yet is needed, should the power fail.
-        self.committer.write(sync=True)
-        if self.committer.failed:
+        self.writer.write(sync=True)
+        if self.writer.failed:
             return False
-        with self.committer.lock:
-            base, end = old[0].base, old[-1].end
-            positions = needed(self.host, self.committer.journal, base, end)
-        self._rewriting = Rewrite(self.log, old, positions)
-        self._steps = iter(self._rewriting)
+        with self.writer.lock:
+            positions = needed(self.writer.host, self.writer.journal, old[0].base, old[-1].end)
+        self._rewrite = Rewrite(self.log, old, positions)
+        self._steps = iter(self._rewrite)
         return True
 
-    def _finish(self) -> int:
-        rewriting = self._rewriting
-        assert rewriting is not None
-        old, new = rewriting.old, rewriting.new
-        with self.committer.lock:
-            self.log.replace(old, new, rewriting.file_name)
-        self._rewriting = None
+    def _finish_rewrite(self) -> int:
+        rewrite = self._rewrite
+        assert rewrite is not None
+        old, new = rewrite.old, rewrite.new
+        with self.writer.lock:
+            self.log.replace(old, new, rewrite.file_name)
+        self._rewrite = None
         self._delete(segment.name for segment in old[1:])
         return max(new.size, 1)
 
@@ -282,8 +268,8 @@ class Upkeep:
 
     def close(self) -> None:
         """Give up what is half done: nothing of it is in use."""
-        rewriting, self._rewriting = self._rewriting, None
-        if rewriting is not None:
+        rewrite, self._rewrite = self._rewrite, None
+        if rewrite is not None:
             self._steps.close()
             with suppress(OSError):
-                self.files.delete(rewriting.file_name)
+                self.files.delete(rewrite.file_name)

@@ -6,12 +6,10 @@ It ends with its broker.
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from .committer import Committer
+from .upkeep import Upkeep
+from .writer import LogWriter
 
 LINGER = 0.005
 """Seconds before a commit that a publisher wants: it does that itself if it waits."""
@@ -27,12 +25,12 @@ ASLEEP, DOZING, AWAKE = 0, 1, 2
 class Worker:
     """Commits in a thread of its own. Made under no lock; `stop` ends it."""
 
-    def __init__(self, committer: Committer, now: Callable[[], float] = time.monotonic) -> None:
-        self.committer = committer
-        self.upkeep = committer.upkeep
+    def __init__(self, writer: LogWriter, upkeep: Upkeep, now: Callable[[], float]) -> None:
+        self.writer = writer
+        self.upkeep = upkeep
         self.now = now
         self._state = AWAKE
-        self._woken = threading.Condition(committer.lock)
+        self._woken = threading.Condition(writer.lock)
         self._stopping = False
         self._hurried = False
         self._busy_at = now()
@@ -47,7 +45,7 @@ class Worker:
 
     def has_work(self) -> None:
         """There is work. A thread that will wake up soon enough anyway is left alone."""
-        wanted = AWAKE if self.committer.journal.confirms else DOZING
+        wanted = AWAKE if self.writer.journal.confirms else DOZING
         if self._state < wanted:
             self._state = wanted
             self._woken.notify()
@@ -61,7 +59,7 @@ class Worker:
 
     def stop(self) -> None:
         """End the thread, and wait until it has ended. Not to be called under the lock."""
-        with self.committer.lock:
+        with self.writer.lock:
             self._stopping = True
             self._woken.notify()
         if self._thread is not threading.current_thread():
@@ -69,16 +67,16 @@ class Worker:
 
     def _run(self) -> None:
         try:
-            while self._wait() and not self.committer.ended:
-                with self.committer.exclusively() as mine:
+            while self._wait() and not self.writer.ended:
+                with self.writer.exclusively() as mine:
                     if mine:
                         self.upkeep.commit()
         except BaseException as error:  # noqa: BLE001 -- it is told there; nobody else would commit
-            self.committer.give_up(error)
+            self.writer.give_up(error)
 
     def _wait(self) -> bool:
         """Wait until it is time to commit; False: it is time to end."""
-        with self.committer.lock:
+        with self.writer.lock:
             while not self._stopping:
                 delay = self._delay()
                 if delay is not None and delay <= 0:
@@ -91,17 +89,17 @@ class Worker:
 
     def _delay(self) -> float | None:
         """Seconds until there is something to do, None if nothing is known of yet."""
-        committer, journal = self.committer, self.committer.journal
-        if committer.busy:
+        writer, journal = self.writer, self.writer.journal
+        if writer.busy:
             self._state = AWAKE
             return LINGER
-        if committer.failed or (committer.low and not journal.has_work):
+        if writer.failed or (writer.low and not journal.has_work):
             return self._until(RETRY, AWAKE)
-        later = [each for each in (committer.sync_due, self.upkeep.due) if each is not None]
+        later = [each for each in (writer.sync_due, self.upkeep.due) if each is not None]
         due = min(later, default=None)
         if self._hurried or (due is not None and due <= 0):
             return 0
-        if journal.has_work or committer.owing:
+        if journal.has_work or writer.owing:
             return self._until(LINGER, AWAKE) if journal.confirms else self._until(LAZY, DOZING)
         if self._due is not None:
             self._busy_at, self._due = self.now(), None
@@ -114,7 +112,7 @@ class Worker:
     def _until(self, seconds: float, state: int) -> float:
         """Seconds that are left of so many since this batch was seen first."""
         self._state = state
-        now, batch = self.now(), self.committer.progress.taken
+        now, batch = self.now(), self.writer.progress.taken
         if self._due is None or self._batch != batch:
             self._batch = batch
             self._due = now + seconds

@@ -13,7 +13,7 @@ from threading import RLock
 from ...errors import LogDamaged
 from ...model.host import Host
 from ..commit.committer import Committer
-from ..commit.policy import DurabilityOptions
+from ..commit.options import DurabilityOptions
 from ..journal import LogClock, checkpoint, open_storage, restore
 from ..segments import FileSystem, Reserve
 from .entries import name_of_place, stored_entries

@@ -11,7 +11,7 @@ import pytest
 from minibroker.errors import InternalError, PublisherBlocked
 from minibroker.events import Confirmed
 from minibroker.storage.commit import committer as module
-from minibroker.storage.commit.policy import SyncPolicy
+from minibroker.storage.commit.options import SyncPolicy
 
 from ...broker.described import accounted
 from ...broker.restarts import PERSISTENT, Restarts
@@ -69,11 +69,11 @@ def test_who_drains_commits_for_itself(world: Restarts) -> None:
 
 def test_one_at_a_time_commits(world: Restarts, channel: Channel) -> None:
     committer = world.committer
-    with committer.exclusively() as mine:
+    with committer.writer.exclusively() as mine:
         assert mine
         assert not committer.commit()
-        assert committer.busy
-    assert not committer.busy
+        assert committer.writer.busy
+    assert not committer.writer.busy
     assert committer.commit()
 
 
@@ -82,11 +82,11 @@ def test_who_waits_for_its_turn_gets_it(world: Restarts, channel: Channel) -> No
     turns: list[bool] = []
 
     def wait() -> None:
-        with committer.exclusively() as mine:
+        with committer.writer.exclusively() as mine:
             turns.append(mine)
 
     thread = threading.Thread(target=wait)
-    with committer.exclusively():
+    with committer.writer.exclusively():
         thread.start()
         assert turns == []
     thread.join(30)
@@ -114,10 +114,10 @@ def test_who_waits_while_another_one_commits_commits_after_it(
         found.append(committer.journal.has_work)
 
     thread = threading.Thread(target=wait)
-    with committer.exclusively():
+    with committer.writer.exclusively():
         thread.start()
         assert begun.wait(60)
-        committer.write()
+        committer.writer.write()
     thread.join(60)
     assert found[-1] is False
     if how == "drain":
@@ -132,7 +132,7 @@ def test_a_forked_child_commits_nothing(
     with monkeypatch.context() as patch:
         patch.setattr(os, "getpid", lambda: -5)
         assert not world.committer.commit()
-        with world.committer.exclusively() as mine:
+        with world.writer.exclusively() as mine:
             assert not mine
         with pytest.raises(InternalError, match="belongs to the process"):
             world.broker.sync()
@@ -157,14 +157,14 @@ def test_always_is_before_anything_is_confirmed(world: Restarts, channel: Channe
 def test_never_is_when_the_log_would_hold_too_much(
     world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    world.committer.policy = SyncPolicy.parse("never")
+    world.writer.policy = SyncPolicy.parse("never")
     publish(channel, "a")
     world.committer.commit()
     assert events(channel) == [Confirmed(channel, 1, True, True)]
     unsynced = world.committer.log.unsynced
     assert unsynced
-    assert world.committer.sync_due is None
-    monkeypatch.setattr(module, "UNSYNCED", unsynced + 1)
+    assert world.writer.sync_due is None
+    monkeypatch.setattr("minibroker.storage.commit.writer.UNSYNCED", unsynced + 1)
     publish(channel, "b")
     world.committer.commit()
     assert world.committer.log.unsynced == 0
@@ -174,7 +174,7 @@ def test_a_sync_that_is_asked_for_during_another_one_follows_it(
     world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     committer, log = world.committer, world.committer.log
-    committer.policy = SyncPolicy.parse("never")
+    committer.writer.policy = SyncPolicy.parse("never")
     asked = threading.Event()
 
     def ask() -> None:
@@ -195,8 +195,8 @@ def test_a_sync_that_is_asked_for_during_another_one_follows_it(
 
     publish(channel, "a")
     monkeypatch.setattr(log, "sync", sync)
-    with committer.exclusively():
-        committer.write(sync=True)
+    with committer.writer.exclusively():
+        committer.writer.write(sync=True)
     thread.join(60)
     assert log.unsynced == 0
 
@@ -204,30 +204,34 @@ def test_a_sync_that_is_asked_for_during_another_one_follows_it(
 def test_an_interval_is_when_that_time_is_over(world: Restarts, channel: Channel) -> None:
     now = [100.0]
     committer = world.committer
-    committer.policy, committer.now = SyncPolicy.parse("interval:10s"), lambda: now[0]
-    committer.synced_at = 100.0
-    assert committer.sync_due is None
+    committer.writer.policy, committer.writer.now = SyncPolicy.parse("interval:10s"), lambda: now[0]
+    committer.writer.synced_at = 100.0
+    assert committer.writer.sync_due is None
     publish(channel, "a")
     committer.commit()
     assert committer.log.unsynced
-    assert committer.sync_due == 10
+    assert committer.writer.sync_due == 10
     now[0] = 104
-    assert committer.sync_due == 6
+    assert committer.writer.sync_due == 6
     now[0] = 111
-    assert committer.sync_due == 0
+    assert committer.writer.sync_due == 0
     committer.commit()
-    assert (committer.log.unsynced, committer.sync_due, committer.synced_at) == (0, None, 111)
+    assert (committer.log.unsynced, committer.writer.sync_due, committer.writer.synced_at) == (
+        0,
+        None,
+        111,
+    )
 
 
 def test_what_is_not_on_the_disk_yet_is_neither_accounted_nor_paged(
     world: Restarts, channel: Channel
 ) -> None:
-    world.committer.policy = SyncPolicy.parse("never")
+    world.writer.policy = SyncPolicy.parse("never")
     publish(channel, *map(str, range(2000)))
     world.committer.commit()
     assert not any(segment.entries for segment in world.committer.log.segments)
-    with world.committer.exclusively():
-        world.committer.write(sync=True)
+    with world.writer.exclusively():
+        world.writer.write(sync=True)
     accounted(world.broker)
     assert world.drained("q") == list(map(str, range(2000)))
 

@@ -10,7 +10,7 @@ import pytest
 
 from minibroker.errors import InternalError, LogError, PublisherBlocked, PublisherRefused
 from minibroker.events import Blocked, Confirmed, Unblocked
-from minibroker.storage.commit.policy import SyncPolicy
+from minibroker.storage.commit.options import SyncPolicy
 
 from ...broker.described import accounted, described
 from ...broker.restarts import Restarts
@@ -43,7 +43,7 @@ def test_what_could_not_be_written_is_refused_and_the_gate_is_shut_until_it_can(
         Confirmed(channel, 1, True, False),
         Blocked("low on disk"),
     ]
-    assert isinstance(world.committer.error, OSError)
+    assert isinstance(world.writer.error, OSError)
     assert world.committer.failed
     publish(channel, "b")  # waits, and by that lets it be tried again
     assert events(channel) == [Unblocked()]
@@ -138,11 +138,11 @@ def test_healed_tries_again_what_failed_and_takes_nothing_new(
     publish(channel, "a")
     world.committer.commit()
     world.channel().declare_queue("more", durable=True)
-    with world.committer.exclusively():
-        assert not world.committer.healed()
+    with world.writer.exclusively():
+        assert not world.writer.healed()
         world.files.heal()
-        assert world.committer.healed()
-        assert world.committer.healed()
+        assert world.writer.healed()
+        assert world.writer.healed()
     assert world.committer.journal.has_work
 
 
@@ -158,7 +158,7 @@ def test_an_interrupted_commit_is_done_again_and_confirmed_then(
         with pytest.raises(KeyboardInterrupt):
             world.committer.commit()
     assert events(channel) == []
-    assert not world.committer.busy
+    assert not world.writer.busy
     world.committer.commit()
     assert events(channel) == [Confirmed(channel, 1, True, True)]
     world.crash(power=2)
@@ -168,8 +168,8 @@ def test_an_interrupted_commit_is_done_again_and_confirmed_then(
 def test_giving_up_refuses_what_waits_and_commits_nothing_more(
     world: Restarts, channel: Channel
 ) -> None:
-    world.committer.policy = SyncPolicy.parse("never")
-    world.committer.give_up(RuntimeError("a bug"))
+    world.writer.policy = SyncPolicy.parse("never")
+    world.writer.give_up(RuntimeError("a bug"))
     assert events(channel) == [Blocked("low on disk")]
     assert not world.committer.commit()
     with pytest.raises(InternalError, match="RuntimeError: a bug"):
@@ -190,7 +190,7 @@ def test_giving_up_refuses_what_an_interrupted_commit_left_and_what_came_after_i
         with pytest.raises(KeyboardInterrupt):
             world.committer.commit()
     publish(channel, "b")
-    world.committer.give_up(RuntimeError("a bug"))
+    world.writer.give_up(RuntimeError("a bug"))
     told = [event for event in events(channel) if isinstance(event, Confirmed)]
     assert told == [Confirmed(channel, 1, True, False), Confirmed(channel, 2, True, False)]
     with pytest.raises(LogError, match="RuntimeError: a bug"):
@@ -271,14 +271,14 @@ def test_a_full_disk_is_written_into_the_reserve_and_publishers_wait(
     world.files.fail(kinds={"sync"}, code=errno.ENOSPC)
     world.files.fail(kinds={"create"}, code=errno.ENOSPC, times=None, at=1)  # no more reserve
     world.committer.commit()
-    assert world.committer.low
+    assert world.writer.low
     assert not world.committer.failed
     assert events(channel) == [Blocked("low on disk"), Confirmed(channel, 1, True, True)]
     with pytest.raises(PublisherBlocked, match="the disk is full"):
         publish(channel, "b", timeout=0)
     world.files.heal()
     world.committer.commit()
-    assert not world.committer.low
+    assert not world.writer.low
     assert events(channel) == [Unblocked()]
 
 

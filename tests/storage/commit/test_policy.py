@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from minibroker.storage.commit.policy import SyncPolicy
+from minibroker.storage.commit.options import SyncPolicy
 
 
 @pytest.mark.parametrize(

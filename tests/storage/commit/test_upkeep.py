@@ -41,8 +41,8 @@ def publish(world: Restarts, count: int, size: int = 20, queue: str = "q") -> No
 
 def write(world: Restarts) -> None:
     """Commit and nothing else."""
-    with world.committer.exclusively():
-        world.committer.write(sync=True)
+    with world.writer.exclusively():
+        world.writer.write(sync=True)
 
 
 def take(world: Restarts, keep: int = 0) -> None:
@@ -271,15 +271,15 @@ def test_rewriting_takes_a_slice_at_a_time_and_anything_may_happen_meanwhile(
     take(world, keep=3)
     upkeep = world.upkeep
     steps = 0
-    with world.committer.exclusively():
-        while steps == 0 or upkeep._rewriting is not None:
+    with world.writer.exclusively():
+        while steps == 0 or upkeep._rewrite is not None:
             assert upkeep._step()
             steps += 1
             if steps % 3 == 0:
                 answer = channel.get("q", no_ack=True)
                 assert answer is not None
                 channel.publish("", "q", b"new", PERSISTENT)
-                world.committer.write()
+                world.writer.write()
     assert steps > 10
     survives(world)
 
@@ -292,7 +292,7 @@ def test_what_a_crash_leaves_of_a_rewriting_means_nothing(
     publish(world, 1000)
     world.checkpoint()
     take(world, keep=3)
-    with world.committer.exclusively():
+    with world.writer.exclusively():
         for _ in range(4):
             world.upkeep._step()
     assert any(name.endswith(TEMPORARY) for name in world.files.list())
@@ -312,12 +312,12 @@ def test_a_rewriting_that_fails_is_given_up_and_begun_again_later(
     world.upkeep._checkpoint_due = 1 << 62
     before = world.committer.log.size
     world.files.fail(kinds={kind}, code=errno.EIO)
-    with caplog.at_level(logging.WARNING), world.committer.exclusively():
+    with caplog.at_level(logging.WARNING), world.writer.exclusively():
         world.upkeep.tidy()
     assert "segments cannot be rewritten" in caplog.text
     assert not any(name.endswith(TEMPORARY) for name in world.files.list())
     assert world.committer.log.size == before
-    assert world.upkeep._rewriting is None
+    assert world.upkeep._rewrite is None
     assert world.upkeep._next_step == module.RETRY  # or the log's thread would try without a pause
     survives(world)
     world.tidy()
@@ -330,10 +330,10 @@ def test_none_is_begun_while_the_log_cannot_be_written(world: Restarts, channel:
     take(world, keep=3)
     channel.publish("", "q", b"m", PERSISTENT)
     world.files.fail(kinds={"sync"}, code=errno.EIO)
-    with world.committer.exclusively():
+    with world.writer.exclusively():
         assert world.upkeep._step() == 0
         assert world.committer.failed
-        assert world.committer.healed()
+        assert world.writer.healed()
     survives(world)
 
 
@@ -350,7 +350,7 @@ def test_a_log_that_is_not_too_large_is_rewritten_no_faster_than_it_may_be(
     world.checkpoint()
     take(world, keep=3)
     world.committer.log.segment_size = 1 << 20  # compared with that it is small
-    with world.committer.exclusively():
+    with world.writer.exclusively():
         upkeep.tidy()
         pause = upkeep._next_step - now[0]
         assert 0.2 <= pause <= 1
@@ -367,7 +367,7 @@ def test_a_log_that_is_not_too_large_is_rewritten_no_faster_than_it_may_be(
 
 def copied(world: Restarts) -> int:
     """Bytes that the rewriting has written so far, -1 when there is none."""
-    rewriting = world.upkeep._rewriting
+    rewriting = world.upkeep._rewrite
     return -1 if rewriting is None else rewriting.new.size
 
 
@@ -377,7 +377,7 @@ def test_a_log_of_which_nothing_is_worth_it_is_looked_at_once_for_each_commit(
     publish(world, 20)
     assert world.upkeep.due is not None
     world.upkeep._next_step = 0
-    with world.committer.exclusively():
+    with world.writer.exclusively():
         world.upkeep.tidy()
     assert world.upkeep.due is None
     publish(world, 1)
@@ -404,7 +404,7 @@ def test_the_directory_stays_small_however_much_goes_through_it(
         world.upkeep._next_step = 0
         world.broker.sync()
         largest = max(largest, sum(map(len, world.files.contents().values())))
-    reserve = world.committer.reserve.size
+    reserve = world.writer.reserve.size
     assert largest - reserve < 120_000  # of 450,000 that went through
     assert world.drained("kept") == ["always"]
     world.close()
@@ -420,14 +420,14 @@ def test_with_a_full_disk_a_checkpoint_makes_room_once_in_a_while(
     take(world)
     world.upkeep._checkpoint_due = 1 << 62
     world.upkeep.now = lambda: now[0]
-    world.committer.low = True
+    world.writer.low = True
     assert world.upkeep._needs_room()
     assert not world.upkeep._needs_room()
     now[0] += module.RETRY
-    with world.committer.exclusively():
+    with world.writer.exclusively():
         world.upkeep.commit()
     assert len(checkpoints.find(world.files)) == 1
     assert len(world.committer.log.segments) <= 2
     now[0] += module.RETRY
-    world.committer.low = True
+    world.writer.low = True
     assert not world.upkeep._needs_room()  # nothing came after the checkpoint

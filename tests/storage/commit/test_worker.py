@@ -68,9 +68,9 @@ def next_of(connection: LocalConnection) -> object:
 
 def test_what_nobody_waits_for_is_committed_all_the_same(threaded: Broker) -> None:
     committer = committer_of(threaded)
-    before = committer.progress.syncs
+    before = committer.writer.progress.syncs
     threaded.connect().channel().publish("", "q", b"m", PERSISTENT)
-    until(threaded, lambda: committer.progress.syncs > before)
+    until(threaded, lambda: committer.writer.progress.syncs > before)
     assert committer.log.unsynced == 0
 
 
@@ -254,10 +254,10 @@ def idle(world: Restarts) -> Iterator[tuple[Worker, list[float]]]:
     world.channel().declare_queue("q", durable=True)
     world.broker.sync()
     now = [1000.0]
-    worker = Worker(world.committer, lambda: now[0])
+    worker = Worker(world.writer, world.upkeep, lambda: now[0])
     worker.stop()
-    world.upkeep.now = world.committer.now = lambda: now[0]
-    world.upkeep._seen = world.committer.progress.syncs
+    world.upkeep.now = world.writer.now = lambda: now[0]
+    world.upkeep._seen = world.writer.progress.syncs
     world.committer.worker = worker  # it is told of work
     yield worker, now
     world.committer.worker = None
@@ -314,7 +314,7 @@ def test_while_somebody_else_commits_it_looks_again_soon(
     world: Restarts, idle: tuple[Worker, list[float]]
 ) -> None:
     worker, _ = idle
-    with world.committer.exclusively():
+    with world.writer.exclusively():
         assert worker._delay() == LINGER
 
 
@@ -337,19 +337,19 @@ def test_while_the_disk_is_full_it_looks_from_time_to_time_whether_it_still_is(
     world: Restarts, idle: tuple[Worker, list[float]]
 ) -> None:
     worker, _ = idle
-    world.committer.low = True
+    world.writer.low = True
     assert worker._delay() == pytest.approx(RETRY)
     world.channel().publish("", "q", b"m", PERSISTENT)
     assert worker._delay() == pytest.approx(LAZY)
-    world.committer.low = False
+    world.writer.low = False
 
 
 def test_it_wakes_up_for_a_sync_and_for_upkeep(
     world: Restarts, idle: tuple[Worker, list[float]]
 ) -> None:
     worker, now = idle
-    world.committer.policy = type(world.committer.policy).parse("interval:10s")
-    world.committer.synced_at = now[0]
+    world.writer.policy = type(world.writer.policy).parse("interval:10s")
+    world.writer.synced_at = now[0]
     world.channel().publish("", "q", b"m", PERSISTENT)
     world.committer.commit()
     now[0] += 2

@@ -157,7 +157,7 @@ def test_a_batch_has_everything_since_the_last_one(
     channel.publish("", "a", b"12", PERSISTENT)
     channel.publish("", "a", b"34", PERSISTENT)
     assert (journal.has_work, bool(journal.confirms)) == (True, True)
-    with world.committer.exclusively():
+    with world.writer.exclusively():
         batch = journal.take()
         journal.encode(batch)
     assert batch.position == world.committer.log.end
