@@ -248,7 +248,7 @@ class Upkeep:
             return False
         with self.writer.lock:
             positions = needed(self.writer.host, self.writer.journal, old[0].base, old[-1].end)
-        self._rewrite = Rewrite(self.log, old, positions)
+        self._rewrite = Rewrite(self.log, old, list(positions))
         self._steps = iter(self._rewrite)
         return True
 

@@ -1,8 +1,7 @@
 """A broker as the records of a checkpoint, and which records of the log it needs.
 
-Called under the broker's lock, at the moment when a batch was taken: what is captured is what the
-log amounts to once that batch is written. The records are made later, without the lock: an entry, a
-page and a binding do not change, and lists of them are copied.
+Both functions are called under the broker's lock, and only copy lists there: an entry, a page and a
+binding do not change. The work is done when their result is iterated, without the lock.
 """
 
 from __future__ import annotations
@@ -14,6 +13,7 @@ from typing import NamedTuple
 
 from ...model.exchanges import Binding, DelayedExchange, Exchange
 from ...model.host import Host
+from ...model.message import Message
 from ...model.queues import BaseQueue, Entry, Queue, QuorumQueue, Stream
 from ...model.queues.paged import Page, Piece
 from ...model.queues.quorum import QuorumEntry
@@ -44,7 +44,10 @@ class _Contents(NamedTuple):
 
 
 def capture(host: Host) -> Iterator[Fact]:
-    """Everything that has to outlive the process."""
+    """Everything that has to outlive the process.
+
+    To be called just when a batch was taken: it is what the log amounts to with that batch.
+    """
     found: list[Fact] = [facts.limits_set(None, host.limits)]
     found += [facts.fact(kinds.VHOST_ADDED, name) for name in host.vhosts]
     for user in host.users.by_name.values():
@@ -198,34 +201,33 @@ def _levels(number: int, queue: BaseQueue, pieces: Iterable[tuple[int, Piece]]) 
 # -- what is needed of the log
 
 
-def needed(host: Host, journal: Journal, base: int, end: int) -> list[int]:
+def needed(host: Host, journal: Journal, base: int, end: int) -> Iterator[int]:
     """The positions from `base` up to `end` of records that somebody needs, in order.
 
     Also of those that were settled since the last commit: after a crash they would be there again.
     """
-    found: set[int] = set()
+    messages = list(journal.dropped)
+    pieces: list[Piece] = list(journal.dropped_pages)
     for vhost in host.vhosts.values():
         for exchange in vhost.exchanges.values():
             if isinstance(exchange, DelayedExchange):
-                found.update(message.position for _, _, message in exchange.all_held())
-        found.update(entry.queue.original(entry).position for entry in vhost.handed_out())
+                messages += [message for _, _, message in exchange.all_held()]
+        pieces += vhost.handed_out()
         for queue in vhost.queues.values():
             if queue.place is not None:
-                _add_needed(found, queue, base, end)
-    found.update(message.position for message in journal.dropped)
-    for page in journal.dropped_pages:
-        found.update(page.positions)
-    return sorted(position for position in found if base <= position < end and position)
+                pieces += _all_pieces(queue)
+    return _positions(messages, pieces, base, end)
 
 
-def _add_needed(found: set[int], queue: BaseQueue, base: int, end: int) -> None:
-    for piece in _all_pieces(queue):
+def _positions(messages: list[Message], pieces: list[Piece], base: int, end: int) -> Iterator[int]:
+    found = {message.position for message in messages}
+    for piece in pieces:
         if isinstance(piece, Page):
-            if piece.positions[0] < end and piece.positions[-1] >= base:
-                start = bisect_left(piece.positions, base)
-                found.update(piece.positions[start : bisect_left(piece.positions, end)])
+            positions = piece.positions
+            found.update(positions[bisect_left(positions, base) : bisect_left(positions, end)])
         else:
-            found.add(queue.original(piece).position)
+            found.add(piece.queue.original(piece).position)
+    yield from sorted(position for position in found if position and base <= position < end)
 
 
 def _all_pieces(queue: BaseQueue) -> Iterator[Piece]:

@@ -56,7 +56,7 @@ def taken(channel: Channel) -> int:
 
 def positions(world: Restarts) -> list[int]:
     log = world.committer.log
-    return needed(world.broker.host, world.committer.journal, 0, log.end)
+    return list(needed(world.broker.host, world.committer.journal, 0, log.end))
 
 
 # -- what there is
@@ -268,8 +268,21 @@ def test_only_what_lies_in_the_part_that_is_asked_for_is_told_in_order(
     assert every == sorted(every)
     host, journal = world.broker.host, world.committer.journal
     base, end = every[300], every[1700]
-    assert needed(host, journal, base, end) == every[300:1700]
-    assert needed(host, journal, end, end) == []
+    assert list(needed(host, journal, base, end)) == every[300:1700]
+    assert list(needed(host, journal, end, end)) == []
+
+
+def test_what_is_needed_is_what_was_needed_when_it_was_asked_for(world: Restarts) -> None:
+    channel = declared(world)
+    publish(channel, 2000)
+    world.broker.sync()
+    tag = taken(channel)
+    before = positions(world)
+    later = needed(world.broker.host, world.committer.journal, 0, world.committer.log.end)
+    channel.ack(tag)
+    channel.purge_queue("q")
+    publish(channel, 5)
+    assert list(later) == before
 
 
 def test_a_message_in_several_queues_is_needed_once(world: Restarts) -> None:
