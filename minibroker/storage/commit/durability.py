@@ -51,21 +51,20 @@ class Durability:
         """
         self._directory: DirectoryLock | None = None
         files: FileSystem
-        if isinstance(data, str | bytes | os.PathLike):
-            files = disk = on_disk(data)
-            self._directory = DirectoryLock(disk.directory)
-        else:
-            files = data
-        try:
+        with ExitStack() as on_failure:
+            if isinstance(data, str | bytes | os.PathLike):
+                files = disk = on_disk(data)
+                self._directory = on_failure.enter_context(DirectoryLock(disk.directory))
+            else:
+                files = data
             sizes = Sizes.suiting(room_of(files), options.segment_size)
             storage = open_storage(files, secrets.token_bytes(16), sizes.segment)
+            on_failure.callback(storage.log.close)
             self.clock = LogClock(storage, host)
             reserve = Reserve(files, sizes.reserve)
             self.committer = Committer(storage, self.clock, lock, reserve, options)
             restore(storage.state, self.committer.journal)
-        except BaseException:
-            self._release()
-            raise
+            on_failure.pop_all()
         storage.state.places.clear()
         self._writer, self._upkeep = self.committer.writer, self.committer.upkeep
         self._writer.hold_reserve()
@@ -161,7 +160,8 @@ class Durability:
                     raise LogError(f"nothing more could be written: {self._writer.error}")
         finally:
             self._writer.log.close()
-            self._release()
+            if self._directory is not None:
+                self._directory.release()
 
     def _finish(self) -> None:
         writer, upkeep = self._writer, self._upkeep
@@ -180,10 +180,6 @@ class Durability:
                 f"the last of what happened could not be written: {error}; what was confirmed is "
                 "there"
             ) from error
-
-    def _release(self) -> None:
-        if self._directory is not None:
-            self._directory.release()
 
 
 _open: weakref.WeakSet[Durability] = weakref.WeakSet()

@@ -230,6 +230,7 @@ def test_a_log_that_cannot_be_read_makes_no_broker_and_stays_as_it_is(world: Res
         except OSError as error:
             assert error.errno == errno.EIO
             assert files.contents() == whole
+            assert not files.opened
         else:
             broker.close()
 
