@@ -76,7 +76,7 @@ def _fields(item: Record, body_bytes: int) -> Fields:
     if item.kind == kinds.MESSAGE:
         return _message(item, body_bytes)
     values = facts.values_of(item.kind, item.payload)
-    found = {
+    found: Fields = {
         name: value.tolist() if isinstance(value, array) else value
         for name, value in zip(kinds.FIELDS[item.kind].split(), values, strict=True)
     }

@@ -11,9 +11,10 @@ from contextlib import closing
 from typing import NamedTuple
 
 from ...errors import LogDamaged
+from ...model.queues.paged import Page
 from ..journal import kinds
 from ..journal.messages import NONSENSE, decode, places_of
-from ..journal.state import PlaceState, State
+from ..journal.state import Level, PlaceState, State
 from ..segments import FileSystem, Log, Segment
 from ..segments.segment import HEADER_SIZE, Index
 from .reading import Problem, Record, records_of
@@ -51,7 +52,8 @@ def stored_entries(number: int, place: PlaceState, log: Log) -> Iterator[StoredE
 
 def _unsettled(place: PlaceState) -> Iterator[StoredEntry]:
     for priority, level in place.levels.items():
-        for piece in (*level.pages, level):
+        pieces: list[Page | Level] = [*level.pages, level]
+        for piece in pieces:
             for seq, position in zip(piece.seqs, piece.positions, strict=True):
                 if seq not in place.settled and seq >= place.first:
                     yield StoredEntry(priority, seq, position, is_row=False)
