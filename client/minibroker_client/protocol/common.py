@@ -389,8 +389,10 @@ class ProtocolConnection:
         self.guard = shell.guard
         self.out: list[bytes | memoryview] = []
         """What is to be sent."""
+        self.batch: list[Any] = []
+        """Publishes that are held back to be sent together, where a protocol does that."""
         self.size = 0
-        """Bytes of it, about; not 0 while there is anything, held back or not."""
+        """Bytes of both, about; not 0 while there is anything."""
         self.address = address
         self.channels: dict[int, ProtocolChannel] = {}
         self.inbox = Inbox()

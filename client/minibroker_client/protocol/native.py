@@ -163,12 +163,30 @@ class NativeChannel(ProtocolChannel):
             and mandatory is route[3]
         ):
             route = self._begin(exchange, routing_key, properties, mandatory)
+        size, confirming, number = len(body), self.confirming, 0
+        pieces: tuple[bytes | memoryview, ...] = ()
+        if size >= BATCH:  # in frames of its own, which nobody has to copy
+            parts = part_frames(self.number, body, connection.frame_max - SLACK)
+            pieces = frame([PUBLISH, self.number, [route[4], size]]), *parts
+        elif not confirming:  # it leaves at once
+            head = _pack_short(0xC4, size) if size < 256 else _pack_long(0xC5, size)
+            size += len(route[5]) + len(head)
+            pieces = (b"".join((_pack_size(size), route[5], head, body)),)
         with connection.guard:
-            if len(body) < BATCH:
-                number = self._publish_small(route[4], route[5], body)
+            if not pieces:
+                number = self._add_to_batch(route[4], body)
             else:
-                number = self._publish_large(route[4], body)
-            done = shell.push(self.confirming)
+                if connection.batch:
+                    connection.settle()
+                # No call between these lines: see `ProtocolConnection`.
+                if confirming:
+                    number = self.confirms.last = self.confirms.last + 1
+                    self.confirms.outstanding[number] = None
+                else:
+                    connection.in_doubt += 1
+                connection.out += pieces
+                connection.size += size
+            done = shell.push(confirming)
         if not done:
             shell.written()
         return number
@@ -187,51 +205,24 @@ class NativeChannel(ProtocolChannel):
         self._place = route
         return route
 
-    # In what follows there is no call between the lines that belong together, see the connection.
-
-    def _publish_small(self, item: list[Any], begun: bytes, body: bytes) -> int:
-        """Put it into the batch: with its route, unless that is the route of the one before."""
-        connection = self.connection
+    def _add_to_batch(self, item: list[Any], body: bytes) -> int:
+        """Hold a publish in confirm mode back, with its route unless the one before has it."""
+        connection, confirms = self.connection, self.confirms
         size, more = len(body) + OVERHEAD, len(item[2]) + len(item[0]) + len(item[1])
         if connection.batch and (
             connection.batch_channel != self.number or connection.batch_size + size + more >= BATCH
         ):
             connection.settle()
-        number = 0
-        if self.confirming:
-            confirms = self.confirms
-            number = confirms.last = confirms.last + 1
-            confirms.outstanding[number] = None
-        else:
-            connection.in_doubt += 1
+        # No call between these lines: see `ProtocolConnection`.
+        number = confirms.last = confirms.last + 1
+        confirms.outstanding[number] = None
         if connection.batch and connection.batch_item is item:
             connection.batch += (body,)
         else:
             connection.batch_item, connection.batch_channel = item, self.number
-            connection.batch_begun = begun
             connection.batch += (item, body)
             size += more
         connection.batch_size += size
-        connection.size += size
-        return number
-
-    def _publish_large(self, item: list[Any], body: bytes) -> int:
-        """In frames of its own, which nobody has to copy."""
-        connection = self.connection
-        size = len(body)
-        pieces = (
-            frame([PUBLISH, self.number, [item, size]]),
-            *part_frames(self.number, body, connection.frame_max - SLACK),
-        )
-        connection.settle()
-        number = 0
-        if self.confirming:
-            confirms = self.confirms
-            number = confirms.last = confirms.last + 1
-            confirms.outstanding[number] = None
-        else:
-            connection.in_doubt += 1
-        connection.out += pieces
         connection.size += size
         return number
 
@@ -256,13 +247,6 @@ class NativeChannel(ProtocolChannel):
             connection.shell.written()
 
 
-def single(begun: bytes, body: bytes) -> bytes:
-    """The frame of one message of less than 64 KiB: its beginning, and the body as msgpack."""
-    size = len(body)
-    head = _pack_short(0xC4, size) if size < 256 else _pack_long(0xC5, size)
-    return b"".join((_pack_size(len(begun) + len(head) + size), begun, head, body))
-
-
 class NativeConnection(ProtocolConnection):
     """One connection that speaks the native protocol."""
 
@@ -277,12 +261,8 @@ class NativeConnection(ProtocolConnection):
         self._greeting = b""
         self.frame_max = FRAME_MAX
         self.routes = Routes()
-        self.batch: list[Any] = []
-        """Items of publishes that were not framed yet."""
         self.batch_item: list[Any] = []
-        """The last route in there."""
-        self.batch_begun = b""
-        """What a frame begins with that has only one message of that route."""
+        """The last route in the batch."""
         self.batch_channel = 0
         self.batch_size = 0
         self._credit: int = address.options.get("credit", CREDIT_SIZE)
@@ -297,10 +277,7 @@ class NativeConnection(ProtocolConnection):
         """Frame the publishes that were held back."""
         while self.batch:
             batch, size = self.batch, self.batch_size
-            if len(batch) == 2:
-                data = single(self.batch_begun, batch[1])
-            else:
-                data = frame([PUBLISH, self.batch_channel, batch])
+            data = frame([PUBLISH, self.batch_channel, batch])
             if self.batch is batch and self.batch_size == size:  # no signal handler was here
                 self.out += (data,)
                 self.batch, self.batch_size = [], 0

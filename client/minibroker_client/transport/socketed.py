@@ -115,38 +115,37 @@ class Sending:
     def push(self) -> bool:
         """Send what goes without waiting; whether that is all. Raises OSError."""
         output = self._output
-        while True:
-            piece = self._piece
+        while self._piece is not None or self._behind or output.size:
+            piece = self._piece or self._next()
             if piece is None:
-                if not self._behind and not output.size:
-                    return True
-                self._next()
                 continue
             data = piece[0]
-            if piece[-1] is data:
-                call = map(self._write, (data,))
-                try:
-                    if self._piece is piece and piece[-1] is data:
-                        piece.extend(call)
-                except AGAIN:
-                    return False
-            rest = memoryview(data)[piece[-1] :] if piece[-1] < len(data) else None
+            call, size = map(self._write, (data,)), len(data)
+            try:
+                if self._piece is piece and piece[-1] is data:
+                    piece.extend(call)
+            except AGAIN:
+                return False
+            rest = [memoryview(data)[piece[-1] :]] if piece[-1] != size else None
             if self._piece is piece:
-                self._piece = None if rest is None else [rest]
+                self._piece = rest
+        return True
 
-    def _next(self) -> None:
-        """Make the next bytes the piece that is sent."""
-        behind = self._behind
-        if behind:
-            self._piece, self._behind = [behind[0]], behind[1:]
-            return
+    def _next(self) -> list[Any] | None:
+        """Make the next bytes the piece that is sent; None if a signal handler came between."""
         output = self._output
-        output.settle()
+        if self._piece is None and self._behind:
+            self._piece, self._behind = self._behind[:1], self._behind[1:]
+            return self._piece
+        if output.batch:
+            output.settle()
         out, size = output.out, output.size
         pieces = out if len(out) == 1 else output.joined(out, size)
-        if output.out is out and output.size == size:
+        unchanged = output.out is out and output.size == size and not output.batch
+        if size and unchanged and self._piece is None:
             output.out, output.size = [], 0
-            self._piece, self._behind = [pieces[0]], pieces[1:]
+            self._piece, self._behind = pieces[:1], pieces[1:]
+        return self._piece
 
     def forget(self) -> None:
         """Nothing of it is to be sent any more."""

@@ -6,8 +6,8 @@ import pytest
 
 from minibroker import Broker
 from minibroker.server import ServerSettings
-from minibroker.wire.amqp.spec import QueueDeclare
-from minibroker.wire.native import CREDIT, MAGIC, PUBLISH, Reader
+from minibroker.wire.amqp.spec import ConfirmSelect, QueueDeclare
+from minibroker.wire.native import MAGIC, PUBLISH, Reader
 from minibroker_client.exceptions import FrameInvalid, SyntaxInvalid
 
 from ..pair import Pair
@@ -44,9 +44,10 @@ def test_credit_is_granted_as_deliveries_are_taken(broker: Broker) -> None:
     assert pair.drain() == bodies
 
 
-def test_publishes_in_a_row_are_one_frame(broker: Broker) -> None:
+def test_publishes_in_a_row_that_wait_for_confirms_are_one_frame(broker: Broker) -> None:
     pair = Pair(broker, "native").open()
     channel = pair.channel()
+    channel.call(ConfirmSelect())
     channel.call(QueueDeclare("q"))
     pair.publish(channel, b"1", b"2", b"3")
     assert Reader(1000).feed(pair.client.take()) == [
@@ -62,7 +63,6 @@ def test_a_small_frame_cuts_large_bodies(broker: Broker) -> None:
     pair.publish(channel, body, bytes(70_000))
     channel.consume("q", pair.deliveries.append)
     assert pair.drain() == [body, bytes(70_000)]
-    assert CREDIT
 
 
 @pytest.mark.parametrize("payload", [[99, 0], [0, 0], [6, 1, "t"], [[], 0], [2, 0, {}]])
