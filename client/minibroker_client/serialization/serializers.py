@@ -6,7 +6,6 @@ Registering changes the table; do it at start-up. Encoding and decoding are thre
 from __future__ import annotations
 
 from dataclasses import dataclass
-from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ..exceptions import ContentDisallowed, DecodeError, EncodeError, SerializerNotInstalled
@@ -75,7 +74,7 @@ class SerializerRegistry:
         if encoder is not None:
             self._encoders[name] = _Codec(content_type, content_encoding, encoder)
         if decoder is not None:
-            self._decoders[content_type] = decoder
+            self._decoders[content_type] = _reading(decoder, content_type)
         self.name_to_type[name] = content_type
         self.type_to_name[content_type] = name
         self.changes += 1
@@ -201,7 +200,7 @@ class SerializerRegistry:
             return data
         if content_encoding not in _USUAL and content_type in self._texts:
             data = _decode_text(data, content_type, content_encoding)
-        return _decoded(decoder, content_type, data)
+        return decoder(data)
 
     def reader(
         self, content_type: str | None, content_encoding: str | None
@@ -218,7 +217,7 @@ class SerializerRegistry:
             return lambda data: _decode_text(data, kind, content_encoding)
         if content_encoding not in _USUAL:
             return lambda data: self.loads(data, kind, content_encoding, force=True)
-        return partial(_decoded, decoder, kind)
+        return decoder
 
     def _check_accepted(self, content_type: str, names: Collection[str]) -> None:
         if content_type not in {self.type_of(name) for name in names}:
@@ -260,15 +259,18 @@ def _encode_error(data: Any, content_type: str, exc: Exception) -> EncodeError:
     return EncodeError(f"cannot encode {type(data).__name__} as {content_type}: {exc}")
 
 
-def _decoded(decoder: Decoder, content_type: str, data: Any) -> Any:
-    if not data:
-        return data
-    try:
-        return decoder(data)
-    except (SerializerNotInstalled, DecodeError):
-        raise
-    except Exception as exc:
-        raise _decode_error(content_type, exc) from exc
+def _reading(decoder: Decoder, content_type: str) -> Decoder:
+    """The decoder, but for empty content, and with our errors."""
+
+    def read(data: Any) -> Any:
+        try:
+            return decoder(data) if data else data
+        except (SerializerNotInstalled, DecodeError):
+            raise
+        except Exception as exc:
+            raise _decode_error(content_type, exc) from exc
+
+    return read
 
 
 def _decode_error(content_type: str, exc: Exception) -> DecodeError:

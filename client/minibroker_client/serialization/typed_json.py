@@ -127,13 +127,17 @@ def plain_decoder() -> Callable[[str], Any]:
     return decoder
 
 
+def _text(data: Any) -> str:
+    return data if isinstance(data, str) else str(data, "utf-8")
+
+
 def decode(data: Any) -> Any:
     """The value of a json text, given as `str`, `bytes` or another buffer of UTF-8, -16 or -32.
 
     Raises `ValueError` and its kin for what is not json, or names a type that is not registered.
     """
     try:
-        text = data if isinstance(data, str) else str(data, "utf-8")
+        text = data.decode() if data.__class__ is bytes else _text(data)
         # Only marked objects need Python code for each. A letter of the mark may be escaped.
         if "__type__" not in text and "\\u00" not in text:
             return plain_decoder()(text)
