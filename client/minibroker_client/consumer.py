@@ -112,7 +112,7 @@ class Consumer:
         On the channel that it has, which came back after a reconnect, consuming goes on already.
         """
         channel = maybe_channel(channel)
-        if channel is self._channel and self._active and self._goes_on(channel):
+        if channel is self._channel and self._goes_on():
             return
         active = dict(self._active)
         self._leave()  # on its channel of before, which may be there, or come back
@@ -129,12 +129,14 @@ class Consumer:
             else:
                 self._consume(self._queues[name], no_ack)
 
-    def _goes_on(self, channel: Channel) -> bool:
-        """Whether the channel has all its consumers."""
-        for tag, _ in self._active.values():  # noqa: SIM110 -- a third of the time of all()
-            if tag not in channel.consumers:
-                return False
-        return True
+    def _goes_on(self) -> bool:
+        """Whether it consumes, and its channel has all its consumers."""
+        channel, goes_on = self._channel, False
+        for tag, _ in self._active.values():  # a third of the time of all()
+            goes_on = channel is not None and tag in channel.consumers
+            if not goes_on:
+                break
+        return goes_on
 
     def declare(self) -> None:
         """Declare the queues with their exchanges and bindings."""

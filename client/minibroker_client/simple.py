@@ -6,6 +6,7 @@ import gc
 from _thread import get_ident, start_new_thread
 from collections import deque
 from contextlib import suppress
+from functools import partial
 from queue import Empty
 from typing import TYPE_CHECKING, Any, ClassVar
 from weakref import ref
@@ -21,7 +22,7 @@ from .queue import Queue
 from .spelling import spelled
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
+    from collections.abc import Callable, Iterable, Mapping
     from typing import Self
 
     from .channel import Channel
@@ -72,7 +73,8 @@ class SimpleBase:
         def receive(_: Any, message: Any) -> None:
             simple = me()
             if simple is not None:
-                simple._refresh()
+                if simple.channel.current is not simple._raw:
+                    simple._refresh()
                 simple.buffer.append(message)
             elif not message.acknowledged:  # it is being closed: see __del__
                 message.requeue()
@@ -102,13 +104,16 @@ class SimpleBase:
         """
         if not block:
             return self.get_nowait()
-        self._refresh()
-        if self._one_by_one and not self._consuming:
-            return self._get_one(timeout)
-        if not (self.buffer or self._consuming):
-            self.consumer._consume_ahead(self.no_ack)
-            self._consuming = True
-        return self.consumer._asked_for(self._wait(timeout))
+        if self.buffer:
+            self._refresh()
+        if not self._consuming:
+            if self._one_by_one:
+                return self._get_one(timeout)
+            if not self.buffer:
+                self.consumer._consume_ahead(self.no_ack)
+                self._consuming = True
+        message = self._wait(timeout)
+        return self.consumer._asked_for(message) if self.consumer._ahead else message
 
     def _get_one(self, timeout: float | None) -> Message:
         """`get`, without anything that comes ahead: it would be counted when it goes back."""
@@ -123,18 +128,20 @@ class SimpleBase:
         return self.consumer._asked_for(message)
 
     def _wait(self, timeout: float | None, most: int | None = None) -> ReceivedMessage:
+        consumer, buffer = self.consumer, self.buffer
         end = None if timeout is None else monotonic() + timeout
-        while not self.buffer:
-            if not (self.consumer._active and self.consumer._goes_on(self.channel)):
+        while not buffer:
+            if not consumer._goes_on():
                 # The broker has ended it. If the queue is gone, and not there again, it says so.
-                self.consumer._leave()
-                self.consumer._consume_ahead(self.no_ack, most)
-            left = None if end is None else max(0.0, end - monotonic())
+                consumer._leave()
+                consumer._consume_ahead(self.no_ack, most)
             try:
-                self.channel.connection.drain_events(timeout=left)
+                self.channel.connection.drain_events(timeout)
             except TimeoutError:
                 raise Empty from None
-        return self.buffer.popleft()
+            if not buffer and end is not None:
+                timeout = max(0.0, end - monotonic())
+        return buffer.popleft()
 
     def get_nowait(self) -> Message:
         """The next message; `Empty` when there is none."""
@@ -156,13 +163,11 @@ class SimpleBase:
         **kwargs: Any,
     ) -> None:
         """Publish a message; `kwargs` are further arguments of `Producer.publish`."""
-        self.producer.publish(
-            message,
-            serializer=serializer,
-            routing_key=routing_key,
-            headers=headers,
-            compression=compression,
-            **kwargs,
+        publish: Callable[..., None] = self.producer.publish
+        if kwargs:  # a call with `**` takes a twentieth of a message's time in process
+            publish = partial(publish, **kwargs)
+        publish(
+            message, routing_key, serializer=serializer, headers=headers, compression=compression
         )
 
     def clear(self) -> int:
