@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from .batching import DEFAULT_BATCH_SIZE
 from .consumer import Consumer
 from .entity import Exchange, Queue
-from .producer import Producer
+from .producer import DEFAULT_BATCH_SIZE, Producer
 
 __all__ = ["DEFAULT_BATCH_SIZE", "Consumer", "Exchange", "Producer", "Queue"]

@@ -8,7 +8,6 @@ from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING, Any
 
-from .batching import DEFAULT_BATCH_SIZE, Batch
 from .channel import Channel, maybe_channel
 from .common import maybe_declare
 from .compression import compress
@@ -43,6 +42,7 @@ _DEFAULTS: dict[str, Any] = {
 """What `prepare` takes, and what it is when it is not said."""
 RAW = "application/data", "binary"
 """Content type and encoding of bytes that no serializer made."""
+DEFAULT_BATCH_SIZE = 1000
 MOST_LOSSES = 10
 """How often a connection may be lost while something is declared on it."""
 KIND = (
@@ -423,3 +423,45 @@ def _bytes_of(body: Any) -> bytes:
         with suppress(TypeError):
             return bytes(body)
     raise TypeError(f"a body with a content type is bytes or text, not {type(body).__name__}")
+
+
+class Batch:
+    """What `Producer.batch` returns, for a `with` block. Messages leave at once.
+
+    In confirm mode `publish` does not wait for each confirm. When `max_size` publishes have none
+    it waits for half of them, and the end of the block for all; an error then is about one of the
+    messages of the block.
+    """
+
+    def __init__(self, producer: Producer, max_size: int) -> None:
+        if max_size < 1:
+            raise ValueError(f"max_size is {max_size}, not 1 or more messages")
+        self.producer = producer
+        self.max_size = max_size
+        self._before = 0
+
+    def __enter__(self) -> Self:
+        self._before = self._set(self.max_size)
+        return self
+
+    def __exit__(self, exc_type: type[BaseException] | None, *_: object) -> None:
+        """Wait for the confirms, unless by an exception."""
+        try:
+            if exc_type is None:
+                self.flush()
+        finally:
+            self._set(self._before)
+
+    def flush(self) -> None:
+        """Wait for the confirms of all that was published, in confirm mode or with a buffer."""
+        channel = self.producer.channel
+        if channel.confirming or channel.connection.buffer is not None:
+            channel.wait_for_confirms()
+
+    def _set(self, window: int) -> int:
+        """How many publishes may have no answer, from now on. Returns how many it was."""
+        channel = self.producer.channel
+        connection = channel.connection
+        before, connection.confirm_window = connection.confirm_window, window
+        channel.adapt()
+        return before

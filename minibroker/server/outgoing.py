@@ -16,8 +16,7 @@ from ..wire.amqp.spec import BasicAck, BasicCancel, BasicNack, BasicReturn, TxCo
 
 if TYPE_CHECKING:
     from ..model.connection import Connection
-    from .channel import ServerChannel
-    from .methods import MethodConnection
+    from .channels import MethodConnection, ServerChannel
 
 
 class Confirms:

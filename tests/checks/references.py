@@ -258,7 +258,7 @@ API = {
             "", ".exceptions", ".simple", ".mixins", ".pools", ".common", ".serialization",
             ".compression", ".tracing", ".transport", ".transport.base",
             ".remote", ".remote.fields")),
-        ("minibroker_client.abstract:Entity", "minibroker_client.batching:Batch"),
+        ("minibroker_client.abstract:Entity", "minibroker_client.producer:Batch"),
     ),
     "docs/api/aio.md": Contents("API of the client for asyncio", ("minibroker_client.aio",)),
     "docs/api/bridge.md": Contents("API of bridges", ("minibroker_client.bridge",)),

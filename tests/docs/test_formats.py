@@ -7,8 +7,9 @@ import re
 
 from minibroker.storage.journal import checkpoint, kinds
 from minibroker.storage.segments import segment
+from minibroker.wire import native
 from minibroker.wire.amqp.spec import QueueDeclare, QueueDeclareOk
-from minibroker.wire.native import constants, method_frame, unpack
+from minibroker.wire.native import method_frame, unpack
 
 from .test_python_blocks import ROOT
 
@@ -37,7 +38,7 @@ def test_the_log_has_the_kinds_and_the_version_of_its_page() -> None:
 def test_the_native_protocol_has_the_kinds_and_the_methods_of_its_page() -> None:
     text = page("native-protocol.md")
     rows = {name: int(number) for number, name in ROW.findall(text)}
-    assert rows.items() <= numbers(constants).items()
-    assert len(rows) == len(set(rows.values())) == constants.CREDIT + 1
+    assert rows.items() <= numbers(native).items()
+    assert len(rows) == len(set(rows.values())) == native.CREDIT + 1
     for method in (QueueDeclare("jobs", durable=True), QueueDeclareOk("jobs", 0, 0)):
         assert json.dumps(unpack(method_frame(1, method)[4:])) in text

@@ -6,6 +6,6 @@
 
 from __future__ import annotations
 
-from .connection import AMQPConnection
+from .amqp_connection import AMQPConnection
 
 __all__ = ["AMQPConnection"]

@@ -21,7 +21,7 @@ from ..sasl import LoginRefused, authenticate, mechanisms
 
 if TYPE_CHECKING:
     from ...model.profile import Profile
-    from .connection import AMQPConnection
+    from .amqp_connection import AMQPConnection
 
 HEADERS = {PROTOCOL_HEADER, b"AMQP\x01\x01\x00\x09"}
 """AMQP 0-9-1, and 0-9, which is the same to its clients."""

@@ -17,7 +17,7 @@ from ...wire.amqp.spec import BasicPublish
 
 if TYPE_CHECKING:
     from ...wire.properties import Properties
-    from .channel import FramedChannel
+    from .content import FramedChannel
 
 PUBLISH = 60 << 16 | 40
 REMEMBERED = 1000

@@ -2,6 +2,6 @@
 
 from __future__ import annotations
 
-from .connection import NativeConnection
+from .native_connection import NativeConnection
 
 __all__ = ["NativeConnection"]

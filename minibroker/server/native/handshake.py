@@ -7,14 +7,13 @@ from typing import TYPE_CHECKING, Any
 
 from ...errors import CommandInvalid, NotAllowed, SyntaxInvalid
 from ...version import __version__
-from ...wire.native import HELLO, MAGIC, OPEN, frame
-from ...wire.native.constants import FRAME_MIN
+from ...wire.native import FRAME_MIN, HELLO, MAGIC, OPEN, frame
 from ..connection import STARTING
 from ..sasl import LoginRefused, authenticate, mechanisms
-from .channel import shown
+from .batches import shown
 
 if TYPE_CHECKING:
-    from .connection import NativeConnection
+    from .native_connection import NativeConnection
 
 CAPABILITIES = frozenset({
     "authentication_failure_close", "connection.blocked", "consumer_cancel_notify",

@@ -13,8 +13,8 @@ from ...wire.native import ACK, PUBLISH, frame, pack
 from ..connection import OPEN
 
 if TYPE_CHECKING:
-    from .channel import NativeChannel, Route
-    from .connection import NativeConnection
+    from .batches import NativeChannel, Route
+    from .native_connection import NativeConnection
 
 SIZE = 4
 HIGHEST = (1 << 64) - 1

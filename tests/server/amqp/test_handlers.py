@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker.model.method_table import METHODS
-from minibroker.server.channel import HANDLERS
+from minibroker.server.channels import HANDLERS
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.spec import LAYOUTS
 

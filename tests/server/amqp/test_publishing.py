@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker import Properties
-from minibroker.server.amqp.channel import decoded
+from minibroker.server.amqp.content import decoded
 from minibroker.server.amqp.publishing import REMEMBERED, SHORT, Publisher
 from minibroker.wire.amqp import encode_properties, spec
 from minibroker.wire.amqp.constants import BODY, HEADER, HEARTBEAT_FRAME

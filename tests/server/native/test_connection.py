@@ -9,8 +9,16 @@ from minibroker.model.gate import DISK
 from minibroker.server import ServerSettings
 from minibroker.server.connection import BACKLOG, CLOSED, CLOSING
 from minibroker.wire.amqp import spec
-from minibroker.wire.native import ACK, CREDIT, HEARTBEAT, HEARTBEAT_FRAME, METHOD, PART, PUBLISH
-from minibroker.wire.native.frames import frame
+from minibroker.wire.native import (
+    ACK,
+    CREDIT,
+    HEARTBEAT,
+    HEARTBEAT_FRAME,
+    METHOD,
+    PART,
+    PUBLISH,
+    frame,
+)
 
 from .native_pair import NativeClient
 

@@ -8,7 +8,7 @@ import pytest
 
 from minibroker import Properties
 from minibroker.errors import SyntaxInvalid
-from minibroker.server.native.connection import REMEMBERED, SHORT, NativeConnection
+from minibroker.server.native.native_connection import REMEMBERED, SHORT, NativeConnection
 from minibroker.wire.native import pack_properties
 from minibroker.wire.properties import PLAIN
 

@@ -16,6 +16,7 @@ from ...wire.amqp import spec
 from ...wire.native import (
     ACK,
     CREDIT,
+    FRAME_MIN,
     HEARTBEAT,
     HEARTBEAT_FRAME,
     LOGIN,
@@ -29,12 +30,11 @@ from ...wire.native import (
     method_of,
     unpack_properties,
 )
-from ...wire.native.constants import FRAME_MIN
 from ...wire.properties import PLAIN, Properties
+from ..channels import MethodConnection
 from ..connection import CLOSED, CLOSING, GREETING, OPEN, WINDOW
-from ..methods import MethodConnection
 from ..outgoing import undeliverable
-from .channel import NativeChannel, shown
+from .batches import NativeChannel, shown
 from .deliveries import NativeDeliveries
 from .handshake import CAPABILITIES, greet, login
 from .repeated import Repeated

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Any
 from ...errors import FrameInvalid, SyntaxInvalid, UnexpectedFrame
 from ...model.limits import check_size
 from ...wire.native import LongBody
-from ..channel import ABSOLUTE_MAX, ServerChannel
+from ..channels import ABSOLUTE_MAX, ServerChannel
 
 if TYPE_CHECKING:
     from ...wire.properties import Properties
-    from .connection import NativeConnection
+    from .native_connection import NativeConnection
 
 _repr = Repr()
 _repr.maxstring = _repr.maxother = _repr.maxlong = 60

@@ -1,26 +1,151 @@
-"""Frames: four bytes of size, and a payload that is one msgpack array."""
+"""MiniBroker's own protocol as bytes. Source: docs/native-protocol.md.
+
+A frame is four bytes of size and one msgpack array. What msgpack lacks is an extension: the field
+as AMQP encodes it. So a timestamp, a decimal, or a number of 16 bits goes from an AMQP client to a
+native one and back without becoming something else.
+"""
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
+from datetime import datetime
+from decimal import Decimal
 from functools import cache
 from io import BytesIO
 from typing import Any
 
-from ...errors import AMQPError, FrameInvalid, SyntaxInvalid
-from ..amqp.table import short
-from .constants import HEARTBEAT, PART
-from .values import pack, unpack
+import msgpack
 
+from ..errors import AMQPError, CommandInvalid, FrameInvalid, SyntaxInvalid
+from .amqp.properties import refuse
+from .amqp.spec import BY_ID, LAYOUTS, MethodRecord
+from .amqp.table import decode_table, encode_table, short
+from .fields import FarTimestamp
+from .lettered import LETTERED, Float, OddText
+from .properties import FIELDS, PLAIN, Properties
+
+MAGIC = b"MiniBrk\x01"
+"""What both sides send first; the last byte is the version."""
+HELLO = 0
+LOGIN = 1
+OPEN = 2
+HEARTBEAT = 3
+METHOD = 4
+PUBLISH = 5
+DELIVER = 6
+ACK = 7
+RETURN = 8
+GOT = 9
+PART = 10
+CREDIT = 11
+FRAME_MAX = 1 << 20
+"""Bytes of a frame's payload, unless something less was agreed upon."""
+FRAME_MIN = 8192
+"""Bytes of a payload that every side takes."""
 BULK = 64 << 10
 """Bytes of a body from which on it is sent in parts, which nobody has to copy."""
 REUSED = 32 << 20
 """Bytes of freed bodies that a process keeps for the next ones."""
-
 SIZE = 4
 _pack_size = struct.Struct(">I").pack
 _read_size = struct.Struct(">I").unpack_from
+
+# -- values and properties
+
+
+FIELD = 1
+"""The extension type: one field in AMQP's encoding (0-9-1 section 4.2.5.5), its letter first."""
+NAME = b"\x01v"
+"""A field's name, as it stands in a table."""
+_FIELDS = (datetime, Decimal, FarTimestamp, OddText, Float, *LETTERED.values())
+
+
+def _extended(value: object) -> object:
+    """What msgpack can pack instead of a value of a type that it does not have."""
+    if isinstance(value, _FIELDS):
+        return msgpack.ExtType(FIELD, encode_table({"v": value})[len(NAME) + 4 :])
+    if isinstance(value, tuple):
+        return list(value)
+    if isinstance(value, Mapping):
+        return dict(value)
+    if isinstance(value, bool | int):
+        return int(value)  # a subclass, as are these
+    if isinstance(value, float):
+        return float(value)
+    if isinstance(value, str):
+        return str(value)
+    if isinstance(value, bytes):
+        return bytes(value)
+    raise TypeError(f"{short.repr(value)} of type {type(value).__name__} is no AMQP field value")
+
+
+def _restored(code: int, data: bytes) -> object:
+    if code != FIELD:
+        raise SyntaxInvalid(f"extension type {code} is not known")
+    table, _ = decode_table(_pack_size(len(NAME) + len(data)) + NAME + data)
+    if len(table) != 1:
+        raise SyntaxInvalid(f"extension {data!r} is not one field")
+    return table["v"]
+
+
+def pack(value: object) -> bytes:
+    """A value as bytes. Raises TypeError or ValueError for what cannot be carried."""
+    packer = msgpack.Packer(default=_extended, strict_types=True)
+    try:
+        data: bytes = packer.pack(value)
+    except OverflowError:
+        raise ValueError(f"{short.repr(value)} has a number that does not fit 64 bits") from None
+    return data
+
+
+def unpack(data: bytes | memoryview) -> Any:
+    """The value of bytes that are all of it. Raises SyntaxInvalid for what is none.
+
+    Nothing larger is made than the bytes say: what claims to be longer than they are is refused.
+    """
+    try:
+        return msgpack.unpackb(data, ext_hook=_restored)
+    except UnicodeDecodeError as error:
+        raise SyntaxInvalid(f"text is not UTF-8: {error.object[:20]!r}") from None
+    except (ValueError, msgpack.UnpackException) as error:
+        text = str(error) or type(error).__name__
+        raise SyntaxInvalid(f"not msgpack: {text[:100]}") from None
+
+
+def pack_properties(properties: Properties) -> bytes:
+    """The properties as the native protocol carries them, made once for all who get them.
+
+    Raises as `wire.amqp.encode_properties`.
+    """
+    data = properties.packed
+    if data is None:
+        refuse(properties)
+        values = properties.as_dict()
+        data = properties.packed = pack(values) if values else b""
+    return data
+
+
+def unpack_properties(data: bytes) -> Properties:
+    """The properties of bytes, which they keep. Raises SyntaxInvalid that names the property."""
+    if not data:
+        return PLAIN
+    values = unpack(data)
+    if type(values) is not dict:
+        raise SyntaxInvalid(f"properties are not a map: {short.repr(values)}")
+    for name in values:
+        if name not in FIELDS:
+            raise SyntaxInvalid(f"property {short.repr(name)} is not known")
+    try:
+        properties = Properties(**values)
+        refuse(properties)
+    except (TypeError, ValueError) as error:
+        raise SyntaxInvalid(str(error)) from None
+    properties.packed, properties.checked = data, True
+    return properties
+
+
+# -- frames
 
 
 def frame(payload: list[Any]) -> bytes:
@@ -216,3 +341,35 @@ class Reader:
             at = stop
         self._missing = SIZE - (end - at)
         return at
+
+
+# -- the methods of AMQP 0-9-1: their ids, and their fields in order
+
+
+def method_frame(channel: int, method: MethodRecord) -> bytes:
+    """The frame of a method. Raises TypeError or ValueError that names a value."""
+    class_id, method_id, layout = LAYOUTS[type(method)]
+    fields = list(method)
+    layout.check(fields)
+    return frame([METHOD, channel, class_id << 16 | method_id, *fields])
+
+
+def method_of(number: object, fields: Sequence[Any]) -> MethodRecord:
+    """The method of a frame's number and fields.
+
+    Raises CommandInvalid for one that there is not, SyntaxInvalid that names a wrong field.
+    """
+    if type(number) is not int or not 0 <= number < 1 << 32:
+        raise SyntaxInvalid(f"{short.repr(number)} is no number of a method")
+    record = BY_ID.get((number >> 16, number & 0xFFFF))
+    if record is None:
+        raise CommandInvalid(f"unknown method {number >> 16}.{number & 0xFFFF}")
+    layout = LAYOUTS[record][2]
+    if len(fields) != len(layout.domains):
+        name = record.__name__
+        raise SyntaxInvalid(f"{name} has {len(layout.domains)} fields, not {len(fields)}")
+    try:
+        layout.check(fields)
+    except (TypeError, ValueError) as error:
+        raise SyntaxInvalid(f"{record.__name__}: {error}") from None
+    return record(*fields)

@@ -11,13 +11,13 @@ from ...model.limits import check_size
 from ...wire.amqp import decode_properties
 from ...wire.amqp.frames import BASIC
 from ...wire.amqp.spec import BasicPublish
-from ..channel import ABSOLUTE_MAX, ServerChannel
+from ..channels import ABSOLUTE_MAX, ServerChannel
 
 if TYPE_CHECKING:
     from ...model.channel import Channel
     from ...wire.amqp.spec import MethodRecord
     from ...wire.properties import Properties
-    from .connection import AMQPConnection
+    from .amqp_connection import AMQPConnection
 
 _read_header = struct.Struct(">HHQ").unpack_from
 HEADER_SIZE = 12

@@ -12,9 +12,9 @@ from ...errors import AMQPError, FrameInvalid, UnexpectedFrame
 from ...wire.amqp import decode_method, version_0_8
 from ...wire.amqp.constants import BODY, FRAME_END, HEADER, HEARTBEAT, METHOD
 from ...wire.amqp.reading import LATER, STOP, FrameReader, shown
+from ..channels import MethodConnection
 from ..connection import CLOSED, CLOSING, GREETING
-from ..methods import MethodConnection
-from .channel import HEADER_SIZE, FramedChannel, decoded
+from .content import HEADER_SIZE, FramedChannel, decoded
 from .deliveries import Deliveries
 from .handshake import STEPS, greet
 from .publishing import PUBLISH, Publisher
