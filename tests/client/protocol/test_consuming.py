@@ -1,3 +1,5 @@
+"""Consumers and deliveries in both protocols."""
+
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
@@ -6,9 +8,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from minibroker import Broker
+from minibroker import Broker, Properties
 from minibroker.wire.amqp.spec import BasicRecover, QueueDeclare, QueueDelete
 from minibroker_client.exceptions import LeaseLost, NotFound, PreconditionFailed
+from minibroker_client.protocol.deliveries import Delivered, Route, Subscription
 
 from .pair import PROTOCOLS, Pair
 
@@ -274,3 +277,25 @@ def test_what_comes_for_who_was_interrupted_goes_back(
     other = pair.channel()
     assert other.call(QueueDeclare("q", passive=True)) == ("q", 2, 0)
     assert [other.get("q").delivery.body for _ in range(2)] == [b"1", b"2"]
+
+
+def test_properties_are_decoded_once_when_somebody_looks() -> None:
+    decoded: list[bytes] = []
+
+    def decode(data: bytes) -> Properties:
+        decoded.append(data)
+        return Properties(type="x")
+
+    route = Route("e", "k", b"raw", decode)
+    delivered = Delivered(7, True, route, b"body", Subscription("t", print))
+    assert decoded == []
+    assert delivered.properties.type == "x"
+    assert delivered.properties is route.properties
+    assert decoded == [b"raw"]
+
+
+def test_a_delivery_is_its_own_message() -> None:
+    delivered = Delivered(7, False, Route("e", "k", b"", lambda _: Properties()), b"body")
+    assert delivered.message is delivered
+    assert (delivered.exchange, delivered.routing_key, delivered.body) == ("e", "k", b"body")
+    assert delivered.consumer is None

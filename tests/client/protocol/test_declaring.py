@@ -1,3 +1,5 @@
+"""Declarations in both protocols."""
+
 from __future__ import annotations
 
 from datetime import UTC, datetime

@@ -1,3 +1,5 @@
+"""Publishes, confirms and returns in both protocols."""
+
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any

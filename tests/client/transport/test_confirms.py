@@ -1,3 +1,5 @@
+"""Which publishes of a channel were confirmed."""
+
 from __future__ import annotations
 
 from minibroker_client.transport.confirms import Confirms

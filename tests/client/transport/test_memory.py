@@ -1,3 +1,5 @@
+"""`memory://`: brokers in this process, shared by name."""
+
 from __future__ import annotations
 
 import threading
@@ -11,6 +13,7 @@ from minibroker.wire.amqp.spec import ConfirmSelect, QueueDeclare, QueuePurge
 from minibroker_client import exceptions
 from minibroker_client.transport.base import Address, Listener
 from minibroker_client.transport.memory import MemoryChannel, MemoryConnection, brokers, transport
+from minibroker_client.transport.named import NamedBrokers
 
 if TYPE_CHECKING:
     from minibroker_client.transport.base import Returned
@@ -185,3 +188,50 @@ def test_who_waits_for_a_confirm_hears_of_it_though_another_thread_has_read_it(
     connection._dispatch(read)
     waiting.join(10)
     assert answers == [True]
+
+
+class Thing:
+    def __init__(self) -> None:
+        self.closed = 0
+
+    def close(self) -> None:
+        self.closed += 1
+
+
+def test_a_name_is_shared_and_gone_with_its_last_user() -> None:
+    named = NamedBrokers[Thing]()
+    one, release = named.acquire("a", Thing)
+    same, release_again = named.acquire("a", Thing)
+    assert same is one
+    assert named.acquire("b", Thing)[0] is not one
+    assert named.names() == ["a", "b"]
+    release()
+    assert one.closed == 0
+    release_again()
+    assert one.closed == 1
+    assert named.names() == ["b"]
+    assert named.acquire("a", Thing)[0] is not one
+
+
+def test_users_of_many_threads_are_counted_rightly() -> None:
+    made: list[Thing] = []
+
+    def make() -> Thing:
+        made.append(Thing())
+        return made[-1]
+
+    named = NamedBrokers[Thing]()
+    start = threading.Barrier(8)
+
+    def use() -> None:
+        start.wait()
+        for _ in range(200):
+            named.acquire("a", make)[1]()
+
+    threads = [threading.Thread(target=use) for _ in range(8)]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+    assert named.names() == []
+    assert all(thing.closed == 1 for thing in made)

@@ -1,3 +1,5 @@
+"""Deliveries as frames of the native protocol, and credit."""
+
 from __future__ import annotations
 
 from typing import TYPE_CHECKING

@@ -1,3 +1,5 @@
+"""The handshake of the native protocol."""
+
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any

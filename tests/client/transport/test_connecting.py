@@ -1,3 +1,5 @@
+"""From an address to a socket, with TLS or without."""
+
 from __future__ import annotations
 
 import asyncio

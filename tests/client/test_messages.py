@@ -1,3 +1,5 @@
+"""A message as a consumer gets it: payload, properties, settling."""
+
 from __future__ import annotations
 
 import copy

@@ -1,3 +1,5 @@
+"""What is noted to be declared again after a reconnect."""
+
 from __future__ import annotations
 
 from typing import TYPE_CHECKING

@@ -1,3 +1,5 @@
+"""What ends a native connection or its channel, and who has to wait."""
+
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any

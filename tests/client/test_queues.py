@@ -1,3 +1,5 @@
+"""Declaring, binding, reading and deleting queues."""
+
 from __future__ import annotations
 
 import pickle

@@ -1,3 +1,5 @@
+"""Exchanges and queues are values, of which copies are bound to channels."""
+
 from __future__ import annotations
 
 import pytest

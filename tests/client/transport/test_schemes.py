@@ -1,3 +1,5 @@
+"""Which transport a URL scheme names."""
+
 from __future__ import annotations
 
 import sys

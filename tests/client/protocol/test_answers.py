@@ -1,3 +1,5 @@
+"""An answer that is still to come."""
+
 from __future__ import annotations
 
 import pytest

@@ -1,3 +1,5 @@
+"""A socket that is read and written without blocking, and waited for."""
+
 from __future__ import annotations
 
 import socket

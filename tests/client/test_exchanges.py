@@ -1,3 +1,5 @@
+"""Declaring, binding and deleting exchanges."""
+
 from __future__ import annotations
 
 import pickle

@@ -1,3 +1,5 @@
+"""Where a connection leads, and calls that are tried again on it."""
+
 from __future__ import annotations
 
 import pickle

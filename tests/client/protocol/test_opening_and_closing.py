@@ -1,3 +1,5 @@
+"""How connections and channels of both protocols begin and end, and who is told why."""
+
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
@@ -7,7 +9,7 @@ import pytest
 from minibroker.errors import ConnectionForced as Forced
 from minibroker.server import ServerSettings
 from minibroker.wire.amqp import spec
-from minibroker.wire.amqp.spec import QueueDeclare
+from minibroker.wire.amqp.spec import QueueDeclare, QueueDeclareOk
 from minibroker_client.exceptions import (
     AccessRefused,
     ChannelLimitExceeded,
@@ -15,9 +17,11 @@ from minibroker_client.exceptions import (
     ConnectionForced,
     ConnectionLost,
     NotAllowed,
+    NotFound,
     RecoverableConnectionError,
     UnexpectedFrame,
 )
+from minibroker_client.transport.base import name_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -184,3 +188,70 @@ def test_a_broken_frame_ends_the_connection(pair: Pair, channel: ProtocolChannel
     assert pair.client.closed
     assert isinstance(waiting.error, Exception)
     assert not isinstance(waiting.error, CommandInvalid) or waiting.error.reply_code == 503
+
+
+def test_a_method_has_its_name_in_amqp() -> None:
+    assert name_of(QueueDeclareOk()) == "queue.declare-ok"
+
+
+def test_closing_twice_does_nothing(pair: Pair, channel: ProtocolChannel) -> None:
+    channel.close()
+    channel.close()
+    assert channel.closed
+    assert pair.client.channels == {}
+    with pytest.raises(RecoverableConnectionError, match="the channel is closed"):
+        channel.call(QueueDeclare("q"))
+
+
+def test_an_error_nobody_waits_for_is_raised_by_draining(
+    pair: Pair, channel: ProtocolChannel
+) -> None:
+    pair.publish(channel, b"x", exchange="nowhere")
+    with pytest.raises(NotFound):
+        pair.drain()
+    assert channel.closed
+    with pytest.raises(RecoverableConnectionError):
+        channel.get("q")
+    assert pair.drain() == []
+
+
+def test_an_error_that_was_raised_by_a_call_is_not_raised_again(
+    pair: Pair, channel: ProtocolChannel
+) -> None:
+    pair.publish(channel, b"x", exchange="nowhere")
+    pair.talk()
+    with pytest.raises(NotFound):
+        channel.get("q")
+    assert pair.drain() == []
+
+
+def test_closing_a_channel_that_the_broker_closed_forgets_its_error(
+    pair: Pair, channel: ProtocolChannel
+) -> None:
+    pair.publish(channel, b"x", exchange="nowhere")
+    pair.talk()
+    channel.close()
+    assert pair.drain() == []
+
+
+def test_both_sides_may_close_at_the_same_time(pair: Pair, channel: ProtocolChannel) -> None:
+    pair.publish(channel, b"x", exchange="nowhere")
+    channel.close()
+    assert channel.closed
+    assert pair.channel().call(QueueDeclare("q")).queue == "q"
+
+
+def test_several_that_wait_are_told_who_ended_it_and_that_it_ended(
+    pair: Pair, channel: ProtocolChannel
+) -> None:
+    first = channel.request(_declare("nowhere"))
+    second = channel.request(_declare("q"))
+    pair.talk()
+    with pytest.raises(NotFound):
+        first.result()
+    with pytest.raises(RecoverableConnectionError, match="queue.declare"):
+        second.result()
+
+
+def _declare(name: str) -> QueueDeclare:
+    return QueueDeclare(name, passive=True)

@@ -1,3 +1,5 @@
+"""Consumers, with Kombu's calls."""
+
 from __future__ import annotations
 
 import zlib

@@ -1,3 +1,5 @@
+"""What the client makes of the frames of AMQP that come."""
+
 from __future__ import annotations
 
 import struct

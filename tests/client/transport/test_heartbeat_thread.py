@@ -1,3 +1,5 @@
+"""The thread that looks after connections on sockets."""
+
 from __future__ import annotations
 
 import threading

@@ -1,4 +1,8 @@
+"""What the client sends in AMQP: the handshake, and publishes."""
+
 from __future__ import annotations
+
+from typing import Any
 
 import pytest
 
@@ -7,7 +11,7 @@ from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.constants import PROTOCOL_HEADER
 from minibroker.wire.amqp.frames import method_frame
 from minibroker_client.exceptions import NotImplementedByBroker
-from minibroker_client.protocol.amqp import FRAME_MAX
+from minibroker_client.protocol.amqp import FRAME_MAX, REMEMBERED
 from minibroker_client.protocol.login import client_properties, sasl_response
 from minibroker_client.transport.base import Address
 
@@ -48,3 +52,12 @@ def test_a_mechanism_that_wants_more_is_not_done(broker: Broker) -> None:
     pair.client.receive(method_frame(0, spec.ConnectionSecure(b"?")))
     with pytest.raises(NotImplementedByBroker, match="PLAIN wants more"):
         pair.client.opened.result()
+
+
+def test_beginnings_of_publishes_are_remembered_and_many_start_anew(broker: Broker) -> None:
+    pair = Pair(broker).open()
+    channel: Any = pair.channel()
+    record = channel.properties({})
+    for number in range(REMEMBERED + 5):
+        channel.publish("", str(number), b"", record)
+    assert len(channel._begun) <= REMEMBERED

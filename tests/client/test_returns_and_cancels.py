@@ -1,3 +1,5 @@
+"""What a channel tells unasked: returned and refused messages, cancelled consumers, its end."""
+
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
