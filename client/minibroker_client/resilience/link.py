@@ -5,39 +5,33 @@ elsewhere (failover): with its channels, and what waits to be sent.
 from __future__ import annotations
 
 import logging
-import os
 import random
 import threading
 import time
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from itertools import chain, count, cycle
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, Self
 from weakref import WeakSet
 
+from minibroker.common import forks
 from minibroker.common.real_time import monotonic
 from minibroker.common.urls import is_url
 
 from ..channel import Channel
 from ..exceptions import MiniBrokerClientError, OperationalError, RecoverableConnectionError
 from ..options import checked_options
+from ..parameters import Parameters
 from ..transport import get_transport
+from ..transport.base import Capabilities, Transport
+from ..transport.base import Connection as TransportConnection
 from ..transport.kombu import KombuTransport
-from .buffering import AbsentConnection, Buffer
+from .buffering.buffer import Buffer
+from .buffering.offline import OFFLINE
 from .recovery import restore, run
-from .retry import retry_over_time
+from .retry import RetryPolicy, retry_over_time
 from .topology import Topology
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping
-    from typing import Self
-
-    from ..connection import Connection
-    from ..parameters import Parameters
-    from ..transport.base import Capabilities, Transport
-    from ..transport.base import Connection as TransportConnection
-    from .retry import RetryPolicy
-
 
 logger = logging.getLogger(__name__)
 
@@ -63,14 +57,14 @@ def register_failover_strategy(name: str, strategy: Callable[[list[str]], Iterat
     FAILOVER_STRATEGIES[name] = strategy
 
 
-LEAST = 0.25
+SHORTEST_ATTEMPT = 0.25
 """Seconds that an attempt to connect gets at least, also when the time for all of them is over."""
 FAILOVER_OPTIONS = (
     "max_retries", "interval_start", "interval_step", "interval_max", "errback", "callback",
 )  # fmt: skip
 
 
-class _Call(threading.local):
+class _RetryScope(threading.local):
     """How the call that goes on in this thread may connect, see `Link.retrying`."""
 
     policy: RetryPolicy | None = None
@@ -81,7 +75,7 @@ class _Call(threading.local):
 class Link:
     """The lazy connection below a `Connection`, with its channels. One thread at a time.
 
-    `recovery` says in which order they come back, `buffering` what becomes of publishes meanwhile.
+    `recovery` restores them after a loss; `buffering` keeps what is published meanwhile.
     """
 
     buffer: Buffer | None = None
@@ -128,26 +122,13 @@ class Link:
         self.declared_entities: set[int] = set()
         """What `maybe_declare` has declared since the connection was made."""
         self.lock = threading.RLock()
-        """Held by who connects, for several threads may find at once that it is needed."""
-        self._call = _Call()
-        _links.add(self)
+        """Held while connecting: several threads may find at once that it is needed."""
+        self._scope = _RetryScope()
+        forks.tell(self)
         self._transport: Transport = self.transport_of(parameters.transport)
         self._link: TransportConnection | None = None
         self._drain: Callable[[float | None], None] = self._connect_and_drain
-        self.cycle: Iterator[str] | None = None
-        if self.alt:
-            strategy = self.failover_strategy
-            if isinstance(strategy, str):
-                if strategy not in FAILOVER_STRATEGIES:
-                    known = ", ".join(sorted(FAILOVER_STRATEGIES))
-                    raise ValueError(f"no failover strategy {strategy!r} (there is: {known})")
-                strategy = FAILOVER_STRATEGIES[strategy]
-            for place in places:
-                self.transport_of(place.transport)  # fails now, not at the failover
-            self.cycle = strategy(self.alt)
-            first = next(self.cycle)
-            if base.with_url(first).identity() != parameters.identity():
-                self.cycle = chain((first,), self.cycle)
+        self.cycle = self._failover_order(places) if self.alt else None
         options = self.transport_options
         self.topology = Topology()
         """What comes back after a reconnect, besides the channels."""
@@ -164,6 +145,20 @@ class Link:
         if options.get("buffer"):
             self.buffer = Buffer(self, options["buffer"])
         self._default_channel: Channel | None = None
+
+    def _failover_order(self, places: list[Parameters]) -> Iterator[str]:
+        strategy = self.failover_strategy
+        if isinstance(strategy, str):
+            if strategy not in FAILOVER_STRATEGIES:
+                known = ", ".join(sorted(FAILOVER_STRATEGIES))
+                raise ValueError(f"no failover strategy {strategy!r} (there is: {known})")
+            strategy = FAILOVER_STRATEGIES[strategy]
+        for place in places:
+            self.transport_of(place.transport)  # fails now, not at the failover
+        urls = strategy(self.alt)
+        first = next(urls)
+        in_use = self.base.with_url(first).identity() == self.parameters.identity()
+        return urls if in_use else chain((first,), urls)
 
     @property
     def link(self) -> TransportConnection:
@@ -213,8 +208,8 @@ class Link:
         self.notice_loss()
         if self.connected:
             return self
-        if self._call.end is not None:
-            left = max(LEAST, self._call.end - self.monotonic())
+        if self._scope.end is not None:
+            left = max(SHORTEST_ATTEMPT, self._scope.end - self.monotonic())
             timeout = min(timeout, left) if timeout else left
         hosts = max(1, len(self.alt))
         end = self.monotonic() + timeout if timeout else None
@@ -225,7 +220,7 @@ class Link:
             with self.lock:  # not while one waits: others may publish into a buffer then
                 if not self.connected:
                     most = None if end is None else (end - self.monotonic()) / waiting
-                    self._open(None if most is None else max(LEAST, most))
+                    self._open(None if most is None else max(SHORTEST_ATTEMPT, most))
 
         def failed(error: BaseException, intervals: Iterator[float], retries: int) -> float:
             whole_round = not (retries + 1) % hosts
@@ -239,7 +234,7 @@ class Link:
 
         if max_retries is not None:
             max_retries = max(max_retries, hosts - 1)
-        policy = self._call.policy
+        policy = self._scope.policy
         jitter = self.transport_options.get("jitter", 0) if policy is None else policy.jitter
         errors = self.recoverable_connection_errors
         times = (interval_start, interval_step, interval_max)
@@ -262,19 +257,19 @@ class Link:
         With a policy its retries and waits count instead of those of the transport options, and all
         connecting ends after `timeout` seconds.
         """
-        before = self._call.policy, self._call.end
-        self._call.policy = policy or self._call.policy
+        before = self._scope.policy, self._scope.end
+        self._scope.policy = policy or self._scope.policy
         if timeout is not None:
             end = self.monotonic() + timeout
-            self._call.end = end if self._call.end is None else min(end, self._call.end)
+            self._scope.end = end if self._scope.end is None else min(end, self._scope.end)
         try:
             return call()
         finally:
-            self._call.policy, self._call.end = before
+            self._scope.policy, self._scope.end = before
 
     def time_left(self) -> float | None:
         """Seconds that the call has left which `retrying` gave a time to. None: any number."""
-        return None if self._call.end is None else max(0.0, self._call.end - self.monotonic())
+        return None if self._scope.end is None else max(0.0, self._scope.end - self.monotonic())
 
     def reconnect_once(self) -> None:
         """Try to connect, once; after a failure it is the next alternate's turn."""
@@ -317,7 +312,7 @@ class Link:
     def _failover_options(self) -> dict[str, Any]:
         """How to connect for a call that needs the connection: see `default_channel`."""
         options = self._retry_options()
-        policy = self._call.policy
+        policy = self._scope.policy
         if policy is not None:
             errback = policy.errback or options.get("errback")
             options |= {
@@ -326,7 +321,7 @@ class Link:
                 "interval_max": policy.interval_max,
             }  # fmt: skip
         timeout = self.transport_options.get("connect_retries_timeout")
-        if timeout is None and options.get("max_retries") is None and self._call.end is None:
+        if timeout is None and options.get("max_retries") is None and self._scope.end is None:
             each = self.parameters.connect_timeout
             timeout = each and each * max(1, len(self.alt))
         return {**options, "timeout": timeout}
@@ -351,32 +346,26 @@ class Link:
                 raise
             self._recover_and_drain(error, timeout)
 
-    def _recover_and_drain(self, error: BaseException, timeout: float | None) -> None:
+    def _recover_and_drain(self, lost: BaseException, timeout: float | None) -> None:
         end = None if timeout is None else monotonic() + timeout
-        lost: BaseException | None = error
-        while lost is not None:
+        while True:
             logger.warning("the connection was lost, making it again: %s", lost)
             self.collect()
             left = None if end is None else max(0.001, end - monotonic())
-            lost = self._drain_anew(left)
-            if lost is not None and end is not None and monotonic() >= end:
-                raise TimeoutError(f"the broker was away for {timeout} seconds") from lost
-
-    def _drain_anew(self, left: float | None) -> BaseException | None:
-        """Connect and drain; the error when the connection was lost again."""
-        options = {**self._retry_options(), "timeout": left}
-        try:
-            self.ensure_connection(**options)
-            self._drain(left)
-        except TimeoutError:
-            raise
-        except OperationalError as error:
-            if left is None:  # as often as was asked for
+            try:
+                self.ensure_connection(**self._retry_options(), timeout=left)
+                self._drain(left)
+                return
+            except TimeoutError:
                 raise
-            return error
-        except self.recoverable_connection_errors as error:
-            return error
-        return None
+            except OperationalError as error:
+                if end is None:  # it was tried as often as was asked for
+                    raise
+                lost = error
+            except self.recoverable_connection_errors as error:
+                lost = error
+            if end is not None and monotonic() >= end:
+                raise TimeoutError(f"the broker was away for {timeout} seconds") from lost
 
     def _connect_and_drain(self, timeout: float | None) -> None:
         self.connect()
@@ -389,9 +378,11 @@ class Link:
         self.connect()
         return self._new_channel()
 
-    def _new_channel(self) -> Channel:
-        confirm = bool(self.transport_options.get("confirm_publish"))
-        return Channel(cast("Connection", self), self.link, confirm)
+    def _new_channel(self, offline: bool = False) -> Channel:
+        connection: Any = self  # every link is a `Connection`
+        if offline:
+            return Channel(connection, OFFLINE)
+        return Channel(connection, self.link, bool(self.transport_options.get("confirm_publish")))
 
     @property
     def default_channel(self) -> Channel:
@@ -408,7 +399,7 @@ class Link:
         if not self.connected:
             if self.buffer is not None and not self.buffer.try_to_send(passing=True):
                 with self.lock:
-                    return self._absent_channel()
+                    return self._offline_channel()
             self.ensure_connection(**self._failover_options())
         with self.lock:
             channel = self._default_channel
@@ -416,13 +407,12 @@ class Link:
                 channel = self._default_channel = self._new_channel()
             return channel
 
-    def _absent_channel(self) -> Channel:
+    def _offline_channel(self) -> Channel:
         """The default channel while the broker is away and publishes are kept."""
-        away: Any = AbsentConnection()
         for channel in self._lost_channels():
-            channel.attach(away)
+            channel.attach(OFFLINE)
         if self._default_channel is None or self._default_channel.closed:
-            self._default_channel = Channel(cast("Connection", self), away)
+            self._default_channel = self._new_channel(offline=True)
         return self._default_channel
 
     def open_channels(self) -> list[Channel]:
@@ -513,10 +503,11 @@ class Link:
         """
         self._drop()
 
-    def forked(self) -> None:
+    def forked(self, parent: int) -> None:
         """In a forked child a thread that is not there may hold the lock, and what is kept is the
         parent's to send.
         """
+        forks.tell(self)  # of the child's own forks
         self.lock = threading.RLock()
         if self.buffer is not None:
             self.buffer.forked()
@@ -547,15 +538,3 @@ class Link:
 def _scheme(url: str | None) -> str | None:
     """What stands before the slashes, None without any."""
     return url.strip().partition("://")[0].lower() if url is not None and is_url(url) else None
-
-
-_links: WeakSet[Link] = WeakSet()
-
-
-def _forked() -> None:
-    for link in list(_links):
-        link.forked()
-
-
-if hasattr(os, "register_at_fork"):  # not where there is no fork
-    os.register_at_fork(after_in_child=_forked)

@@ -13,12 +13,15 @@ from __future__ import annotations
 
 import logging
 import os
+import threading
 import time
 from collections import deque
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from dataclasses import dataclass, field
 from itertools import count
 from math import inf
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from minibroker.common.real_time import monotonic
 from minibroker.wire.amqp.spec import ConfirmSelect
@@ -34,18 +37,13 @@ from ...exceptions import (
 )
 from ...message import copied
 from ...transport.background import background
-from ...transport.base import Listener
+from ...transport.base import Capabilities, Connection, Listener, Returned, TransportChannel
 from ..recovery import restore, run
-from ..retry import intervals
-from .kept import Kept, MemoryStore, Refusals, Refused
-from .spool import SpoolStore
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
-
-    from ...channel import Channel
-    from ...transport.base import Returned, TransportChannel
-    from ..link import Link
+from ..retry import reconnect_intervals
+from ..topology import Topology
+from .refusals import Refusals, RefusedMessage
+from .spool import KeptMessage
+from .store import MessageStore
 
 logger = logging.getLogger(__name__)
 
@@ -59,23 +57,47 @@ UNSETTLED = 0.05
 """Seconds after which one looks for answers that nobody waits for."""
 A_WHILE = 1.0
 """Seconds that one waits at a time for a broker that takes no messages."""
-SET = 1_577_836_800.0
+CLOCK_WAS_SET = 1_577_836_800.0
 """The beginning of 2020: a clock that was before it had not been set."""
-PART = 5
-"""A broker that is away is looked for in one part of so many of a publisher's time at most."""
+PASSING_SHARE = 5
+"""Failed attempts to connect take at most one part in so many of a publisher's time."""
 
 
+class Owner(Protocol):
+    """What a buffer needs of the client's connection."""
+
+    lock: threading.RLock
+    topology: Topology
+    transport_options: dict[str, Any]
+    confirm_window: int
+    recoverable_connection_errors: tuple[type[Exception], ...]
+    sleep: Callable[[float], object]
+
+    @property
+    def connected(self) -> bool:
+        """Whether `link` is there."""
+
+    @property
+    def link(self) -> Connection:
+        """The transport's connection."""
+
+    @property
+    def capabilities(self) -> Capabilities:
+        """What the transport can do."""
+
+    def reconnect_once(self) -> None:
+        """Make one attempt to connect."""
+
+
+@dataclass(slots=True, eq=False)
 class Unconfirmed:
     """What was sent on one channel and has no answer yet."""
 
-    __slots__ = ("back", "keys", "raw")
-
-    def __init__(self, raw: TransportChannel, back: deque[Returned]) -> None:
-        self.raw = raw
-        self.keys: dict[int, tuple[int, int]] = {}
-        """By publish sequence number: the key in the store, and how much was declared then."""
-        self.back = back
-        """What came back: each before its answer. Whoever reads appends to it."""
+    raw: TransportChannel
+    back: deque[Returned]
+    """What came back: each before its answer. Whoever reads appends to it."""
+    keys: dict[int, tuple[int, int]] = field(default_factory=dict)
+    """By publish sequence number: the key in the store, and `Topology.changes` at that time."""
 
 
 class Buffer:
@@ -84,7 +106,7 @@ class Buffer:
     monotonic: Callable[[], float] = staticmethod(monotonic)
     time: Callable[[], float] = staticmethod(time.time)
 
-    def __init__(self, connection: Link, options: Mapping[str, Any] | bool) -> None:
+    def __init__(self, connection: Owner, options: Mapping[str, Any] | bool) -> None:
         """`ValueError` for an unknown option; errors of the spool as `file://`."""
         given = {} if isinstance(options, bool) else dict(options)
         for name in given:
@@ -98,20 +120,19 @@ class Buffer:
         self._directory: str | None = chosen["directory"]
         self._fsync: str = chosen["fsync"]
         self._next_attempt = self._next_in_passing = 0.0
-        self._intervals = self._new_intervals()
+        self._intervals = reconnect_intervals(connection.transport_options)
         self._ids = count(1)
-        self.channel: Channel | None = None
-        """The one that published last: who listens there is told of what comes back."""
-        self._begin()
+        self.channel: Any = None
+        """The client's channel that published last: its listeners are told of what comes back."""
+        self._reset()
 
-    def _begin(self) -> None:
-        """With nothing kept."""
-        self._store: MemoryStore | None = None
+    def _reset(self) -> None:
+        self._store: MessageStore | None = None
         self._flight: Unconfirmed | None = None
         self._unsent: deque[int] = deque()
         """Keys of what goes next on that channel, as soon as the broker takes messages."""
         self._refusals = Refusals()
-        self._nacked: list[Kept] = []
+        self._nacked: list[KeptMessage] = []
         """Messages whose refusal is to be raised."""
         self._errors: deque[Exception] = deque()
         """What else is to be raised, of messages before."""
@@ -121,19 +142,11 @@ class Buffer:
         """How much was declared when the store was told last."""
         self._prefix = os.urandom(8).hex()
 
-    def _new_intervals(self) -> Any:
-        options = self._connection.transport_options
-        return intervals(
-            options.get("interval_start", 0.1), options.get("interval_step", 0.5),
-            options.get("interval_max", 10), options.get("jitter", 0),
-        )  # fmt: skip
-
     @property
-    def store(self) -> MemoryStore:
+    def store(self) -> MessageStore:
         """Where they are kept, opened when it is first needed."""
         if self._store is None:
-            directory = self._directory
-            self._store = MemoryStore() if directory is None else SpoolStore(directory, self._fsync)
+            self._store = MessageStore(self._directory, self._fsync)
         return self._store
 
     def __len__(self) -> int:
@@ -141,12 +154,12 @@ class Buffer:
         return len(self.store)
 
     @property
-    def refused(self) -> list[Refused]:
+    def refused(self) -> list[RefusedMessage]:
         """The messages in an outbox that the broker does not take at present, with its reasons."""
         self.settle()
         return list(self._refusals.by_key.values())
 
-    def discard(self, refused: Refused) -> None:
+    def discard(self, refused: RefusedMessage) -> None:
         """Give up a message that the broker does not take."""
         with self._connection.lock:
             self._done(refused.key)
@@ -186,7 +199,7 @@ class Buffer:
                 values["headers"] = copied(values["headers"])  # the caller's may change
             values.setdefault("message_id", f"{self._prefix}-{next(self._ids)}")
             since = (self.time(), self.monotonic()) if "expiration" in values else (0.0, None)
-            kept = Kept(exchange, routing_key, bytes(body), values, mandatory, *since)
+            kept = KeptMessage(exchange, routing_key, bytes(body), values, mandatory, *since)
             key = self._keep(kept)
             try:
                 self._send_kept(key, kept)
@@ -195,14 +208,14 @@ class Buffer:
                 raise
         self._report(waited=False)
 
-    def _keep(self, kept: Kept) -> int:
+    def _keep(self, kept: KeptMessage) -> int:
         topology = self._connection.topology
         if topology.changes != self._declared:
-            self.store.declared(topology)
+            self.store.save_topology(topology)
             self._declared = topology.changes
         return self.store.add(kept)
 
-    def _send_kept(self, key: int, kept: Kept) -> None:
+    def _send_kept(self, key: int, kept: KeptMessage) -> None:
         flight = self._flight
         if flight is None or flight.raw.closed:
             self.try_to_send(passing=True)  # all that is kept, this one with it
@@ -244,7 +257,7 @@ class Buffer:
                     if not self.store.lasting:
                         raise
                     changes = self._connection.topology.changes
-                    self._turned_down(unsent[0], kept, error, changes)
+                    self._on_refused(unsent[0], kept, error, changes)
             unsent.popleft()
 
     def _wait_for_connection(self, error: BaseException) -> None:
@@ -253,7 +266,9 @@ class Buffer:
         if len(self.store):
             logger.warning("%d messages wait for a new connection: %s", len(self.store), error)
 
-    def _transmit(self, flight: Unconfirmed, key: int, kept: Kept, timeout: float | None) -> None:
+    def _transmit(
+        self, flight: Unconfirmed, key: int, kept: KeptMessage, timeout: float | None
+    ) -> None:
         raw = flight.raw
         values = self._aged(kept) if kept.since else kept.values
         if values is None:
@@ -262,14 +277,14 @@ class Buffer:
         record = raw.properties(values)
         changes = self._connection.topology.changes
         number = raw.publish(
-            kept.exchange, kept.routing_key, kept.body, record, self._comes_back(kept), timeout
+            kept.exchange, kept.routing_key, kept.body, record, self._is_mandatory(kept), timeout
         )
         flight.keys[number] = key, changes
         if len(flight.keys) >= self._window:
             raw.wait_for_answers(self._window // 2, None)
             self.settle()
 
-    def _aged(self, kept: Kept) -> dict[str, Any] | None:
+    def _aged(self, kept: KeptMessage) -> dict[str, Any] | None:
         """The properties of a message that expires, as they are now; None when it has expired."""
         lasts = int(kept.values["expiration"])
         left = lasts - round(self._age(kept) * 1000)
@@ -278,13 +293,13 @@ class Buffer:
             return None
         return {**kept.values, "expiration": str(max(left, 0))}
 
-    def _age(self, kept: Kept) -> float:
+    def _age(self, kept: KeptMessage) -> float:
         """Seconds since it was published. 0 if a clock was wrong then, or is now."""
         if kept.running is not None:
             return max(0.0, self.monotonic() - kept.running)
-        return max(0.0, self.time() - kept.since) if kept.since > SET else 0.0
+        return max(0.0, self.time() - kept.since) if kept.since > CLOCK_WAS_SET else 0.0
 
-    def _comes_back(self, kept: Kept) -> bool:
+    def _is_mandatory(self, kept: KeptMessage) -> bool:
         """Whether the broker is to send it back if no queue takes it."""
         if kept.mandatory or not self.store.lasting:
             return kept.mandatory
@@ -345,42 +360,43 @@ class Buffer:
             kept = self.store.get(key)
             if kept is None:
                 continue
-            returned = _taken(flight.back, kept) if flight.back else None
+            returned = _take_returned(flight.back, kept) if flight.back else None
             if returned is not None:
-                self._came_back(key, kept, returned, changes)
+                self._on_returned(key, kept, returned, changes)
             elif ok:
                 self._done(key)
             else:
-                self._turned_down(key, kept, None, changes)
+                self._on_refused(key, kept, None, changes)
 
     def _done(self, key: int) -> None:
-        """It is somebody else's, or nobody's."""
+        """Forget a message: the broker or the application has it, or it is given up."""
         self.store.done(key)
         self._refusals.forget(key)
 
-    def _turned_down(self, key: int, kept: Kept, error: Exception | None, changes: int) -> None:
-        """The broker refuses a message, without an error by a nack.
+    def _is_news(self, key: int) -> bool:
+        """Whether the application is told of a refusal: once, of a message that it published."""
+        return key not in self._refusals and key not in self.store.taken_over
 
-        It stays, or the application is told that it does not.
-        """
-        lasting = self.store.lasting
-        if not lasting or (key not in self._refusals and self.store.is_own(key)):
+    def _on_refused(
+        self, key: int, kept: KeptMessage, error: Exception | None, changes: int
+    ) -> None:
+        """The broker refuses a message: with an error, or else by a nack. An outbox keeps it."""
+        if self._is_news(key):
             if error is None:
                 self._nacked.append(kept)
             else:
                 self._errors.append(error)
-        if lasting:
+        if self.store.lasting:
             reason = "the broker did not confirm it (basic.nack)" if error is None else str(error)
             closes = isinstance(error, ChannelException)
             self._refusals.add(key, kept, reason, changes, self.monotonic(), closes=closes)
         else:
             self._done(key)
 
-    def _came_back(self, key: int, kept: Kept, returned: Returned, changes: int) -> None:
+    def _on_returned(self, key: int, kept: KeptMessage, returned: Returned, changes: int) -> None:
         """No queue takes it."""
         heard = kept.mandatory and self.channel is not None and self.channel.hears_returns
-        own = self.store.is_own(key) and key not in self._refusals
-        if heard or (kept.mandatory and own):
+        if heard or (kept.mandatory and self._is_news(key)):
             self._returns.append((key, returned))
         if self.store.lasting:
             reason = f"no queue takes it ({returned.reply_text})"
@@ -391,7 +407,7 @@ class Buffer:
     def _report(self, waited: bool) -> None:
         """Tell the application what became of messages before, in its own thread.
 
-        What is in an outbox is not lost: an error of it is for those who have waited.
+        What is in an outbox is not lost: its errors are raised only to a caller who waited.
         """
         while self._returns:
             key, returned = self._returns.popleft()
@@ -435,9 +451,9 @@ class Buffer:
             suspects.append(key)
         if not suspects:
             raise error
-        self._send_carefully(suspects)
+        self._send_one_by_one(suspects)
 
-    def _send_carefully(self, keys: Iterable[int]) -> ChannelException | None:
+    def _send_one_by_one(self, keys: Iterable[int]) -> ChannelException | None:
         """Send one after the other, until one is refused: why, or None."""
         flight = self._new_flight()
         for key in keys:
@@ -449,7 +465,7 @@ class Buffer:
                 self._transmit(flight, key, kept, None)
                 flight.raw.wait_for_answers(0)
             except ChannelException as error:
-                self._turned_down(key, kept, error, changes)
+                self._on_refused(key, kept, error, changes)
                 if isinstance(error, NotFound) and self.store.lasting:
                     self._refuse_exchange(kept.exchange, str(error), changes)
                 return error
@@ -479,7 +495,7 @@ class Buffer:
         except self._connection.recoverable_connection_errors as error:
             self._wait_for_connection(error)
 
-    def _try_closing(self, refused: list[Refused]) -> None:
+    def _try_closing(self, refused: list[RefusedMessage]) -> None:
         """Send again what made the broker close the channel: for each exchange, until it does."""
         by_exchange: dict[str, list[int]] = {}
         for each in refused:
@@ -487,7 +503,7 @@ class Buffer:
         for keys in by_exchange.values():
             left = keys
             while left:
-                error = self._send_carefully(left)
+                error = self._send_one_by_one(left)
                 if error is None or isinstance(error, NotFound):
                     break  # all went, or none will
                 left = [key for key in left if key in self._refusals][1:]
@@ -511,10 +527,10 @@ class Buffer:
                 except connection.recoverable_connection_errors as error:
                     took = self.monotonic() - now
                     self._next_attempt = now + took + next(self._intervals)
-                    self._next_in_passing = max(self._next_attempt, now + took * PART)
+                    self._next_in_passing = max(self._next_attempt, now + took * PASSING_SHARE)
                     logger.info("the broker is away: %s", error)
                     return False
-                self._intervals = self._new_intervals()
+                self._intervals = reconnect_intervals(connection.transport_options)
             elif self._flight is None or self._flight.raw.closed:
                 self._start_again()
             return True
@@ -534,9 +550,8 @@ class Buffer:
         self._unsent.clear()
         if not len(self.store):
             return
-        earlier = self.store.earlier
-        if earlier is not None:
-            run(restore(earlier, self._connection.link))
+        if self.store.taken_over:
+            run(restore(self.store.earlier_topology(), self._connection.link))
         try:
             self._resend()
         except self._connection.recoverable_connection_errors as error:
@@ -572,7 +587,7 @@ class Buffer:
     # call, for the process may end before that
 
     def attend(self, now: float) -> bool:
-        """See `Attended`."""
+        """Delete what was confirmed meanwhile; whether there was any."""
         flight = self._flight
         if flight is None or not flight.keys or not self._connection.lock.acquire(blocking=False):
             return False  # or whoever has the lock does it
@@ -584,12 +599,12 @@ class Buffer:
             self._connection.lock.release()
 
     def due(self) -> float:
-        """See `Attended`."""
+        """When to `attend` next."""
         flight = self._flight
         return monotonic() + UNSETTLED if flight is not None and flight.keys else inf
 
     def leave(self) -> None:
-        """See `Attended`."""
+        """The process ends."""
         self.attend(0)
 
     # -- waiting
@@ -634,7 +649,6 @@ class Buffer:
         except TimeoutError:
             pass
         except self._connection.recoverable_connection_errors as error:
-            self.settle()
             self._wait_for_connection(error)
         except ChannelException as error:
             with self._connection.lock:
@@ -648,7 +662,7 @@ class Buffer:
             background.remove(self)
         with self._connection.lock:
             store = self._store
-            self._begin()
+            self._reset()
         if store is not None:
             if len(store) and not store.lasting:
                 logger.warning("%d messages were not confirmed and are gone", len(store))
@@ -656,11 +670,11 @@ class Buffer:
 
     def forked(self) -> None:
         """In a forked child: what was kept is the parent's to send; its attempts do not count."""
-        self._begin()
+        self._reset()
         self._next_attempt = self._next_in_passing = 0.0
 
 
-def _taken(back: deque[Returned], kept: Kept) -> Returned | None:
+def _take_returned(back: deque[Returned], kept: KeptMessage) -> Returned | None:
     """What came back of a message, taken out; None if nothing did."""
     for returned in list(back):
         message = returned.message

@@ -13,9 +13,9 @@ from __future__ import annotations
 
 import os
 import threading
-import weakref
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 from minibroker.wire.amqp.spec import (
     ConfirmSelect,
@@ -27,14 +27,8 @@ from minibroker.wire.amqp.spec import (
 
 from ...exceptions import BufferFull, OperationalError, PublisherBlocked
 from ...transport import get_transport
-from ...transport.base import Address, Listener
+from ...transport.base import Address, Delivery, Listener, TransportChannel
 from ..topology import Topology
-from .kept import Kept, MemoryStore
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
-
-    from ...transport.base import Delivery, TransportChannel
 
 MESSAGES = "unconfirmed"
 DECLARATIONS = "declared"
@@ -46,29 +40,43 @@ Record: TypeAlias = dict[str, Any]
 """A declaration: `kind`, and its fields in values that a field table can carry."""
 
 
+class KeptMessage(NamedTuple):
+    """A message as it was published."""
+
+    exchange: str
+    routing_key: str
+    body: bytes
+    values: dict[str, Any]
+    """Its properties by AMQP's names; `message_id` is always there."""
+    mandatory: bool
+    since: float = 0.0
+    """When it was published, as `time.time` has it, if it expires; 0 when that is not known."""
+    running: float | None = None
+    """The same as `time.monotonic` has it, in the process that has published it."""
+
+
 class Spool:
     """A directory that is open. All connections of a process that name it share it. Thread-safe."""
 
     def __init__(self, directory: str, fsync: str) -> None:
         self.directory = directory
         self.where = os.path.realpath(directory)
+        self.process = os.getpid()
         self.lock = threading.RLock()
-        self.inherited = False
-        """Whether it is that of the process which this one was forked from."""
         self.users = 0
-        self.free: dict[int, Kept] = {}
+        self.free: dict[int, KeptMessage] = {}
         """Messages that belong to no connection, by their delivery tags."""
-        self.declared: dict[str, tuple[int, Record]] = {}
+        self._declared: dict[str, tuple[int, Record]] = {}
         """Delivery tags and records of declarations, by their text."""
         self._came: dict[int, int] = {}
         """Delivery tags of what is being written, by the identity of its properties."""
-        self._connection = _opened(directory, fsync)
+        self._connection = _connect(directory, fsync)
         try:
-            self._taken = self._connection.channel(Listener())
-            self._given = self._new_channel()
+            self._consuming = self._connection.channel(Listener())
+            self._publishing = self._new_channel()
             for queue, take in ((DECLARATIONS, self._take_declaration), (MESSAGES, self._take)):
-                self._taken.call(QueueDeclare(queue, durable=True))
-                self._taken.consume(queue, take)
+                self._consuming.call(QueueDeclare(queue, durable=True))
+                self._consuming.consume(queue, take)
             self._drain()
             self._came.clear()
         except BaseException:
@@ -84,7 +92,7 @@ class Spool:
 
     def _take(self, delivery: Delivery) -> None:
         headers = self._headers(delivery)
-        self.free[delivery.tag] = Kept(
+        self.free[delivery.tag] = KeptMessage(
             headers["exchange"],
             headers["routing_key"],
             delivery.message.body,
@@ -95,7 +103,7 @@ class Spool:
 
     def _take_declaration(self, delivery: Delivery) -> None:
         record = self._headers(delivery)["declaration"]
-        self.declared[repr(record)] = delivery.tag, record
+        self._declared[repr(record)] = delivery.tag, record
 
     def _headers(self, delivery: Delivery) -> Mapping[str, Any]:
         properties = delivery.message.properties
@@ -112,101 +120,8 @@ class Spool:
             while True:
                 self._connection.drain(0)
 
-    def write(self, queue: str, body: bytes, headers: dict[str, Any]) -> int:
-        """Put something into a queue here; the delivery tag that it came back with."""
-        if self._given.closed:
-            self._given = self._new_channel()
-        record = self._given.properties(
-            {"delivery_mode": PERSISTENT, "headers": {**headers, "version": VERSION}}
-        )
-        try:
-            number = self._given.publish("", queue, body, record, False, PATIENCE)
-        except PublisherBlocked as error:
-            raise BufferFull(f"the outbox {self.directory} cannot be written: {error}") from error
-        written = self._given.confirmed(number)
-        self._drain()
-        tag = self._came.pop(id(record))
-        if not written:  # it is in the queue all the same
-            self.settle(tag)
-            self.free.pop(tag, None)
-            self.declared = {text: each for text, each in self.declared.items() if each[0] != tag}
-            raise BufferFull(f"the outbox {self.directory} cannot be written: its disk is full")
-        return tag
-
-    def settle(self, tag: int) -> None:
-        """It is not needed any more."""
-        self._taken.ack(tag)
-
-    def _forget_declarations(self) -> None:
-        """Unless a message needs them."""
-        if not self.free:
-            for tag, _ in self.declared.values():
-                self.settle(tag)
-            self.declared.clear()
-
-    def close(self) -> None:
-        """Close the directory; what is kept stays there."""
-        if not self._taken.closed:
-            self._forget_declarations()
-        self._connection.close()
-
-
-class SpoolStore(MemoryStore):
-    """Keeps the messages of one connection in a directory. `fsync` is as for `file://`.
-
-    It takes over what is there and belongs to nobody. `OperationalError` when the directory cannot
-    be opened, or is open in another process.
-    """
-
-    lasting = True
-
-    def __init__(self, directory: str, fsync: str = "always") -> None:
-        super().__init__()
-        self._taken_over: set[int] = set()
-        self._declared: set[str] = set()
-        """Declarations of this connection, as text."""
-        self._spool = _shared(directory, fsync)
-        # Also when the connection is forgotten instead of closed.
-        self._end = weakref.finalize(self, _let_go, self._spool, self._kept)
-        self._end.atexit = False
-        self.take_over()
-
-    def close(self) -> None:
-        """Let go of the directory, which the last one closes; what is kept stays there."""
-        self._end()
-
-    def take_over(self) -> None:
-        """Take what belongs to no connection."""
-        with self._spool.lock:
-            free, self._spool.free = self._spool.free, {}
-        self._taken_over |= free.keys()
-        self._kept |= free
-        self.size += sum(len(kept.body) for kept in free.values())
-
-    @property
-    def earlier(self) -> Topology | None:
-        """What is to be declared for messages that were taken over."""
-        if not self._taken_over:
-            return None
-        with self._spool.lock:
-            return restored(record for _, record in self._spool.declared.values())
-
-    def declared(self, topology: Topology) -> None:
-        """Write what is new, and forget what was deleted since."""
-        wanted = {repr(record): record for record in records(topology)}
-        spool = self._spool
-        with spool.lock:
-            for text, record in wanted.items():
-                if text not in spool.declared:
-                    spool.write(DECLARATIONS, b"", {"declaration": record})
-                self._declared.add(text)
-            for text in self._declared - wanted.keys():
-                self._declared.discard(text)
-                if text in spool.declared:
-                    spool.settle(spool.declared.pop(text)[0])
-
-    def add(self, kept: Kept) -> int:
-        """Keep a message: it is on the disk, as `fsync` says, when this returns."""
+    def add(self, kept: KeptMessage) -> int:
+        """Write a message for a connection, and return its key."""
         headers = {
             "exchange": kept.exchange,
             "routing_key": kept.routing_key,
@@ -215,24 +130,78 @@ class SpoolStore(MemoryStore):
         }
         if kept.since:
             headers["since"] = kept.since
-        with self._spool.lock:
-            key = self._spool.write(MESSAGES, kept.body, headers)
-            self._spool.free.pop(key)
-        return self._keep(key, kept)
+        with self.lock:
+            key = self._write(MESSAGES, kept.body, headers)
+            del self.free[key]
+        return key
 
-    def done(self, key: int) -> None:
-        """The broker has it: it is deleted."""
-        if key in self._kept:
-            self._taken_over.discard(key)
-            self._spool.settle(key)
-        super().done(key)
+    def take_free(self) -> dict[int, KeptMessage]:
+        """Hand out the messages that belong to no connection."""
+        with self.lock:
+            free, self.free = self.free, {}
+        return free
 
-    def is_own(self, key: int) -> bool:
-        """Whether it was published here."""
-        return key not in self._taken_over
+    def save_topology(self, topology: Topology, own: set[str]) -> None:
+        """Write a connection's new declarations, and delete those of `own` that it has undone.
+
+        `own` has the texts of what it saved before, and is kept up to date.
+        """
+        wanted = {repr(record): record for record in _records(topology)}
+        with self.lock:
+            for text, record in wanted.items():
+                if text not in self._declared:
+                    self._write(DECLARATIONS, b"", {"declaration": record})
+                own.add(text)
+            for text in own - wanted.keys():
+                own.discard(text)
+                if text in self._declared:
+                    self.settle(self._declared.pop(text)[0])
+
+    def topology(self) -> Topology:
+        """All declarations that are saved."""
+        with self.lock:
+            return _topology_of(record for _, record in self._declared.values())
+
+    def _write(self, queue: str, body: bytes, headers: dict[str, Any]) -> int:
+        """Put something into a queue here; the delivery tag that it came back with."""
+        if self._publishing.closed:
+            self._publishing = self._new_channel()
+        record = self._publishing.properties(
+            {"delivery_mode": PERSISTENT, "headers": {**headers, "version": VERSION}}
+        )
+        try:
+            number = self._publishing.publish("", queue, body, record, False, PATIENCE)
+        except PublisherBlocked as error:
+            raise BufferFull(f"the outbox {self.directory} cannot be written: {error}") from error
+        written = self._publishing.confirmed(number)
+        self._drain()
+        tag = self._came.pop(id(record))
+        if not written:  # it is in the queue all the same
+            self.settle(tag)
+            self.free.pop(tag, None)
+            self._declared = {text: each for text, each in self._declared.items() if each[0] != tag}
+            raise BufferFull(f"the outbox {self.directory} cannot be written: its disk is full")
+        return tag
+
+    def settle(self, tag: int) -> None:
+        """Delete a message or declaration."""
+        self._consuming.ack(tag)
+
+    def _forget_declarations(self) -> None:
+        """Unless a message needs them."""
+        if not self.free:
+            for tag, _ in self._declared.values():
+                self.settle(tag)
+            self._declared.clear()
+
+    def close(self) -> None:
+        """Close the directory; what is kept stays there."""
+        if not self._consuming.closed:
+            self._forget_declarations()
+        self._connection.close()
 
 
-def records(topology: Topology) -> Iterator[Record]:
+def _records(topology: Topology) -> Iterator[Record]:
     """All that is declared and stays, in the order in which it has to be declared again.
 
     Left out is what ends with the connection: exclusive queues, and those that the broker named.
@@ -259,7 +228,7 @@ def _fields(method: Any, *names: str) -> dict[str, Any]:
     return {**fields, "arguments": dict(method.arguments) or None}
 
 
-def restored(kept: Iterable[Record]) -> Topology:
+def _topology_of(kept: Iterable[Record]) -> Topology:
     """What was declared, of its records. One of a kind that is not known is left out."""
     topology = Topology()
     for record in kept:
@@ -282,7 +251,8 @@ _spools: dict[str, Spool] = {}
 _lock = threading.Lock()
 
 
-def _shared(directory: str, fsync: str) -> Spool:
+def open_spool(directory: str, fsync: str) -> Spool:
+    """The spool of a directory, for one more connection; `release_spool` has to follow."""
     where = os.path.realpath(directory)
     with _lock:
         spool = _spools.get(where)
@@ -292,9 +262,9 @@ def _shared(directory: str, fsync: str) -> Spool:
         return spool
 
 
-def _let_go(spool: Spool, kept: dict[int, Kept]) -> None:
+def release_spool(spool: Spool, kept: dict[int, KeptMessage]) -> None:
     """A connection does not need it any more, and has left these messages."""
-    if spool.inherited:
+    if spool.process != os.getpid():  # it is that of the parent process
         return
     with spool.lock:
         spool.free |= kept
@@ -310,8 +280,6 @@ def _forked() -> None:
     """In a forked child: the directories are its parent's."""
     global _lock  # noqa: PLW0603 -- the other one may be held by a thread that is not here
     _lock = threading.Lock()
-    for spool in _spools.values():
-        spool.inherited = True
     _spools.clear()
 
 
@@ -319,7 +287,7 @@ if hasattr(os, "register_at_fork"):  # not where there is no fork
     os.register_at_fork(after_in_child=_forked)
 
 
-def _opened(directory: str, fsync: str) -> Any:
+def _connect(directory: str, fsync: str) -> Any:
     address = Address("file", directory, options={"fsync": fsync})
     try:
         return get_transport("file").connect(address)

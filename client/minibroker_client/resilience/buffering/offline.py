@@ -1,70 +1,55 @@
-"""Stands for a transport's channel while there is no connection.
+"""A transport's channel for the time without a connection, while publishes are kept.
 
-Declarations and consumers are taken and come true with the connection, as after a reconnect; what
-needs an answer from the broker raises `RecoverableConnectionError`.
+Declarations and consumers are accepted and take effect with the connection, as after a reconnect.
+What needs an answer from the broker raises `RecoverableConnectionError`.
 """
 
 from __future__ import annotations
 
 import uuid
-from typing import TYPE_CHECKING, Any, NoReturn
+from collections.abc import Callable, Mapping
+from types import SimpleNamespace
+from typing import Any
 
 from minibroker.wire.amqp import spec
+from minibroker.wire.properties import Properties
 
 from ...exceptions import LeaseLost, RecoverableConnectionError
-from ...transport.base import answer_to, name_of
+from ...transport.base import TransportChannel, answer_to, name_of
 from ...transport.properties import checked_record
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-
-    from minibroker.wire.properties import Properties
-
-    from ...transport.base import TransportChannel
-
 
 _LATER = frozenset({
     spec.BasicQos, spec.ConfirmSelect, spec.ExchangeBind, spec.ExchangeDeclare, spec.ExchangeUnbind,
     spec.QueueBind, spec.QueueDeclare, spec.QueueUnbind, spec.TxSelect,
 })  # fmt: skip
-"""What comes true with the connection."""
+"""What takes effect with the connection."""
 
 
-class AbsentConnection:
-    """Stands for a transport's connection: all that it does is to open `AbsentChannel`s."""
-
-    def channel(self, _: object) -> Any:
-        """A channel without a broker."""
-        return AbsentChannel()
-
-
-class AbsentChannel:
-    """See the module. It is what `TransportChannel` says, without a broker."""
+class OfflineChannel:
+    """A `TransportChannel` without a broker."""
 
     closed = False
     lost = True
     channel_id = 0
     unconfirmed = 0
-
-    def __init__(self) -> None:
-        self.highest_tag = 0
+    highest_tag = 0
 
     def go_on_from(self, lost: TransportChannel) -> None:
-        """See `TransportChannel`."""
+        """Take over from a lost channel."""
         self.highest_tag = lost.highest_tag
 
     def properties(self, values: Mapping[str, Any]) -> Properties:
-        """See `TransportChannel`."""
+        """A record that any transport takes."""
         return checked_record(values)
 
     def call(self, method: spec.MethodRecord) -> spec.MethodRecord:
         """Taken for later, unless the answer matters."""
         record: Any = method
         if type(method) not in _LATER or getattr(record, "passive", False):
-            self._away(name_of(method), record[0] if record else "")
+            raise _away(name_of(method), record[0] if record else "")
         if isinstance(method, spec.QueueDeclare):
             if not method.queue:
-                self._away("queue.declare", "")
+                raise _away("queue.declare", "")
             return spec.QueueDeclareOk(method.queue)
         return answer_to(method)
 
@@ -84,15 +69,13 @@ class AbsentChannel:
     def _refused(self, tag: Any = 0, *_: Any, **__: Any) -> None:
         if type(tag) is int and 0 < tag <= self.highest_tag:
             raise LeaseLost.of(tag)
-        self._away("the call", "")
+        raise _away("the call", "")
 
-    ack = nack = reject = get = publish = _refused
+    ack = nack = reject = get = publish = confirmed = _refused
 
     def answer(self, number: int) -> bool | None:
         """Nothing was published here."""
         return None
-
-    confirmed = _refused
 
     def wait_for_confirms(self, outstanding: int = 0, timeout: float | None = None) -> list[int]:
         """Nothing was published here."""
@@ -101,5 +84,10 @@ class AbsentChannel:
     def close(self) -> None:
         """Nothing to close."""
 
-    def _away(self, what: str, name: str) -> NoReturn:
-        raise RecoverableConnectionError(f"{what} {name!r} needs the broker, and it is away")
+
+OFFLINE: Any = SimpleNamespace(channel=lambda _listener: OfflineChannel())
+"""Stands for a transport's connection: all that it does is to open such channels."""
+
+
+def _away(what: str, name: str) -> RecoverableConnectionError:
+    return RecoverableConnectionError(f"{what} {name!r} needs the broker, and it is away")

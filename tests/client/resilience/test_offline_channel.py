@@ -1,3 +1,5 @@
+"""What a channel accepts for later, and what it refuses, while the broker is away."""
+
 from __future__ import annotations
 
 import pytest
@@ -12,11 +14,11 @@ from minibroker.wire.amqp.spec import (
     TxCommit,
 )
 from minibroker_client.exceptions import LeaseLost, RecoverableConnectionError
-from minibroker_client.resilience.buffering import AbsentChannel, AbsentConnection
+from minibroker_client.resilience.buffering.offline import OfflineChannel
 
 
 def test_declarations_and_consumers_are_taken_for_later() -> None:
-    channel = AbsentConnection().channel(None)
+    channel = OfflineChannel()
     channel.call(ExchangeDeclare("e", "topic", durable=True))
     assert channel.call(QueueDeclare("q", durable=True)) == ("q", 0, 0)
     channel.call(QueueBind("q", "e", "k"))
@@ -32,7 +34,7 @@ def test_declarations_and_consumers_are_taken_for_later() -> None:
 
 
 def test_what_needs_the_broker_is_refused() -> None:
-    channel = AbsentChannel()
+    channel = OfflineChannel()
     for call in (
         lambda: channel.call(QueueDeclare()), lambda: channel.call(QueueDeclare("q", passive=True)),
         lambda: channel.call(ExchangeDeclare("e", passive=True)), lambda: channel.get("q"),
@@ -45,9 +47,9 @@ def test_what_needs_the_broker_is_refused() -> None:
 
 
 def test_acks_of_lost_deliveries_are_told_so() -> None:
-    lost = AbsentChannel()
+    lost = OfflineChannel()
     lost.highest_tag = 5
-    channel = AbsentChannel()
+    channel = OfflineChannel()
     channel.go_on_from(lost)  # type: ignore[arg-type]  # as much of one as is asked for
     with pytest.raises(LeaseLost):
         channel.ack(5)
@@ -56,4 +58,4 @@ def test_acks_of_lost_deliveries_are_told_so() -> None:
 
 
 def test_properties_are_records() -> None:
-    assert AbsentChannel().properties({"type": "x"}).type == "x"
+    assert OfflineChannel().properties({"type": "x"}).type == "x"

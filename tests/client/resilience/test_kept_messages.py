@@ -1,3 +1,5 @@
+"""Where unconfirmed messages are kept: in memory, or in a directory."""
+
 from __future__ import annotations
 
 from datetime import UTC, datetime
@@ -6,8 +8,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker_client.exceptions import OperationalError
-from minibroker_client.resilience.buffering.kept import Kept
-from minibroker_client.resilience.buffering.spool import SpoolStore
+from minibroker_client.resilience.buffering.spool import KeptMessage
+from minibroker_client.resilience.buffering.store import MessageStore
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -18,15 +20,27 @@ VALUES = {
 }  # fmt: skip
 
 
+def test_memory_keeps_the_order_and_counts() -> None:
+    store = MessageStore()
+    keys = [store.add(KeptMessage("e", "k", body, VALUES, False)) for body in (b"12", b"345")]
+    assert (len(store), store.size) == (2, 5)
+    assert [key for key, _ in store.pending()] == keys
+    store.done(keys[0])
+    assert (len(store), store.size) == (1, 3)
+    store.close()
+
+
 def test_what_is_kept_is_there_again_and_what_is_done_is_not(tmp_path: Path) -> None:
     directory = str(tmp_path / "spool")
-    store = SpoolStore(directory)
-    messages = [Kept("e", "k", b"%d" % number, VALUES, mandatory=True) for number in range(4)]
+    store = MessageStore(directory)
+    messages = [
+        KeptMessage("e", "k", b"%d" % number, VALUES, mandatory=True) for number in range(4)
+    ]
     keys = [store.add(each) for each in messages]
     store.done(keys[1])
     assert (len(store), store.size) == (3, 3)
     store.close()
-    again = SpoolStore(directory)
+    again = MessageStore(directory)
     assert [each for _, each in again.pending()] == [messages[0], *messages[2:]]
     again.add(messages[1])
     assert [each.body for _, each in again.pending()] == [b"0", b"2", b"3", b"1"]
@@ -36,4 +50,4 @@ def test_what_is_kept_is_there_again_and_what_is_done_is_not(tmp_path: Path) -> 
 def test_a_directory_that_cannot_be_opened_is_named(tmp_path: Path) -> None:
     (tmp_path / "spool").write_text("a file")
     with pytest.raises(OperationalError, match="spool"):
-        SpoolStore(str(tmp_path / "spool"))
+        MessageStore(str(tmp_path / "spool"))
