@@ -4,17 +4,12 @@ from __future__ import annotations
 
 import threading
 import time
-from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import Self
 
 from .forwarding import Forwarder
+from .health import Health
 from .link import BridgeLink, LinkError
-from .places import check_ways
-
-if TYPE_CHECKING:
-    from typing import Self
-
-    from .health import Health
+from .loops import refuse_circles, with_opposites
 
 
 class Bridge:
@@ -26,11 +21,14 @@ class Bridge:
     """
 
     def __init__(self, *links: BridgeLink) -> None:
+        if not links:
+            raise LinkError("a bridge needs a link")
+        names = [link.name for link in links]
+        for name in names:
+            if names.count(name) > 1:
+                raise LinkError(f"two links are called {name!r}: give them different names")
         made = with_opposites(links)
-        try:
-            check_ways(made)
-        except ValueError as error:
-            raise LinkError(str(error)) from None
+        refuse_circles(made)
         self._forwarders = [Forwarder(link) for link in made]
         self._threads: list[threading.Thread] = []
 
@@ -72,17 +70,3 @@ class Bridge:
 
     def __exit__(self, *_: object) -> None:
         self.stop()
-
-
-def with_opposites(links: tuple[BridgeLink, ...]) -> list[BridgeLink]:
-    """The links, each with the names of those that go back. `LinkError` for a name twice."""
-    if not links:
-        raise LinkError("a bridge needs a link")
-    names = [link.name for link in links]
-    for name in names:
-        if names.count(name) > 1:
-            raise LinkError(f"two links are called {name!r}: give them different names")
-    return [
-        replace(link, opposite=[*link.opposite, *(o.name for o in links if link.goes_back(o))])
-        for link in links
-    ]

@@ -12,23 +12,22 @@ import threading
 import time
 from abc import ABC, abstractmethod
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from minibroker.wire.amqp.spec import BasicQos, ConfirmSelect, ExchangeDeclare, QueueDeclare
 
+from ..connection import Connection
 from ..exceptions import MiniBrokerClientError, PublisherBlocked
-from ..transport.base import Listener
+from ..transport import is_end
+from ..transport.base import Connection as TransportConnection
+from ..transport.base import Delivery, Listener, Returned, TransportChannel
 from ..transport.properties import table_of
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from ..connection import Connection
-    from ..transport.base import Connection as TransportConnection
-    from ..transport.base import Delivery, Returned, TransportChannel
-    from .link import BridgeLink
-    from .transforms import Outgoing
+from .connecting import declare
+from .link import BridgeLink
+from .loops import refuse_own_queue
+from .transforms import OutgoingMessage
 
 T = TypeVar("T")
 ERRORS = (MiniBrokerClientError, OSError)
@@ -48,8 +47,6 @@ ATTEMPTED = -1
 
 class Receipts:
     """Which deliveries of one channel are settled; that may happen in any order."""
-
-    __slots__ = ("_beyond", "_low", "_to_ack", "in_order")
 
     def __init__(self, in_order: bool = False) -> None:
         self.in_order = in_order
@@ -99,12 +96,16 @@ class EndFailed(Exception):
             isinstance(error, TimeoutError) or SILENT.search(reason) is not None
         ):
             reason = f"no answer: {reason}"
-        super().__init__(f"{end.called} {end.where}: {reason}")
+        super().__init__(f"{end.side} {end.where}: {reason}")
         self.end = end
 
 
 class TargetBlocked(Exception):
     """The target takes no messages at present; nothing was published."""
+
+
+class TargetRefused(Exception):
+    """The target did not take a message for now; the connection is fine."""
 
 
 class UnfitMessage(Exception):
@@ -114,9 +115,11 @@ class UnfitMessage(Exception):
 class End(ABC):
     """A connection with a channel, opened again as often as it takes."""
 
-    called: str
+    side: str
+    """`from` or `to`."""
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, link: BridgeLink, connection: Connection) -> None:
+        self._link = link
         self.connection = connection
         self.where = connection.as_uri()
         """Its URL, without the password."""
@@ -129,19 +132,22 @@ class End(ABC):
         return self.raw is not None
 
     def open(self) -> None:
-        """Connect, once. Raises EndFailed."""
+        """Connect, once, and make there what is missing. Raises EndFailed."""
         try:
             self.connection.reconnect_once()
+            if not is_end(self.connection.parameters.transport):
+                declare(self.connection.link, self._link, self.side)
+                refuse_own_queue(self.connection.link, self._link, self.side)
             self.where = self.connection.as_uri()
             self._transport = self.connection.link
-            self.raw = self._prepared(self._transport)
+            self.raw = self._open_channel(self._transport)
         except (*ERRORS, ValueError, ImportError) as error:  # options are the transport's to check
             self.close()
             raise EndFailed(self, error) from error
 
     @abstractmethod
-    def _prepared(self, transport: TransportConnection) -> TransportChannel:
-        """A channel that is ready to be used."""
+    def _open_channel(self, transport: TransportConnection) -> TransportChannel:
+        """Open the channel, and make it ready to be used."""
 
     def close(self) -> None:
         """Close it: what was read and not acked goes back."""
@@ -149,7 +155,7 @@ class End(ABC):
         try:
             self.connection.collect()
         except ERRORS as error:
-            logger.warning("bridge: %s %s: closing it: %s", self.called, self.where, error)
+            logger.warning("bridge: %s %s: closing it: %s", self.side, self.where, error)
 
     def leave(self) -> None:
         """Close it, and do not wait long for what is still on its way to somewhere else."""
@@ -174,6 +180,15 @@ class End(ABC):
         except ERRORS as error:
             raise EndFailed(self, error) from error
 
+    def _wait_in(self, function: Callable[..., object], *arguments: Any) -> None:
+        """As `_ask`, for a call that ends with `TimeoutError` when nothing more comes."""
+        try:
+            function(*arguments)
+        except TimeoutError:
+            pass
+        except ERRORS as error:
+            raise EndFailed(self, error) from error
+
     @property
     def transport(self) -> TransportConnection:
         """The connection. Raises EndFailed when it is not open."""
@@ -192,14 +207,13 @@ class End(ABC):
 class SourceEnd(End):
     """Where messages are read, and deleted."""
 
-    called = "from"
+    side = "from"
 
     def __init__(self, link: BridgeLink) -> None:
-        super().__init__(link.source_connection())
-        self._link = link
+        super().__init__(link, link.source_connection())
         self.inbox: deque[Delivery] = deque()
         """What came and was not looked at."""
-        self._looking: TransportChannel | None = None
+        self._side_channel: TransportChannel | None = None
         self._cancelled = False
         self._consumer: str | None = None
         self._receipts = Receipts()
@@ -212,19 +226,25 @@ class SourceEnd(End):
         can = self.connection.capabilities
         return can.heartbeats or can.lease
 
-    def _prepared(self, transport: TransportConnection) -> TransportChannel:
+    @property
+    def _is_backed_up(self) -> bool:
+        """Whether deliveries may wait in the socket, before the answer to any question."""
+        return self._unread and not hasattr(self._transport, "relieve")
+
+    def _open_channel(self, transport: TransportConnection) -> TransportChannel:
         self.inbox.clear()
         self._cancelled = self._unread = False
         self._consumer = None
         can = self.connection.capabilities
-        # One of its own for looking: a refusal closes it.
-        self._looking = transport.channel(Listener())
-        arguments = self._link.queue_arguments
-        if arguments is not None:
-            made = QueueDeclare(self._link.queue, durable=True, arguments=table_of(arguments))
-            self._looking.call(made)
+        # Questions go on a channel of their own: a refusal closes it.
+        self._side_channel = transport.channel(Listener())
+        queue, arguments = self._link.queue, self._link.queue_arguments
+        if arguments is None:
+            self._side_channel.call(QueueDeclare(queue, passive=True))
         else:
-            self._looking.call(QueueDeclare(self._link.queue, passive=True))
+            self._side_channel.call(
+                QueueDeclare(queue, durable=True, arguments=table_of(arguments))
+            )
         self.raw = transport.channel(Listener(cancelled=self._was_cancelled))
         # MQTT acks in order, and keeps only what comes after a subscription.
         subscribes = not (can.delivery_count or can.lease)
@@ -250,7 +270,7 @@ class SourceEnd(End):
         if relieve is not None:
             relieve(room)
 
-    def rest(self) -> None:
+    def pause(self) -> None:
         """Have no more messages come until `consume`. What was not looked at goes back, uncounted.
 
         Raises EndFailed.
@@ -258,7 +278,7 @@ class SourceEnd(End):
         consumer, channel = self._consumer, self.raw
         if consumer is None or channel is None or self._receipts.in_order:
             return
-        if self._unread and not hasattr(self._transport, "relieve"):
+        if self._is_backed_up:
             self.close()  # all that waits in the socket would have to be read
             raise EndFailed(self, ConnectionError("closed until the target is back"))
         self._consumer = None
@@ -268,7 +288,7 @@ class SourceEnd(End):
         """Return all that is not settled, without counting it as delivered. Raises EndFailed."""
         if self._receipts.in_order:
             return
-        self.rest()
+        self.pause()
         self._give_back(self._receipts.outstanding(self.channel.highest_tag))
 
     def _give_back(self, tags: list[int]) -> None:
@@ -300,13 +320,7 @@ class SourceEnd(End):
 
     def wait(self, seconds: float) -> None:
         """Wait for a message. Raises EndFailed."""
-        drain = self.transport.drain
-        try:
-            drain(seconds)
-        except TimeoutError:
-            pass
-        except ERRORS as error:
-            raise EndFailed(self, error) from error
+        self._wait_in(self.transport.drain, seconds)
         self._check_cancelled()
 
     def _check_cancelled(self) -> None:
@@ -319,10 +333,10 @@ class SourceEnd(End):
         None: to know that all that came would have to be read first. Raises EndFailed.
         """
         channel = self.channel
-        assert self._looking is not None
-        if self._unread and not hasattr(self._transport, "relieve"):
+        assert self._side_channel is not None
+        if self._is_backed_up:
             return None
-        there = self._ask(self._looking.call, QueueDeclare(self._link.queue, passive=True))
+        there = self._ask(self._side_channel.call, QueueDeclare(self._link.queue, passive=True))
         waiting: int = there.message_count + channel.highest_tag - self._receipts.settled
         return waiting
 
@@ -351,11 +365,11 @@ class SourceEnd(End):
 class TargetEnd(End):
     """Where messages are published, and confirmed."""
 
-    called = "to"
+    side = "to"
 
     def __init__(self, link: BridgeLink, returned: Callable[[Returned], None]) -> None:
         """`returned` is told of messages that no queue takes, before they are confirmed."""
-        super().__init__(link.target_connection())
+        super().__init__(link, link.target_connection())
         self._exchange = link.exchange
         self._returned = returned
         self._mandatory = self.connection.capabilities.returns
@@ -363,7 +377,7 @@ class TargetEnd(End):
         self.distance = 0.0
         """Seconds that it took to answer something small."""
 
-    def _prepared(self, transport: TransportConnection) -> TransportChannel:
+    def _open_channel(self, transport: TransportConnection) -> TransportChannel:
         channel = transport.channel(Listener(self._returned))
         if self._exchange:
             channel.call(ExchangeDeclare(self._exchange, passive=True))
@@ -387,7 +401,7 @@ class TargetEnd(End):
     def answer(self) -> Callable[[int], bool | None]:
         """`answer` of its channel; of one that is not open nothing is known."""
         if self.raw is None:
-            return _unknown
+            return lambda _: None
         return self._asked if self.connection.capabilities.lease else self.raw.answer
 
     def _asked(self, number: int) -> bool | None:
@@ -406,7 +420,7 @@ class TargetEnd(End):
         reason: str | None = None if says is None else says(number)
         return reason
 
-    def publish(self, outgoing: Outgoing) -> None:
+    def publish(self, outgoing: OutgoingMessage) -> None:
         """Publish, and set the number by which it is answered.
 
         Raises EndFailed, TargetBlocked or UnfitMessage.
@@ -421,14 +435,14 @@ class TargetEnd(End):
             )  # fmt: skip
         except PublisherBlocked as error:
             outgoing.number = 0
-            raise TargetBlocked(f"{self.called} {self.where}: {error}") from error
+            raise TargetBlocked(f"{self.side} {self.where}: {error}") from error
         except ERRORS as error:
             raise EndFailed(self, error) from error
         except (TypeError, ValueError, OverflowError) as error:
             outgoing.number = 0
             raise UnfitMessage(str(error)) from error
 
-    def look(self) -> None:
+    def read_answers(self) -> None:
         """Read the answers that are there. Raises EndFailed."""
         transport = self.transport
         # Where there is `take_events`, `drain` asks each time for what others declared.
@@ -445,8 +459,8 @@ class TargetEnd(End):
         except ERRORS as error:
             raise EndFailed(self, error) from error
 
-    def is_there(self) -> None:
-        """Make sure of that now and then, where nothing else does. Raises EndFailed."""
+    def check_alive(self) -> None:
+        """Ask the target something now and then, where no heartbeat does. Raises EndFailed."""
         if not self.connection.capabilities.lease or time.monotonic() - self._asked_at < SILENCE:
             return
         there = ExchangeDeclare(self._exchange or "amq.direct", passive=True)
@@ -458,14 +472,4 @@ class TargetEnd(End):
 
         Raises EndFailed.
         """
-        try:
-            self.channel.wait_for_answers(outstanding, seconds)
-        except TimeoutError:
-            pass
-        except ERRORS as error:
-            raise EndFailed(self, error) from error
-
-
-def _unknown(_: int) -> bool | None:
-    """No answer."""
-    return None
+        self._wait_in(self.channel.wait_for_answers, outstanding, seconds)

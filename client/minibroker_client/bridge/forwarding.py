@@ -9,24 +9,19 @@ from __future__ import annotations
 import logging
 import threading
 import time
+from collections.abc import Callable, Iterator
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
-from .ends import EndFailed, SourceEnd, TargetBlocked, TargetEnd, UnfitMessage
+from .ends import EndFailed, SourceEnd, TargetBlocked, TargetEnd, TargetRefused, UnfitMessage
 from .health import Health
-from .transforms import DEAD_LETTERED, DROPPED, EXPIRED, SourceQueue, Transforms
+from .link import BridgeLink, Policy
+from .transforms import DEAD_LETTERED, DROPPED, EXPIRED, OutgoingMessage, SourceQueue, Transforms
 from .unsettled import SuspectMessage, UnsettledMessages, is_for_one_message
 from .window import SendWindow, TokenBucket
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-    from .link import BridgeLink, Policy
-    from .transforms import Outgoing
-
 logger = logging.getLogger("minibroker_client.bridge")
 TURN = 0.1
-"""Seconds after which it looks at last whether it is to stop."""
+"""Seconds that it waits at most before it looks whether it is to stop."""
 PATIENCE = 2.5
 """Seconds that the target has, at the end, to confirm what was published."""
 GIVEN_UP = 3.2
@@ -48,10 +43,6 @@ SHORTEST, LONGEST = 0.01, 3600.0
 NEVER = float("-inf")
 
 
-class Refused(Exception):
-    """The target did not take a message for now; the connection is fine."""
-
-
 class Forwarder:
     """Forwards for one link, in the thread that calls `run`. `health` and `stop` are for any."""
 
@@ -69,24 +60,22 @@ class Forwarder:
         self._transforms = Transforms(link)
         self._bucket = TokenBucket(link.rate, link.tokens(), clock())
         self._waits = link.retry_policy().intervals()
-        self._looked = NEVER
-        self._turned = clock()
-        """When it went round last."""
+        self._measured_at = NEVER
+        self._last_turn = clock()
         self._leaving = 0
         """How many forwarded messages leave with the next ack."""
-        self._said = False
-        """Whether the log's last word is that it forwards."""
-        self._warned = False
-        """Whether it is that it does not."""
+        self._logged_forwarding = False
+        self._logged_failure = False
+        """What the log said last; each is said once."""
         self.ended = threading.Event()
-        """Set when it has: what it held is back at the source."""
+        """Set when it has stopped: what it held is back at the source."""
         self._timer = threading.Timer(GIVEN_UP, self._abort)
         self._timer.daemon = True
 
     def health(self) -> Health:
         """A copy of what it says of itself."""
         health = self._health.copy()
-        silent = self._clock() - self._turned
+        silent = self._clock() - self._last_turn
         if health.state == "running" and silent > SILENT and self._target.has_own_patience:
             health.state = "retrying"
             health.last_error = f"to {self._target.where}: no answer for {silent:.0f} seconds"
@@ -99,7 +88,7 @@ class Forwarder:
             self._timer.start()
 
     def _abort(self) -> None:
-        """Wait no more for who does not answer, or for a large message on a slow link."""
+        """Stop waiting for an end that does not answer, or for a large message on a slow link."""
         self._target.abort()
         if self.ended.wait(MOMENT):
             return
@@ -115,9 +104,9 @@ class Forwarder:
         try:
             while not self._stopping.is_set():
                 try:
-                    self._turns()
-                except (EndFailed, TargetBlocked, Refused) as error:
-                    self._failed(error)
+                    self._forward()
+                except (EndFailed, TargetBlocked, TargetRefused) as error:
+                    self._recover(error)
             self._finish()
         except BaseException as error:
             self._health.went_wrong(f"{type(error).__name__}: {error}")
@@ -131,7 +120,7 @@ class Forwarder:
             self._timer.cancel()
             self.ended.set()
 
-    def _turns(self) -> None:
+    def _forward(self) -> None:
         source, target = self._source, self._target
         if not source.is_open:
             source.open()
@@ -141,24 +130,24 @@ class Forwarder:
         source.consume()
         if not self._held.size:
             self._health.now_in("running")
-            if self._warned:
-                self._warned = False
+            if self._logged_failure:
+                self._logged_failure = False
                 logger.info("bridge %s: connected to %s again", self.link.name, target.where)
         while not self._stopping.is_set():
-            self._turned = self._clock()
+            self._last_turn = self._clock()
             self._measure()
-            target.look()
+            target.read_answers()
             settled = self._settle()  # before anything that is in the way of publishing
             self._check_confirms()
             if not self._publish() and not settled:
-                self._rest()
+                self._wait_for_work()
 
     # -- forwarding
 
     def _publish(self) -> bool:
         """Publish what may be; whether there was anything."""
         target, held, window = self._target, self._held, self._window
-        self._fill()
+        self._read_source()
         unsent, most = held.unsent, self.link.confirm_window
         moved = False
         while unsent and not self._stopping.is_set():
@@ -169,7 +158,7 @@ class Forwarder:
                 break
             moved = True
             outgoing = unsent.popleft()
-            if outgoing.expires is not None and not self._lives(outgoing, now):
+            if outgoing.expires is not None and not self._is_alive(outgoing, now):
                 continue
             before, outgoing.published = outgoing.published, True
             held.sent.append(outgoing)  # also if it fails: it may have gone
@@ -191,12 +180,12 @@ class Forwarder:
             self._health.repeated += before
         return moved
 
-    def _fill(self) -> None:
+    def _read_source(self) -> None:
         """Read what there is, as far as there is room."""
         held, source = self._held, self._source
         now = self._clock()
         if held.aside:
-            held.due(now)
+            held.retry_due(now)
         room = self.link.held_bytes - held.size
         if room <= 0:
             return
@@ -205,8 +194,8 @@ class Forwarder:
         while inbox:
             delivery = inbox.popleft()
             outgoing = self._transforms.outgoing(delivery)
-            if outgoing.over is not None:
-                self._over(outgoing, outgoing.over)
+            if outgoing.skipped is not None:
+                self._give_up(outgoing, outgoing.skipped)
                 continue
             outgoing.size = len(outgoing.body) + OVERHEAD
             self._source_queue.note(outgoing, delivery, now)
@@ -214,12 +203,12 @@ class Forwarder:
         if not len(held):
             self._suspect.acquit(held)  # there is nothing to compare it with
 
-    def _lives(self, outgoing: Outgoing, now: float) -> bool:
+    def _is_alive(self, outgoing: OutgoingMessage, now: float) -> bool:
         """Whether a message is still to be delivered; it takes along the time that it has left."""
         assert outgoing.expires is not None
         if outgoing.expires <= now:
             self._held.settled(outgoing)
-            self._over(outgoing, EXPIRED)
+            self._give_up(outgoing, EXPIRED)
             return False
         if outgoing.lives is not None:
             left = max(1, round((outgoing.lives - now) * 1000))
@@ -229,10 +218,10 @@ class Forwarder:
     def _settle(self) -> bool:
         """Delete at the source what the target has confirmed; whether there was anything.
 
-        Raises Refused when it has not taken one for now.
+        Raises TargetRefused when it has not taken one for now.
         """
         target, held = self._target, self._held
-        refused: list[Outgoing] = []
+        refused: list[OutgoingMessage] = []
         if held.sent:
             now = self._clock()
             for outgoing, ok in held.answered(target.answer, target.unconfirmed):
@@ -250,7 +239,7 @@ class Forwarder:
             self._put_back(refused)
         return found
 
-    def _taken(self, outgoing: Outgoing) -> None:
+    def _taken(self, outgoing: OutgoingMessage) -> None:
         """The target has a message."""
         self._source.settle(outgoing.tag)
         self._leaving += 1
@@ -268,13 +257,13 @@ class Forwarder:
             health.forwarded += leaving
             health.now_in("running")
             self._waits = self.link.retry_policy().intervals()
-            if not self._said:
-                self._said, self._warned = True, False
+            if not self._logged_forwarding:
+                self._logged_forwarding, self._logged_failure = True, False
                 logger.info("bridge %s: forwarding to %s", self.link.name, self._target.where)
         return found
 
-    def _over(self, outgoing: Outgoing, how: str) -> None:
-        """It is over with a message that is not forwarded."""
+    def _give_up(self, outgoing: OutgoingMessage, how: str) -> None:
+        """Settle a message that is not forwarded, and count it."""
         if how in {DEAD_LETTERED, EXPIRED}:
             self._source.dead_letter(outgoing.tag)
         else:
@@ -290,10 +279,10 @@ class Forwarder:
         limit = self.link.confirm_timeout * 2**oldest.late + self._window.under_way / SLOWEST
         if self._clock() - oldest.sent_at > limit:
             oldest.late += 1
-            text = f"no answer: {self._named(oldest)} is not confirmed after {limit:.0f} seconds"
+            text = f"no answer: {self._describe(oldest)} is not confirmed after {limit:.0f} seconds"
             raise EndFailed(self._target, TimeoutError(text))
 
-    def _rest(self) -> None:
+    def _wait_for_work(self) -> None:
         """Wait until something can be done."""
         missing = self._target.unconfirmed
         if missing:
@@ -304,7 +293,7 @@ class Forwarder:
         elif self._held.size >= self.link.held_bytes:  # and all of it lies aside
             self._stopping.wait(TURN)
         else:
-            self._target.is_there()
+            self._target.check_alive()
             self._source.wait(TURN)
 
     def _measure(self) -> None:
@@ -315,34 +304,30 @@ class Forwarder:
         idle = health.state == "running" and not health.lag and not self._held.size
         if idle and self._source.is_far:
             interval = max(interval, SELDOM)
-        if now - self._looked < interval:
+        if now - self._measured_at < interval:
             return
         waiting = self._source.waiting()
         if waiting is not None:
-            self._looked = now
+            self._measured_at = now
             health.lag = waiting
 
     # -- what is not taken
 
-    def _named(self, outgoing: Outgoing) -> str:
+    def _describe(self, outgoing: OutgoingMessage) -> str:
         """What health and log call a message."""
         called = f"message {outgoing.values.get('message_id')!r}"
         return f"{called} (exchange {self.link.exchange!r}, routing key {outgoing.routing_key!r})"
 
     def _refuse(
-        self,
-        outgoing: Outgoing,
-        reason: str,
-        policy: Policy,
-        by_key: bool = False,
+        self, outgoing: OutgoingMessage, reason: str, policy: Policy, by_key: bool = False
     ) -> None:
         """The target does not take a message: what the policy says, and the others go on."""
         health, name = self._health, self.link.name
-        text = f"to {self._target.where}: {self._named(outgoing)}: {reason}"
+        text = f"to {self._target.where}: {self._describe(outgoing)}: {reason}"
         health.went_wrong(text)
         outgoing.number, outgoing.returned = 0, None
         if policy == "retry":
-            seldom = _doubled(self.link.interval_start)
+            seldom = _doubling_waits(self.link.interval_start)
             waits = self.link.retry_policy().intervals() if by_key else seldom
             if self._held.put_aside(outgoing, by_key, waits, self._clock()):
                 logger.warning("bridge %s: it is tried again, others go on: %s", name, text)
@@ -352,66 +337,66 @@ class Forwarder:
         over = DROPPED if policy == "drop" else DEAD_LETTERED
         logger.warning("bridge %s: a message is %s: %s", name, over, text)
         self._held.settled(outgoing)
-        self._over(outgoing, over)
+        self._give_up(outgoing, over)
 
-    def _put_back(self, refused: list[Outgoing]) -> None:
+    def _put_back(self, refused: list[OutgoingMessage]) -> None:
         """What was refused for now goes again, with what is behind it, one by one.
 
-        Raises Refused.
+        Raises TargetRefused.
         """
         target, held = self._target, self._held
         for outgoing in refused:
             outgoing.number = 0  # its answer is taken: not asked again
-        text = f"it refused {self._named(refused[0])} for now (nack)"
+        text = f"it refused {self._describe(refused[0])} for now (nack)"
         target.wait(0, 0 if self._stopping.is_set() else PATIENCE)
-        self._look_once_more()
+        self._settle_confirmed()
         held.sent.extendleft(reversed(refused))
         if target.unconfirmed:
             raise EndFailed(target, TimeoutError(f"no answer for others after {text}"))
         held.one_by_one(len(held.take_back()))
         self._window.under_way = 0
-        raise Refused(f"to {target.where}: {text}")
+        raise TargetRefused(f"to {target.where}: {text}")
 
-    def _failed(self, error: Exception) -> None:
+    def _recover(self, error: Exception) -> None:
         """Put everything back to where it can go on from, and wait."""
         idle = not len(self._held) and self._target.is_open
         errors = self._health.errors
-        at_once = isinstance(error, EndFailed) and self._let_go(error)
+        at_once = isinstance(error, EndFailed) and self._close_end(error)
         if self._health.errors == errors:  # else it was said which message it was
             self._health.went_wrong(str(error))
         if at_once or self._stopping.is_set():
             return
         self._health.now_in("retrying")
-        if not self._warned and not idle:
-            self._said, self._warned = False, True
+        if not self._logged_failure and not idle:
+            self._logged_forwarding, self._logged_failure = False, True
             logger.warning("bridge %s: %s; it is tried again", self.link.name, error)
         self._pause(next(self._waits))
 
-    def _let_go(self, failed: EndFailed) -> bool:
+    def _close_end(self, failed: EndFailed) -> bool:
         """Close an end. What it had not answered is the other's to give again.
 
         Whether to go on at once, because it may be for a message that the connection is lost.
         """
         if failed.end is self._target:
-            return self._let_target_go(failed.__cause__)
+            return self._close_target(failed.__cause__)
         failed.end.close()
         self._held.clear()
         self._suspect.proven()
         self._leaving = 0
         return False
 
-    def _let_target_go(self, error: BaseException | None) -> bool:
+    def _close_target(self, error: BaseException | None) -> bool:
         target, held = self._target, self._held
         was_open = target.is_open
         try:
-            self._look_once_more()
+            self._settle_confirmed()
             unanswered = held.take_back()
             target.close()
             if not was_open:
-                self._source.rest()
+                self._source.pause()
         except EndFailed as failed:
             target.close()
-            return self._let_go(failed)
+            return self._close_end(failed)
         if not unanswered or isinstance(error, TimeoutError):
             return False
         for_one = is_for_one_message(error)
@@ -430,7 +415,7 @@ class Forwarder:
         others_may_pass = self.link.confirm_window > 1 or self.link.unfit != "retry"
         return self._suspect.lost_with(held, error, self._clock(), others_may_pass)
 
-    def _look_once_more(self) -> None:
+    def _settle_confirmed(self) -> None:
         """What the target has taken must not wait until it is back."""
         held = self._held
         others = []
@@ -451,7 +436,7 @@ class Forwarder:
                     self._measure()
                 except EndFailed as error:
                     self._health.went_wrong(str(error))
-                    self._let_go(error)
+                    self._close_end(error)
             step = min(seconds, self.link.lag_interval)
             self._stopping.wait(step)
             seconds -= step
@@ -459,7 +444,7 @@ class Forwarder:
     def _finish(self) -> None:
         """Delete what the target still confirms. Nothing more is published, the rest goes back."""
         source, target = self._source, self._target
-        with suppress(EndFailed, Refused):
+        with suppress(EndFailed, TargetRefused):
             if source.is_open and target.is_open:
                 target.wait(0, PATIENCE)
                 self._settle()
@@ -467,13 +452,13 @@ class Forwarder:
             if source.is_open:
                 source.give_back()
                 self._held.clear()
-                self._looked = NEVER
+                self._measured_at = NEVER
                 self._measure()
         self._health.now_in("stopped")
         logger.info("bridge %s: stopped, %d forwarded", self.link.name, self._health.forwarded)
 
 
-def _doubled(seconds: float) -> Iterator[float]:
+def _doubling_waits(seconds: float) -> Iterator[float]:
     """Waits for what the target will hardly ever take: each attempt sends all of it, and may cost
     the connection.
     """

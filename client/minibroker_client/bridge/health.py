@@ -54,19 +54,16 @@ class Health:
     """Messages that the target refuses at present, and that others pass by: they are tried again,
     and stay at the source."""
 
-    def now_in(self, state: State, when: datetime | None = None) -> bool:
-        """Come into a state; False when it was in it."""
-        if state == self.state:
-            return False
-        self.state = state
-        self.since = when or _now()
-        return True
+    def now_in(self, state: State) -> None:
+        """Come into a state, or stay in it."""
+        if state != self.state:
+            self.state, self.since = state, _now()
 
-    def went_wrong(self, error: str, when: datetime | None = None) -> None:
+    def went_wrong(self, error: str) -> None:
         """Note what went wrong."""
         self.errors += 1
         self.last_error = error
-        self.last_error_at = when or _now()
+        self.last_error_at = _now()
 
     def copy(self) -> Health:
         """As it is now."""

@@ -1,15 +1,16 @@
-"""What a link of a bridge is told: from where, to where, and how; also by a TOML file
-with a table `[[link]]` for each. Connects to nothing.
+"""The settings of a link: from where it forwards, to where, and how. They are checked without
+connecting, and may come from a TOML file with a table `[[link]]` for each link.
 """
 
 from __future__ import annotations
 
 import tomllib
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, fields, replace
 from hashlib import blake2b
 from math import inf
-from typing import TYPE_CHECKING, Any, Literal, get_args
+from os import PathLike
+from typing import Any, Literal, get_args
 
 from minibroker.common.advice import meant, nearest
 from minibroker.common.userfiles import read_text
@@ -19,17 +20,25 @@ from minibroker.model.arguments.table import QUEUE_ARGUMENTS
 from minibroker.model.profile import get_profile
 
 from ..connection import Connection
+from ..options import KOMBUS, OPTIONS, family_of
 from ..resilience.retry import RetryPolicy
 from ..spelling import spelled
+from ..transport import get_end, is_end
 from ..transport.base import EmbeddedBroker
-from .connecting import SIDES, end_connection, sides
-from .places import places_of
+from ..transport.dialling import TLS_OPTIONS
+from .places import EndConnection, parameters_of, places_of
 
-if TYPE_CHECKING:
-    from os import PathLike
-
+SIDES = "from", "to"
+END = "bridge_end"
+"""The transport option that tells a transport for bridges only whose end it is: link and side."""
+NOTES = "bridge_notes"
+"""The option with a dictionary, in which that transport keeps notes for its next connection."""
+HEARTBEAT = 6
+"""Seconds, unless the URL or an option says others: a silent network is noticed after two."""
 FIRST_WAIT = 0.5
-"""`interval_start` of who does not say it."""
+"""The default of `interval_start`."""
+_SCHEMES = frozenset(scheme for option in OPTIONS for scheme in option.where.split())
+"""Schemes whose options are all known."""
 _OURS = frozenset({"file", "memory"})
 """Schemes whose broker is in this process."""
 Where = str | Sequence[str] | EmbeddedBroker
@@ -173,54 +182,49 @@ class BridgeLink:
     """The same for the target."""
 
     def __post_init__(self) -> None:
-        made = not self.name
-        if made:
+        is_unnamed = not self.name
+        if is_unnamed:
             object.__setattr__(self, "name", f"{self.queue}->{self.exchange or 'default'}")
-        self._check_settings()
-        digest = self._check_ends()
         try:
+            _check_settings(self)
+            digest = self._check_ends()
             _check_together(self)
         except ValueError as error:
             raise LinkError(f"link {self.name!r}: {error}") from None
-        if made:
+        if is_unnamed:
             object.__setattr__(self, "name", f"{self.name}-{digest}")
 
     def _check_ends(self) -> str:
         """What cannot be connected to must not wait for the first attempt. Returns a digest."""
         digest = blake2b(digest_size=4)
-        for setting, made in (("from", self.source_connection), ("to", self.target_connection)):
+        for side, make in (("from", self.source_connection), ("to", self.target_connection)):
             try:
-                connection = made()
+                connection = make()
             except (ValueError, ImportError) as error:
-                raise LinkError(f"link {self.name!r}: {setting}: {error}") from None
+                raise ValueError(f"{side}: {error}") from None
             digest.update(connection.as_uri().encode())
-            if setting == "to" and not connection.capabilities.confirms:
-                text = f"{connection.as_uri()} does not confirm what it takes"
-                raise LinkError(f"link {self.name!r}: {setting}: {text}")
+            if side == "to" and not connection.capabilities.confirms:
+                raise ValueError(f"to: {connection.as_uri()} does not confirm what it takes")
         return digest.hexdigest()
-
-    def _check_settings(self) -> None:
-        for wanted, is_it, settings in _WANTED:
-            for setting in settings:
-                if not is_it(getattr(self, setting)):
-                    self._wrong(setting, wanted)
-        for setting, where in (("from", self.source), ("to", self.target)):
-            if isinstance(where, (bool, int, float, Mapping)) or not where:
-                raise LinkError(f"link {self.name!r}: {setting} is {where!r}, not a URL")
-        if not isinstance(self.declare, bool) and not {*sides(self)} <= {*SIDES}:
-            self._wrong("declare", f"true, false or a list of {' and '.join(map(repr, SIDES))}")
-
-    def _wrong(self, setting: str, wanted: str) -> None:
-        value = getattr(self, setting)
-        raise LinkError(f"link {self.name!r}: {setting} is {value!r}, not {wanted}")
 
     def source_connection(self) -> Connection:
         """A connection to the source, not connected."""
-        return end_connection(self, "from", self.source, self.source_options)
+        return self._connection("from", self.source, self.source_options)
 
     def target_connection(self) -> Connection:
         """A connection to the target, not connected."""
-        return end_connection(self, "to", self.target, self.target_options)
+        return self._connection("to", self.target, self.target_options)
+
+    def _connection(self, side: str, where: Where, options: Mapping[str, Any]) -> Connection:
+        _check_options(EndConnection(where), options)
+        connection = EndConnection(where, transport_options=options, heartbeat=HEARTBEAT)
+        for place in parameters_of(connection):
+            if is_end(place.transport):
+                connection.transport_options[END] = self, side
+                connection.transport_options.setdefault(NOTES, {})
+                transport: Any = get_end(place.transport)
+                transport.check(replace(place, password=None).address(connection.transport_options))
+        return connection
 
     def retry_policy(self) -> RetryPolicy:
         """How long to wait between attempts."""
@@ -243,6 +247,48 @@ class BridgeLink:
             and one.parameters.query == two.parameters.query  # MQTT: the protocol, or a prefix
             for one, two in ways
         )
+
+
+def sides(link: BridgeLink) -> tuple[str, ...]:
+    """The ends at which a link makes what is missing."""
+    if isinstance(link.declare, bool) or link.declare is None:
+        return SIDES if link.declare else ()
+    return tuple(link.declare)
+
+
+def _check_settings(link: BridgeLink) -> None:
+    """`ValueError` for the first setting that is wrong in itself."""
+    for wanted, is_it, settings in _WANTED:
+        for setting in settings:
+            value = getattr(link, setting)
+            if not is_it(value):
+                raise ValueError(f"{setting} is {value!r}, not {wanted}")
+    for side, where in (("from", link.source), ("to", link.target)):
+        if isinstance(where, (bool, int, float, Mapping)) or not where:
+            raise ValueError(f"{side} is {where!r}, not a URL")
+    if not {*sides(link)} <= {*SIDES}:
+        raise ValueError(
+            f"declare is {link.declare!r}, not true, false or a list of 'from' and 'to'"
+        )
+
+
+def _check_options(connection: Connection, options: Mapping[str, Any]) -> None:
+    """`ValueError` for what is misspelled in the transport options of one end.
+
+    What a transport that is not ours reads is not known.
+    """
+    places = parameters_of(connection)
+    families = {family_of(each.transport) for each in places}
+    if families <= _SCHEMES:
+        mine = [option.name for option in OPTIONS if option.is_for_any(families)]
+        for name in options:
+            if not any(name == option.name for option in (*OPTIONS, *KOMBUS)):
+                raise ValueError(f"unknown option {name!r}{meant(str(name), mine)}")
+    for given in (options.get("ssl"), *(place.ssl for place in places)):
+        for name in given if isinstance(given, Mapping) else ():
+            if name not in TLS_OPTIONS:
+                known = meant(str(name), TLS_OPTIONS) or f" (there is: {sorted(TLS_OPTIONS)})"
+                raise ValueError(f"unknown TLS option {name!r}{known}")
 
 
 def _check_together(link: BridgeLink) -> None:
@@ -284,9 +330,6 @@ def _check_arguments(link: BridgeLink) -> None:
 
 BridgeLink.__init__ = spelled(BridgeLink.__init__)  # type: ignore[method-assign]  # of a dataclass
 
-SETTINGS = frozenset(each.name for each in fields(BridgeLink))
-"""What a link can be told, by name."""
-
 
 def read_links(path: str | PathLike[str]) -> list[BridgeLink]:
     """The links of a file. `LinkError` names what is wrong, `OSError` says it cannot be read."""
@@ -313,7 +356,7 @@ def link_from(table: Any) -> BridgeLink:
     if not isinstance(table, Mapping):
         raise LinkError(f"a link is a table, not {table!r}")
     named = f"link {table['name']!r}" if "name" in table else "a link"
-    known = {_CALLED.get(setting, setting) for setting in SETTINGS}
+    known = {_CALLED.get(each.name, each.name) for each in fields(BridgeLink)}
     for setting in sorted(table):
         if setting not in known:
             like = _ALSO.get(str(setting)) or nearest(str(setting), known)

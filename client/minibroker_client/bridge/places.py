@@ -1,4 +1,4 @@
-"""Where the ends of links are, whatever their URLs look like, and which links lead in a circle.
+"""Where the ends of links are, whatever their URLs look like.
 
 Connects to nothing, and asks no name server: two names of one host are two places here.
 """
@@ -6,22 +6,15 @@ Connects to nothing, and asks no name server: two names of one host are two plac
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Any
 from urllib.parse import parse_qsl
 
 from minibroker.common.urls import is_url
 
+from ..connection import Connection
 from ..options import family_of
+from ..parameters import Parameters
 from ..paths import path_of
 from ..transport import get_end
-from .transforms import key_map
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-
-    from ..connection import Connection
-    from ..parameters import Parameters
-    from .link import BridgeLink
 
 THIS_HOST = frozenset({"", "localhost", "127.0.0.1", "::1", "0.0.0.0", "::"})
 _ONE_SERVER = {"minibroker": "amqp"}
@@ -29,6 +22,12 @@ _ONE_SERVER = {"minibroker": "amqp"}
 _TLS_PORTS = {"amqp": 5671, "mqtt": 8883}
 _PARTS = ("prefix", "region")
 """Options that lead to another place at the same host."""
+
+
+class EndConnection(Connection):
+    """A connection to any transport, also to one that is for bridges only."""
+
+    transport_of = staticmethod(get_end)
 
 
 def parameters_of(connection: Connection) -> list[Parameters]:
@@ -64,63 +63,3 @@ def _place(where: Parameters) -> tuple[object, ...]:
         system, "localhost" if host in THIS_HOST else host,
         None if where.port in usual else where.port, where.virtual_host,
     )  # fmt: skip
-
-
-def circle(links: Sequence[BridgeLink]) -> list[BridgeLink]:
-    """Links that each put messages into the queue that the next one takes from, and the last one
-    into that of the first; none if there is no such circle. What goes round is lost in the end:
-    the link that it passed before deletes it.
-    """
-    ends = [
-        (places_of(link.source_connection()), places_of(link.target_connection())) for link in links
-    ]
-    leads = {
-        number: [
-            other
-            for other, (source, _) in enumerate(ends)
-            if not source.isdisjoint(ends[number][1]) and feeds(link, links[other])
-        ]
-        for number, link in enumerate(links)
-    }
-    for start in leads:
-        found = _way_back(leads, [start])
-        if found:
-            return [links[each] for each in found]
-    return []
-
-
-def _way_back(leads: dict[int, list[int]], way: list[int]) -> list[int]:
-    for number in leads[way[-1]]:
-        if number == way[0]:
-            return way
-        if number not in way and (found := _way_back(leads, [*way, number])):
-            return found
-    return []
-
-
-def check_ways(links: Sequence[BridgeLink]) -> None:
-    """`ValueError` when a message comes back into a queue that a link has taken it from."""
-    found = circle(links)
-    if not found:
-        return
-    first, *others = found
-    place = f"queue {first.queue!r} of {first.source_connection().as_uri()}"
-    if not others:
-        raise ValueError(f"link {first.name!r} leads from {place} into the same queue")
-    names = ", ".join(repr(each.name) for each in found)
-    raise ValueError(f"links {names} lead in a circle, from {place} into the same queue")
-
-
-def feeds(link: BridgeLink, other: BridgeLink) -> bool:
-    """Whether what a link publishes comes into another one's queue, if the place is the same."""
-    if family_of(link.target_connection().parameters.transport) == "mqtt":
-        return _is_mqtt(link) and link.routing_key is None and not link.routing_keys
-    if link.exchange:
-        return False
-    keys: Iterable[Any] = link.routing_keys.values() if link.routing_key is None else ()
-    mapped = key_map(link.routing_key, link.routing_keys)
-    return other.queue in {mapped(link.queue), *keys}
-
-
-def _is_mqtt(link: BridgeLink) -> bool:
-    return family_of(link.source_connection().parameters.transport) == "mqtt"

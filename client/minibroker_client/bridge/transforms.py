@@ -1,26 +1,21 @@
-"""What becomes of a message on its way: routing key, headers, message id, and whether it goes; and
-what it was in its queue.
-
-It is told a delivery and makes of it what is to be published.
+"""Makes of a delivery what is to be published: routing key, headers and message id, its priority
+and its time to live; or says that it is not to be forwarded.
 """
 
 from __future__ import annotations
 
 import re
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from fnmatch import translate
 from hashlib import blake2b
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from minibroker.wire.properties import FIELDS
 
 from ..exceptions import MiniBrokerClientError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
-
-    from ..transport.base import Carried, Delivery, PropertyValues
-    from .link import BridgeLink
+from ..transport.base import Carried, Delivery, PropertyValues
+from .link import BridgeLink
 
 HIGH = 5
 """From this priority on a quorum queue lets a message go before others."""
@@ -30,9 +25,9 @@ _ID = "mbb-"
 """How a message id begins that a link has made."""
 _KEPT = tuple(name for name in FIELDS if name not in {"headers", "user_id"})
 """Not `user_id`: the target checks it against its own login, which is the bridge's."""
-CONFIRMED, DEAD_LETTERED = "confirmed", "dead_lettered"
+DEAD_LETTERED = "dead_lettered"
 DROPPED, EXPIRED, FILTERED, LOOPED = "dropped", "expired", "filtered", "looped"
-"""How it can be over with a message; `Health` counts by these names."""
+"""Why a message is not forwarded; `Health` counts by these names."""
 
 
 class SourceQueue:
@@ -44,8 +39,8 @@ class SourceQueue:
         self._top = int(known.get("x-max-priority") or 0)
         self._quorum = known.get("x-queue-type") == "quorum"
 
-    def note(self, outgoing: Outgoing, delivery: Delivery, now: float) -> None:
-        """Write down what a delivery that came at a time says of its message."""
+    def note(self, outgoing: OutgoingMessage, delivery: Delivery, now: float) -> None:
+        """Note the priority level of a message that came `now`, and when it expires."""
         priority = outgoing.values.get("priority")
         queue: Any = getattr(delivery, "queue", None)
         level_of = getattr(getattr(queue, "ready", None), "level_of", None)
@@ -76,7 +71,7 @@ def _lives(own: int, queues: int | None, left: float) -> float:
 
 
 @dataclass(slots=True, eq=False)
-class Outgoing:
+class OutgoingMessage:
     """A delivery that is not settled yet, and what is published for it."""
 
     tag: int
@@ -85,8 +80,8 @@ class Outgoing:
     body: bytes
     values: dict[str, Any]
     """The properties."""
-    over: str | None = None
-    """How it ended, if it is not to be published any more: `CONFIRMED`, `FILTERED` and so on."""
+    skipped: str | None = None
+    """Why it is not to be published at all: `FILTERED` or `LOOPED`."""
     published: bool = False
     """Whether it may have been published before."""
     number: int = 0
@@ -128,21 +123,21 @@ class Transforms:
         self._passes = _name_filter(link.allow_headers, link.deny_headers)
         self._key = key_map(link.routing_key, link.routing_keys)
 
-    def outgoing(self, delivery: Delivery) -> Outgoing:
+    def outgoing(self, delivery: Delivery) -> OutgoingMessage:
         """What is published for a delivery."""
         message = delivery.message
         try:
             properties = message.properties
         except MiniBrokerClientError as error:
             text = f"the properties of a message cannot be read: {error}"
-            return Outgoing(delivery.tag, "", b"", {}, unfit=text)
+            return OutgoingMessage(delivery.tag, "", b"", {}, unfit=text)
         headers = properties.headers or {}
         hops = headers.get(HOPS)
         passed = [str(hop) for hop in hops] if isinstance(hops, (list, tuple)) else []
         if not self._seen.isdisjoint(passed):
-            return Outgoing(delivery.tag, "", b"", {}, LOOPED)
+            return OutgoingMessage(delivery.tag, "", b"", {}, LOOPED)
         if self._match and not self._matches(headers):
-            return Outgoing(delivery.tag, "", b"", {}, FILTERED)
+            return OutgoingMessage(delivery.tag, "", b"", {}, FILTERED)
         values = {name: value for name in _KEPT if (value := getattr(properties, name)) is not None}
         passes = self._passes
         sent = dict(headers) if passes is None else {k: headers[k] for k in filter(passes, headers)}
@@ -152,7 +147,7 @@ class Transforms:
         if not properties.message_id:
             values["message_id"] = self._made_id(delivery, message, properties, body)
         key = self._key(message.routing_key)
-        return Outgoing(delivery.tag, key, body, values, None, delivery.redelivered)
+        return OutgoingMessage(delivery.tag, key, body, values, None, delivery.redelivered)
 
     def _matches(self, headers: Mapping[str, Any]) -> bool:
         return all(
@@ -196,7 +191,7 @@ def key_map(fixed: str | None, keys: Mapping[str, str]) -> Callable[[str], str]:
         return lambda _: fixed
     if not keys:
         return lambda key: key
-    patterns = [(topic(pattern), key) for pattern, key in keys.items()]
+    patterns = [(topic_pattern(pattern), key) for pattern, key in keys.items()]
 
     def mapped(key: str) -> str:
         exact = keys.get(key)
@@ -210,7 +205,7 @@ def key_map(fixed: str | None, keys: Mapping[str, str]) -> Callable[[str], str]:
     return mapped
 
 
-def topic(pattern: str) -> re.Pattern[str]:
+def topic_pattern(pattern: str) -> re.Pattern[str]:
     """A pattern of a topic exchange: `*` is one word, `#` any number of them, also none."""
     text = ""
     for number, word in enumerate(pattern.split(".")):
@@ -221,6 +216,6 @@ def topic(pattern: str) -> re.Pattern[str]:
             dot = r"\." if number else ""
             text += dot + (r"[^.]*" if word == "*" else re.escape(word))
     if pattern.startswith("#."):
-        rest = topic(pattern[2:]).pattern
+        rest = topic_pattern(pattern[2:]).pattern
         text = rf"(?:[^.]*\.)*{rest}"
     return re.compile(text)

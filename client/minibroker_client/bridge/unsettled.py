@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from bisect import insort
 from collections import deque
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from math import inf
 from operator import attrgetter
-from typing import TYPE_CHECKING
 
 from ..exceptions import (
     AccessRefused,
@@ -16,12 +16,8 @@ from ..exceptions import (
     PreconditionFailed,
     SyntaxInvalid,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-    from ..transport.base import Returned
-    from .transforms import Outgoing
+from ..transport.base import Returned
+from .transforms import OutgoingMessage
 
 _tag = attrgetter("tag")
 UNFIT = ContentTooLarge, PreconditionFailed, FrameInvalid, SyntaxInvalid
@@ -37,7 +33,7 @@ SOON = 5.0
 class RefusedMessages:
     """Messages that the target refuses. When their time comes the first is tried, for all."""
 
-    messages: list[Outgoing]
+    messages: list[OutgoingMessage]
     """In the order of the source."""
     waits: Iterator[float]
     due: float
@@ -47,14 +43,12 @@ class RefusedMessages:
 class UnsettledMessages:
     """First those that are sent, then those that are not; and what lies aside of them."""
 
-    __slots__ = ("_aside", "_careful", "_in_order", "_step", "sent", "size", "unsent")
-
     def __init__(self, in_order: bool = False) -> None:
         """With `in_order` none passes by another that the target refuses."""
         self._in_order = in_order
-        self.sent: deque[Outgoing] = deque()
+        self.sent: deque[OutgoingMessage] = deque()
         """Published and without an answer."""
-        self.unsent: deque[Outgoing] = deque()
+        self.unsent: deque[OutgoingMessage] = deque()
         """To be published."""
         self.size = 0
         """Bytes of all."""
@@ -73,7 +67,7 @@ class UnsettledMessages:
         """The source is lost: it gives all of them again."""
         self.__init__(self._in_order)  # type: ignore[misc]  # as it began
 
-    def add(self, outgoing: Outgoing) -> None:
+    def add(self, outgoing: OutgoingMessage) -> None:
         """A message was read. It goes before those of a lower priority."""
         self.size += outgoing.size
         if self._aside and self._kind(outgoing) in self._aside:
@@ -85,12 +79,12 @@ class UnsettledMessages:
             place -= 1
         unsent.insert(place, outgoing)
 
-    def _kind(self, outgoing: Outgoing) -> str:
-        """What goes only together with it, in order."""
+    def _kind(self, outgoing: OutgoingMessage) -> str:
+        """Names the group of messages that keep their order with this one."""
         return "" if self._in_order else outgoing.routing_key
 
-    def settled(self, outgoing: Outgoing) -> None:
-        """It is over with a message that was taken out. Was it tried for others, the next is."""
+    def settled(self, outgoing: OutgoingMessage) -> None:
+        """A message that was taken out is settled. If it was tried for a group, the next one is."""
         self.size -= outgoing.size
         if self._aside:
             for key in (self._kind(outgoing), outgoing.tag):
@@ -134,11 +128,11 @@ class UnsettledMessages:
 
     def answered(
         self, answer: Callable[[int], bool | None], unanswered: int
-    ) -> list[tuple[Outgoing, bool]]:
+    ) -> list[tuple[OutgoingMessage, bool]]:
         """Take out of the sent ones what has its answer, all but so many."""
         sent = self.sent
-        found: list[tuple[Outgoing, bool]] = []
-        waiting: list[Outgoing] = []
+        found: list[tuple[OutgoingMessage, bool]] = []
+        waiting: list[OutgoingMessage] = []
         missing = len(sent) - unanswered
         while sent and len(found) < missing:
             outgoing = sent.popleft()
@@ -150,8 +144,8 @@ class UnsettledMessages:
         sent.extendleft(reversed(waiting))
         return found
 
-    def passed(self, outgoing: Outgoing) -> None:
-        """The target has taken a message: and so it does those that were refused like it."""
+    def passed(self, outgoing: OutgoingMessage) -> None:
+        """The target has taken a message, so those that were refused like it may go, too."""
         if self._aside:
             aside = self._aside.pop(self._kind(outgoing), None)
             if aside is not None:
@@ -159,7 +153,7 @@ class UnsettledMessages:
         self.settled(outgoing)
         self._go_faster()
 
-    def take_back(self) -> list[Outgoing]:
+    def take_back(self) -> list[OutgoingMessage]:
         """All that is sent is to be published again, in order. Returns it."""
         unanswered = list(self.sent)
         for outgoing in unanswered:
@@ -177,7 +171,7 @@ class UnsettledMessages:
         return sum(len(each.messages) + (each.due == inf) for each in groups)
 
     def put_aside(
-        self, outgoing: Outgoing, by_key: bool, waits: Iterator[float], now: float
+        self, outgoing: OutgoingMessage, by_key: bool, waits: Iterator[float], now: float
     ) -> bool:
         """Let the others pass by a message that was taken out. Whether that is new.
 
@@ -194,23 +188,18 @@ class UnsettledMessages:
             return False
         self._aside[key] = RefusedMessages([outgoing], waits, now + next(waits))
         if key == kind:
-            same = [each for each in self.unsent if self._kind(each) == kind]
-            if same:
-                self._aside[key].messages += same
-                others = [each for each in self.unsent if self._kind(each) != kind]
-                self.unsent.clear()  # the deque stays the same: others may go through it
-                self.unsent.extend(others)
+            self._aside[key].messages += [each for each in self.unsent if self._kind(each) == kind]
+            others = [each for each in self.unsent if self._kind(each) != kind]
+            self.unsent.clear()  # the deque stays the same: others may go through it
+            self.unsent.extend(others)
         return True
 
-    def due(self, now: float) -> float:
-        """Have those tried again whose time has come. Seconds until the next."""
-        first = inf
+    def retry_due(self, now: float) -> None:
+        """Have those tried again whose time has come."""
         for aside in self._aside.values():
             if aside.due <= now:
                 aside.due = inf
                 self.unsent.appendleft(aside.messages.pop(0))
-            first = min(first, aside.due)
-        return first - now
 
     def _check(self) -> None:
         aside = [each for group in self._aside.values() for each in group.messages]
@@ -236,7 +225,7 @@ class SuspectMessage:
     """
 
     def __init__(self) -> None:
-        self._suspect: Outgoing | None = None
+        self._suspect: OutgoingMessage | None = None
         self._reason = ""
 
     def lost_with(
@@ -244,7 +233,7 @@ class SuspectMessage:
         held: UnsettledMessages,
         error: BaseException | None,
         now: float,
-        others_may_pass: bool = True,
+        others_may_pass: bool,
     ) -> bool:
         """The connection was lost while only the first of the unsent was under way.
 
@@ -271,7 +260,7 @@ class SuspectMessage:
             held.unsent.appendleft(self._suspect)
             self._suspect = None
 
-    def proven(self) -> tuple[Outgoing, str] | None:
+    def proven(self) -> tuple[OutgoingMessage, str] | None:
         """Another message was taken: the suspect, if there is one, and what was said to it."""
         suspect, self._suspect = self._suspect, None
         return None if suspect is None else (suspect, self._reason)

@@ -5,10 +5,8 @@ how many messages a second may go there.
 from __future__ import annotations
 
 from math import inf
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from .transforms import Outgoing
+from .transforms import OutgoingMessage
 
 SECONDS = 0.5
 """What is under way takes so long, besides the time that a small message needs."""
@@ -24,8 +22,6 @@ FIRST, LEAST = 4 << 10, 2 << 10
 
 class TokenBucket:
     """Gives `rate` tokens a second, and up to `burst` at once after a pause. It starts full."""
-
-    __slots__ = ("_at", "_tokens", "burst", "rate")
 
     def __init__(self, rate: float, burst: float, now: float) -> None:
         """`now` is the time in seconds, of the clock that the calls are given the time of."""
@@ -55,8 +51,6 @@ class SendWindow:
     window grows with each answer as long as the link is not full, and is right at once when it is.
     """
 
-    __slots__ = ("_answered", "_distance", "under_way", "window")
-
     def __init__(self, distance: float = 0.0) -> None:
         """`distance` is how long the target took to answer something small, in seconds."""
         self._distance = distance
@@ -70,13 +64,13 @@ class SendWindow:
         """Whether nothing more is to be published. A message of any size may go alone."""
         return self.under_way >= self.window
 
-    def went(self, outgoing: Outgoing, now: float) -> None:
+    def went(self, outgoing: OutgoingMessage, now: float) -> None:
         """A message is published."""
         outgoing.sent_at = now
         outgoing.answered_then = self._answered
         self.under_way += outgoing.size
 
-    def answered(self, outgoing: Outgoing, now: float) -> None:
+    def answered(self, outgoing: OutgoingMessage, now: float) -> None:
         """The target has answered for it."""
         in_use = 2 * self.under_way >= self.window
         self.under_way -= outgoing.size

@@ -8,7 +8,7 @@ import pytest
 
 from minibroker.wire.amqp.spec import ExchangeDeclare, QueueBind, QueueDeclare
 from minibroker_client.bridge import Bridge, BridgeLink, LinkError
-from minibroker_client.bridge.bridge import with_opposites
+from minibroker_client.bridge.loops import with_opposites
 
 from .conftest import until
 

@@ -4,7 +4,7 @@ import pytest
 
 from minibroker_client import Connection
 from minibroker_client.bridge import BridgeLink, LinkError
-from minibroker_client.bridge.connecting import END, end_connection
+from minibroker_client.bridge.link import END
 from minibroker_client.transport import get_end, get_transport, is_end, known, memory
 
 ONLY = r"mqtts?:// is an end of a bridge only, see docs/bridges\.md"
@@ -33,9 +33,8 @@ def test_a_link_connects_to_any_transport() -> None:
 
 
 def test_each_url_of_several_is_looked_at() -> None:
-    link = BridgeLink(source="memory://a", queue="q", target="memory://b", exchange="")
     urls = ["mqtt://127.0.0.1:1/", "mqtt://127.0.0.1:2/?retain=perhaps"]
-    with pytest.raises(ValueError, match="perhaps"):
-        end_connection(link, "to", urls, {})
+    with pytest.raises(LinkError, match="to: .*perhaps"):
+        BridgeLink(source="memory://a", queue="q", target=urls, exchange="")
     with pytest.raises(LinkError, match="from: option retain"):
         BridgeLink(source=urls, queue="q", target="memory://b", exchange="")

@@ -9,7 +9,8 @@ import pytest
 from minibroker.wire.amqp.spec import ExchangeDeclare, QueueDeclare
 from minibroker_client import Connection
 from minibroker_client.bridge import Bridge, BridgeLink, LinkError
-from minibroker_client.bridge.connecting import in_directories, sides
+from minibroker_client.bridge.connecting import in_directories
+from minibroker_client.bridge.link import sides
 
 from .conftest import until
 

@@ -15,7 +15,7 @@ from minibroker_client.bridge.ends import (
     TargetEnd,
     UnfitMessage,
 )
-from minibroker_client.bridge.transforms import Outgoing
+from minibroker_client.bridge.transforms import OutgoingMessage
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -28,8 +28,8 @@ if TYPE_CHECKING:
     MakeLink = Callable[..., BridgeLink]
 
 
-def outgoing(key: str = "q", **values: Any) -> Outgoing:
-    return Outgoing(1, key, b"x", values)
+def outgoing(key: str = "q", **values: Any) -> OutgoingMessage:
+    return OutgoingMessage(1, key, b"x", values)
 
 
 def test_a_source_reads_up_to_what_is_asked_for_and_acks_up_to_a_tag(
@@ -58,7 +58,7 @@ def test_a_source_gives_nothing_before_it_is_asked_to(near: Side, link: MakeLink
     source.consume()
     source.take(1, 1000)
     assert near.count() == 0
-    source.rest()
+    source.pause()
     assert (near.count(), source.waiting()) == (1, 2)
     source.consume()
     source.take(2, 1000)
@@ -155,13 +155,13 @@ def test_a_target_confirms_and_returns(far: Side, link: MakeLink) -> None:
     assert [target.channel.answer(each.number) for each in (taken, lost)] == [True, True]
     assert [each.message.routing_key for each in returned] == ["nowhere"]
     assert target.unconfirmed == 0
-    target.look()
+    target.read_answers()
     target.close()
     assert target.unconfirmed == 0
     with pytest.raises(EndFailed, match="not open"):
         target.publish(taken)
     with pytest.raises(EndFailed, match="not open"):
-        target.look()
+        target.read_answers()
     with pytest.raises(EndFailed, match="not open"):
         target.wait(0, 0)
 

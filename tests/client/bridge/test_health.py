@@ -5,24 +5,31 @@ from __future__ import annotations
 import json
 from datetime import UTC, datetime
 
+import pytest
+
 from minibroker_client.bridge.health import Health
 
 THEN = datetime(2026, 5, 1, 12, 0, 0, tzinfo=UTC)
 LATER = datetime(2026, 5, 1, 12, 0, 9, tzinfo=UTC)
 
 
+@pytest.fixture(autouse=True)
+def it_is_later(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("minibroker_client.bridge.health._now", lambda: LATER)
+
+
 def test_since_is_when_the_state_changed() -> None:
     health = Health("up", since=THEN)
-    assert not health.now_in("starting", LATER)
+    health.now_in("starting")
     assert health.since == THEN
-    assert health.now_in("running", LATER)
+    health.now_in("running")
     assert (health.state, health.since) == ("running", LATER)
 
 
 def test_the_last_error_stays_with_its_time() -> None:
     health = Health("up")
-    health.went_wrong("one", THEN)
-    health.went_wrong("two", LATER)
+    health.went_wrong("one")
+    health.went_wrong("two")
     health.now_in("running")
     assert (health.errors, health.last_error, health.last_error_at) == (2, "two", LATER)
 
@@ -38,7 +45,7 @@ def test_it_goes_into_json() -> None:
     health = Health("up", since=THEN)
     assert json.loads(json.dumps(health.as_dict()))["since"] == "2026-05-01T12:00:00+00:00"
     assert health.as_dict()["last_error_at"] is None
-    health.went_wrong("no", LATER)
+    health.went_wrong("no")
     assert health.as_dict()["last_error_at"] == "2026-05-01T12:00:09+00:00"
 
 
@@ -47,7 +54,7 @@ def test_as_text_it_names_the_error_only_while_there_is_one() -> None:
     assert str(health).endswith("0 forwarded, lag ?")
     health.lag = 7
     health.went_wrong("it is away")
-    health.now_in("retrying", THEN)
+    health.now_in("retrying")
     assert str(health).endswith("lag 7, last error: it is away")
-    health.now_in("running", THEN)
+    health.now_in("running")
     assert str(health).endswith("0 forwarded, lag 7")

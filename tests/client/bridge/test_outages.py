@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from minibroker_client.bridge import BridgeLink
-    from minibroker_client.bridge.transforms import Outgoing
+    from minibroker_client.bridge.transforms import OutgoingMessage
 
     MakeLink = Callable[..., BridgeLink]
 
@@ -325,7 +325,7 @@ def test_a_call_that_does_not_return_is_told_as_no_answer(
 
     really = TargetEnd.publish
 
-    def publish(target: TargetEnd, outgoing: Outgoing) -> None:
+    def publish(target: TargetEnd, outgoing: OutgoingMessage) -> None:
         begun.set()
         returns.wait()
         really(target, outgoing)

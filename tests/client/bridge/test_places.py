@@ -10,8 +10,7 @@ from minibroker import Broker
 from minibroker.wire.amqp.spec import ConfirmSelect, QueueDeclare
 from minibroker_client import Connection
 from minibroker_client.bridge import Bridge, BridgeLink, LinkError
-from minibroker_client.bridge.connecting import EndConnection
-from minibroker_client.bridge.places import places_of
+from minibroker_client.bridge.places import EndConnection, places_of
 
 from .conftest import until
 

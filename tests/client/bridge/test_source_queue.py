@@ -11,12 +11,12 @@ import pytest
 from minibroker.testing import TestBroker
 from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker_client import Connection
-from minibroker_client.bridge.transforms import Outgoing, SourceQueue
+from minibroker_client.bridge.transforms import OutgoingMessage, SourceQueue
 
 
-def noted(delivery: Any, arguments: dict[str, Any] | None = None, **values: Any) -> Outgoing:
+def noted(delivery: Any, arguments: dict[str, Any] | None = None, **values: Any) -> OutgoingMessage:
     """At the time 100."""
-    outgoing = Outgoing(1, "k", b"", values)
+    outgoing = OutgoingMessage(1, "k", b"", values)
     SourceQueue(arguments).note(outgoing, delivery, 100.0)
     return outgoing
 

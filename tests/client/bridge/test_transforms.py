@@ -14,9 +14,9 @@ from minibroker_client.bridge.transforms import (
     FILTERED,
     HOPS,
     LOOPED,
-    Outgoing,
+    OutgoingMessage,
     Transforms,
-    topic,
+    topic_pattern,
 )
 from minibroker_client.exceptions import FrameInvalid
 
@@ -38,7 +38,9 @@ class Numbered(Delivered):
     seq: int = 0
 
 
-def outgoing(key: str = "k", body: bytes = b"b", seq: int | None = None, **values: Any) -> Outgoing:
+def outgoing(
+    key: str = "k", body: bytes = b"b", seq: int | None = None, **values: Any
+) -> OutgoingMessage:
     """What becomes of a message; what is called as a setting of a link is one."""
     properties = {name: values.pop(name) for name in FIELDS if name in values}
     message = Message("x", key, Properties(**properties), body)
@@ -66,15 +68,15 @@ def test_the_links_that_it_passed_are_told_in_order() -> None:
 
 @pytest.mark.parametrize("hops", [["up"], ["x", "down"], ("down",)])
 def test_what_passed_this_link_or_its_opposite_does_not_go(hops: Any) -> None:
-    assert outgoing(headers={HOPS: hops}, opposite=["down"]).over == LOOPED
+    assert outgoing(headers={HOPS: hops}, opposite=["down"]).skipped == LOOPED
 
 
 def test_only_messages_with_the_headers_asked_for_go() -> None:
     match = {"kind": "alarm", "level": 3}
-    assert outgoing(match_headers=match).over == FILTERED
-    assert outgoing(headers={"kind": "alarm"}, match_headers=match).over == FILTERED
-    assert outgoing(headers={**match, "level": 4}, match_headers=match).over == FILTERED
-    assert outgoing(headers={**match, "more": 1}, match_headers=match).over is None
+    assert outgoing(match_headers=match).skipped == FILTERED
+    assert outgoing(headers={"kind": "alarm"}, match_headers=match).skipped == FILTERED
+    assert outgoing(headers={**match, "level": 4}, match_headers=match).skipped == FILTERED
+    assert outgoing(headers={**match, "more": 1}, match_headers=match).skipped is None
 
 
 @pytest.mark.parametrize(
@@ -121,8 +123,8 @@ def test_a_routing_key_is_mapped_exactly_or_by_the_first_pattern(key: str, new: 
     ],
 )
 def test_a_pattern_is_one_of_a_topic_exchange(pattern: str, yes: list[str], no: list[str]) -> None:
-    assert [key for key in yes if not topic(pattern).fullmatch(key)] == []
-    assert [key for key in no if topic(pattern).fullmatch(key)] == []
+    assert [key for key in yes if not topic_pattern(pattern).fullmatch(key)] == []
+    assert [key for key in no if topic_pattern(pattern).fullmatch(key)] == []
 
 
 def test_a_message_without_an_id_gets_one_that_is_the_same_the_next_time() -> None:
@@ -165,5 +167,5 @@ class Unreadable(Message):
 def test_a_message_that_cannot_be_read_is_unfit() -> None:
     delivery = Delivered(Unreadable("x", "k", Properties(), b"b"), tag=5)
     made = Transforms(BridgeLink(**USUAL)).outgoing(delivery)
-    assert (made.tag, made.over) == (5, None)
+    assert (made.tag, made.skipped) == (5, None)
     assert "cannot be read: (501) no such type" in str(made.unfit)

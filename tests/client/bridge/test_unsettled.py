@@ -9,13 +9,13 @@ from hypothesis import strategies as st
 
 from minibroker.model.message import Message
 from minibroker.wire.properties import Properties
-from minibroker_client.bridge.transforms import Outgoing
+from minibroker_client.bridge.transforms import OutgoingMessage
 from minibroker_client.bridge.unsettled import UnsettledMessages
 from minibroker_client.transport.base import Returned
 
 
-def message(tag: int, key: str = "k", level: int = 0) -> Outgoing:
-    return Outgoing(tag, key, b"", {"message_id": str(tag)}, size=10, level=level)
+def message(tag: int, key: str = "k", level: int = 0) -> OutgoingMessage:
+    return OutgoingMessage(tag, key, b"", {"message_id": str(tag)}, size=10, level=level)
 
 
 def held(sent: int, unsent: int) -> UnsettledMessages:
@@ -120,13 +120,15 @@ def test_others_pass_by_a_message_that_is_refused_and_it_is_tried_again() -> Non
     refused = state.unsent.popleft()
     assert state.put_aside(refused, False, repeat(5.0), now=0)
     assert (tags(state.unsent), state.aside) == ([2, 3], 1)
-    assert state.due(4.0) == 1.0
-    state.due(5.0)
+    state.retry_due(4.0)
+    assert tags(state.unsent) == [2, 3]
+    state.retry_due(5.0)
     assert tags(state.unsent) == [1, 2, 3]
     assert state.aside == 1
     assert not state.put_aside(state.unsent.popleft(), False, repeat(5.0), now=5)
-    assert state.due(9.0) == 1.0
-    state.due(10.0)
+    state.retry_due(9.0)
+    assert tags(state.unsent) == [2, 3]
+    state.retry_due(10.0)
     state.passed(state.unsent.popleft())
     assert state.aside == 0
     state._check()
@@ -139,7 +141,7 @@ def test_when_a_routing_key_is_refused_its_messages_wait_in_order() -> None:
     state.put_aside(state.unsent.popleft(), True, repeat(5.0), now=0)
     state.add(message(5, "a"))
     assert (tags(state.unsent), state.aside) == ([2, 4], 3)
-    state.due(5.0)
+    state.retry_due(5.0)
     assert tags(state.unsent) == [1, 2, 4]
     state.passed(state.unsent.popleft())
     assert (tags(state.unsent), state.aside) == ([3, 5, 2, 4], 0)
@@ -148,11 +150,11 @@ def test_when_a_routing_key_is_refused_its_messages_wait_in_order() -> None:
 def test_when_the_one_that_is_tried_for_others_expires_the_next_is_tried() -> None:
     state = held(0, 3)
     state.put_aside(state.unsent.popleft(), True, repeat(5.0), now=0)
-    state.due(5.0)
+    state.retry_due(5.0)
     for tag in (1, 2, 3):
         assert tags(state.unsent) == [tag]
         state.settled(state.unsent.popleft())
-        state.due(5.0)
+        state.retry_due(5.0)
     assert (len(state), state.aside, state.size) == (0, 0, 0)
 
 
@@ -163,7 +165,7 @@ def test_in_strict_order_all_wait_for_the_one_that_is_refused() -> None:
     state.put_aside(state.unsent.popleft(), False, repeat(5.0), now=0)
     state.add(message(4))
     assert tags(state.unsent) == []
-    state.due(5.0)
+    state.retry_due(5.0)
     assert tags(state.unsent) == [1]
     state.passed(state.unsent.popleft())
     assert tags(state.unsent) == [2, 3, 4]

@@ -6,7 +6,7 @@ from collections import deque
 
 import pytest
 
-from minibroker_client.bridge.transforms import Outgoing
+from minibroker_client.bridge.transforms import OutgoingMessage
 from minibroker_client.bridge.window import SECONDS, SendWindow
 
 
@@ -15,11 +15,11 @@ def longest_wait(speed: float, distance: float, size: int, seconds: float) -> tu
     backlog: how long a message waits at most for its confirm, and which part of the link is used.
     """
     window = SendWindow(distance)
-    under_way: deque[tuple[float, Outgoing]] = deque()
+    under_way: deque[tuple[float, OutgoingMessage]] = deque()
     now = free_at = sent = longest = 0.0
     while now < seconds:
         while not window.is_full:
-            outgoing = Outgoing(1, "k", b"", {}, size=size)
+            outgoing = OutgoingMessage(1, "k", b"", {}, size=size)
             window.went(outgoing, now)
             free_at = max(free_at, now) + size / speed
             under_way.append((free_at + distance, outgoing))
@@ -44,7 +44,7 @@ def test_a_message_waits_about_half_a_second_and_the_link_is_full(
 def test_a_link_that_gets_slower_has_a_smaller_window_at_once() -> None:
     window, now = SendWindow(), 0.0
     for size, took in ((1000, 0.001), (1000, 0.001), (1000, 0.5)):
-        outgoing = Outgoing(1, "k", b"", {}, size=size)
+        outgoing = OutgoingMessage(1, "k", b"", {}, size=size)
         window.went(outgoing, now)
         now += took
         window.answered(outgoing, now)
@@ -54,5 +54,5 @@ def test_a_link_that_gets_slower_has_a_smaller_window_at_once() -> None:
 def test_a_message_of_any_size_may_go_alone() -> None:
     window = SendWindow()
     assert not window.is_full
-    window.went(Outgoing(1, "k", b"", {}, size=10**9), 0)
+    window.went(OutgoingMessage(1, "k", b"", {}, size=10**9), 0)
     assert window.is_full

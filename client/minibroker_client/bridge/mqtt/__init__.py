@@ -5,6 +5,6 @@ MQTT gives no lease, takes nothing back and has no queues, so a link's other end
 
 from __future__ import annotations
 
-from .connection import transport
+from .adapter import transport
 
 __all__ = ["transport"]

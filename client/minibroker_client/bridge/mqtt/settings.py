@@ -8,30 +8,22 @@ defaults that are used here).
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from hashlib import blake2b
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import parse_qsl
 
 from minibroker.common.advice import meant
+from minibroker.wire.mqtt import PropertyValues
 
+from ...transport.base import Address
 from ...transport.dialling import TLS_OPTIONS
-from ..connecting import END, NOTES
-from .properties import filter_of, topic_of
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from minibroker.wire.mqtt import PropertyValues
-
-    from ...transport.base import Address
-    from ..link import BridgeLink
+from ..link import END, NOTES, BridgeLink
+from .conversion import FOREVER, filter_of, topic_of
 
 MQTT5, MQTT3 = "5", "3.1.1"
 ONLY = "is an end of a bridge only, see docs/bridges.md"
-FOREVER = 2**32 - 1
-"""Seconds, as MQTT 5 says that something never ends."""
 MOST = 65535
 """Messages that can be unacked, of either side."""
 EXCHANGES = frozenset({"", "amq.topic"})

@@ -6,10 +6,10 @@ from typing import Any
 import pytest
 
 from minibroker.wire.amqp.spec import QueueDeclare
+from minibroker.wire.mqtt import Publish
 from minibroker_client import exceptions
-from minibroker_client.bridge.mqtt.channels import SourceChannel, TargetChannel
+from minibroker_client.bridge.mqtt.adapter import SourceChannel, TargetChannel
 from minibroker_client.bridge.mqtt.settings import Settings
-from minibroker_client.bridge.mqtt.wire import Received
 
 
 class Wire:
@@ -37,8 +37,8 @@ class Wire:
         return False
 
 
-def message(identifier: int) -> Received:
-    return Received("a/b", b"x", identifier, False, False, {})
+def message(identifier: int) -> Publish:
+    return Publish("a/b", b"x", int(identifier > 0), False, identifier)
 
 
 def source() -> tuple[SourceChannel, Wire, list[Any]]:

@@ -14,8 +14,8 @@ from minibroker.wire.amqp.spec import QueueBind, QueueDeclare
 from minibroker_client import exceptions
 from minibroker_client.bridge import Bridge, BridgeLink
 from minibroker_client.bridge.mqtt import transport
+from minibroker_client.bridge.mqtt.client import MqttClient
 from minibroker_client.bridge.mqtt.settings import Settings
-from minibroker_client.bridge.mqtt.wire import Wire
 from minibroker_client.transport.base import Listener
 
 from ..conftest import SECONDS, until
@@ -84,7 +84,7 @@ def test_a_message_that_is_too_large_or_has_no_topic_is_unfit_alone(near: Side) 
 
 def test_a_packet_may_be_as_large_as_the_server_says() -> None:
     with MqttServer(grants={"packet_size": 200}) as server:
-        wire = Wire(address(server.url), Settings(side="to", client_id=""))
+        wire = MqttClient(address(server.url), Settings(side="to", client_id=""))
         overhead = 1 + 2 + 2 + len("a/b") + 2 + 1
         wire.publish(1, "a/b", b"x" * (200 - overhead), False, {})
         wire.until(lambda: len(wire.answers) == 1, SECONDS)
@@ -134,12 +134,12 @@ def test_a_link_that_cannot_work_with_the_limits_says_why(
 ) -> None:
     settings = Settings(side=side, client_id="c", topic_filter="s/#" if side == "from" else "")
     with MqttServer(grants=grants) as server, pytest.raises(exceptions.NotSupported, match=said):
-        Wire(address(server.url), settings)
+        MqttClient(address(server.url), settings)
 
 
 def test_a_subscription_is_refused_with_its_reason() -> None:
     with MqttServer(subscriptions={"s/#": 0x87, "t": 0}) as server:
-        wire = Wire(address(server.url), Settings(side="from", client_id="c"))
+        wire = MqttClient(address(server.url), Settings(side="from", client_id="c"))
         with pytest.raises(exceptions.AccessRefused, match=r"'s/#' is refused: Not authorized"):
             wire.subscribe("s/#", 5)
         with pytest.raises(exceptions.NotSupported, match="at most once"):
@@ -174,9 +174,9 @@ def test_a_server_that_falls_silent_is_noticed_after_twelve_seconds(
 ) -> None:
     now = 0.0
     clock = SimpleNamespace(monotonic=lambda: now, sleep=time.sleep)
-    monkeypatch.setattr("minibroker_client.bridge.mqtt.wire.time", clock)
+    monkeypatch.setattr("minibroker_client.bridge.mqtt.client.time", clock)
     with MqttServer() as server:
-        wire = Wire(address(server.url), Settings(side=side, client_id="c"))
+        wire = MqttClient(address(server.url), Settings(side=side, client_id="c"))
         now = 6.0
         until(lambda: wire.pump(0) or server.pings == 1)  # it is asked, and answers
         until(lambda: wire.pump(0) or wire.silence.lasted(now) == 0)
@@ -196,7 +196,7 @@ def test_a_server_that_falls_silent_is_noticed_after_twelve_seconds(
 @pytest.mark.parametrize("how", ["abort", "close"])
 def test_a_connection_is_given_up_from_another_thread(how: str, silent: bool) -> None:
     with MqttServer() as server:
-        wire = Wire(address(server.url), Settings(side="to", client_id=""))
+        wire = MqttClient(address(server.url), Settings(side="to", client_id=""))
         server.silent = silent
         other = threading.Timer(0.05, getattr(wire, how))
         other.start()
@@ -213,7 +213,9 @@ def test_what_came_while_the_queue_was_looked_at_is_handed_out(far: Side) -> Non
         inbox: list[Any] = []
         channel.consume("s/#", inbox.append)
         server.publish("s/1", b"1")
-        until(lambda: channel.call(QueueDeclare("s/#", passive=True)) and connection._wire.messages)
+        until(
+            lambda: channel.call(QueueDeclare("s/#", passive=True)) and connection._client.messages
+        )
         connection.drain(0)
         assert [each.message.body for each in inbox] == [b"1"]
         with pytest.raises(TimeoutError):
@@ -249,7 +251,7 @@ def test_why_a_server_ends_a_connection_is_told(
     code: int, error: type[Exception], text: str
 ) -> None:
     with MqttServer(ends={"a": code}) as server:
-        wire = Wire(address(server.url), Settings(side="to", client_id="c"))
+        wire = MqttClient(address(server.url), Settings(side="to", client_id="c"))
         wire.publish(1, "a", b"x", False, {})
         for _ in range(2):  # the first reason stays
             with pytest.raises(error) as caught:
@@ -262,7 +264,7 @@ def test_why_a_server_ends_a_connection_is_told(
 def test_a_large_message_comes_and_goes_in_parts() -> None:
     body = bytes(range(256)) * 8192
     with MqttServer() as server:
-        wire = Wire(address(server.url), Settings(side="to", client_id=""))
+        wire = MqttClient(address(server.url), Settings(side="to", client_id=""))
         wire.publish(1, "a", body, False, {})
         wire.until(lambda: len(wire.answers) == 1, SECONDS)
         assert server.came[0].body == body
@@ -274,7 +276,7 @@ def test_a_large_message_comes_and_goes_in_parts() -> None:
 
 def test_packet_identifiers_are_used_again_when_they_are_free() -> None:
     with MqttServer() as server:
-        wire = Wire(address(server.url), Settings(side="to", client_id=""))
+        wire = MqttClient(address(server.url), Settings(side="to", client_id=""))
         wire._identifier = 0xFFFE
         for number in range(1, 4):
             wire.publish(number, "a", b"", False, {})

@@ -8,12 +8,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from minibroker.wire.properties import Properties
-from minibroker_client.bridge.mqtt.properties import (
+from minibroker_client.bridge.mqtt.conversion import (
     CORRELATION,
     RETAINED,
     is_retained,
-    received,
-    sent,
+    to_amqp,
+    to_mqtt,
 )
 from minibroker_client.bridge.transforms import HOPS
 
@@ -21,7 +21,7 @@ texts = st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\0"
 
 
 def there_and_back(values: Properties, prefix: str = "") -> Properties:
-    return received(sent(values, prefix), True, False, prefix)
+    return to_amqp(to_mqtt(values, prefix), True, False, prefix)
 
 
 def test_all_properties_come_back() -> None:
@@ -32,7 +32,7 @@ def test_all_properties_come_back() -> None:
         type="t", app_id="app",
     )  # fmt: skip
     assert there_and_back(values, "site") == values
-    assert sent(values, "site")["response_topic"] == "site/replies/me"
+    assert to_mqtt(values, "site")["response_topic"] == "site/replies/me"
 
 
 @given(st.dictionaries(texts, texts), texts, texts)
@@ -73,32 +73,32 @@ def test_the_names_of_links_stay_a_list() -> None:
     assert there_and_back(Properties(headers={HOPS: ["up"]})).headers == {HOPS: ["up"]}
     assert there_and_back(Properties(headers={HOPS: ["a", "b"]})).headers == {HOPS: ["a", "b"]}
     three = {"user": [("x", "1"), ("x", "2"), ("x", "3")]}
-    assert received(three, True, False).headers == {"x": ["1", "2", "3"]}
+    assert to_amqp(three, True, False).headers == {"x": ["1", "2", "3"]}
 
 
 def test_an_expiration_is_rounded_up_to_seconds() -> None:
-    assert sent(Properties(expiration="1"))["message_expiry"] == 1
-    assert sent(Properties(expiration="0"))["message_expiry"] == 0
-    assert sent(Properties(expiration=str(10**15)))["message_expiry"] == 2**32 - 1
+    assert to_mqtt(Properties(expiration="1"))["message_expiry"] == 1
+    assert to_mqtt(Properties(expiration="0"))["message_expiry"] == 0
+    assert to_mqtt(Properties(expiration=str(10**15)))["message_expiry"] == 2**32 - 1
 
 
 def test_correlation_data_that_is_no_text_is_a_header_of_bytes() -> None:
-    values = received({"correlation_data": b"\xff"}, True, False)
+    values = to_amqp({"correlation_data": b"\xff"}, True, False)
     assert (values.correlation_id, values.headers) == (None, {CORRELATION: b"\xff"})
-    assert sent(values)["correlation_data"] == b"\xff"
+    assert to_mqtt(values)["correlation_data"] == b"\xff"
 
 
 def test_a_retained_message_says_so_in_a_header_that_does_not_travel() -> None:
-    values = received({}, True, True)
+    values = to_amqp({}, True, True)
     assert values.headers == {RETAINED: True}
     assert is_retained(values)
     assert not is_retained(Properties(headers={RETAINED: False}))
     assert not is_retained(Properties())
-    assert "user" not in sent(Properties(headers={RETAINED: True}))
+    assert "user" not in to_mqtt(Properties(headers={RETAINED: True}))
 
 
 def test_the_level_of_service_is_the_delivery_mode() -> None:
-    assert [received({}, bool(qos), False).delivery_mode for qos in (0, 1)] == [1, 2]
+    assert [to_amqp({}, bool(qos), False).delivery_mode for qos in (0, 1)] == [1, 2]
 
 
 @pytest.mark.parametrize(
@@ -111,7 +111,7 @@ def test_the_level_of_service_is_the_delivery_mode() -> None:
     ],
 )
 def test_what_is_no_value_of_a_property_stays_a_header(name: str, text: str) -> None:
-    values = received({"user": [(name, text)]}, True, False)
+    values = to_amqp({"user": [(name, text)]}, True, False)
     assert values == Properties(headers={name: text}, delivery_mode=2)
 
 
@@ -128,19 +128,19 @@ def test_what_is_no_value_of_a_property_stays_a_header(name: str, text: str) -> 
 )
 def test_what_mqtt_cannot_carry_is_refused(values: Properties) -> None:
     with pytest.raises(ValueError, match=r"MQTT|invalid literal"):
-        sent(values)
+        to_mqtt(values)
 
 
 def test_a_text_that_ends_the_connection_of_some_servers_goes_as_one_of_json() -> None:
-    made = sent(Properties(headers={"trace": "one\ntwo", "plain": "ü"}, message_id="a\tb"))
+    made = to_mqtt(Properties(headers={"trace": "one\ntwo", "plain": "ü"}, message_id="a\tb"))
     assert made["user"] == [
         ("amqp-message-id", r'"a\tb"'), ("trace", r'"one\ntwo"'), ("plain", "ü"),
     ]  # fmt: skip
     for text in (r'"one\ntwo"', r'"\"one\\ntwo\""', '"x"', '"'):  # which somebody wrote like that
-        user = sent(Properties(headers={"x": text}))["user"]
-        assert received({"user": user}, True, False).headers == {"x": text}
+        user = to_mqtt(Properties(headers={"x": text}))["user"]
+        assert to_amqp({"user": user}, True, False).headers == {"x": text}
 
 
 def test_a_header_that_amqp_does_not_know_is_refused() -> None:
     with pytest.raises(TypeError, match="a header of MQTT"):
-        sent(Properties(headers={"x": object()}))
+        to_mqtt(Properties(headers={"x": object()}))

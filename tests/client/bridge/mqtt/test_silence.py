@@ -1,6 +1,6 @@
 from __future__ import annotations
 
-from minibroker_client.bridge.mqtt.wire import AnswerTimeout
+from minibroker_client.bridge.mqtt.client import AnswerTimeout
 
 
 def test_a_server_is_asked_after_a_while_and_lost_after_another() -> None:

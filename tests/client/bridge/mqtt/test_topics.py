@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from minibroker_client.bridge.mqtt.properties import filter_of, key_of, topic_of
+from minibroker_client.bridge.mqtt.conversion import filter_of, key_of, topic_of
 
 texts = st.text(
     st.characters(exclude_categories=["Cs", "Cc", "Cn"], exclude_characters="+#"), min_size=1

@@ -9,8 +9,8 @@ import pytest
 import trustme
 
 from minibroker_client import exceptions
+from minibroker_client.bridge.mqtt.client import MqttClient
 from minibroker_client.bridge.mqtt.settings import Settings
-from minibroker_client.bridge.mqtt.wire import Wire
 
 from ..conftest import SECONDS
 from .conftest import Roomy, address
@@ -21,12 +21,12 @@ if TYPE_CHECKING:
 
 
 @pytest.fixture
-def opened(mosquitto: Roomy) -> Iterator[Callable[..., Wire]]:
-    wires: list[Wire] = []
+def opened(mosquitto: Roomy) -> Iterator[Callable[..., MqttClient]]:
+    wires: list[MqttClient] = []
 
-    def opened(side: str = "from", **settings: Any) -> Wire:
+    def opened(side: str = "from", **settings: Any) -> MqttClient:
         made = Settings(**{"side": side, "client_id": f"test-{side}", **settings})
-        wires.append(Wire(address(mosquitto.url), made))
+        wires.append(MqttClient(address(mosquitto.url), made))
         return wires[-1]
 
     yield opened
@@ -34,13 +34,13 @@ def opened(mosquitto: Roomy) -> Iterator[Callable[..., Wire]]:
         wire.close()
 
 
-def answered(wire: Wire, number: int) -> None:
+def answered(wire: MqttClient, number: int) -> None:
     wire.until(lambda: len(wire.answers) == number, SECONDS)
 
 
 @pytest.mark.parametrize("protocol", ["5", "3.1.1"])
 def test_what_is_not_acked_comes_again_after_a_reconnect(
-    opened: Callable[..., Wire], protocol: str
+    opened: Callable[..., MqttClient], protocol: str
 ) -> None:
     source, target = opened(protocol=protocol), opened("to", protocol=protocol)
     assert not source.kept
@@ -57,11 +57,13 @@ def test_what_is_not_acked_comes_again_after_a_reconnect(
     again.subscribe("a/#", 5)
     again.until(lambda: len(again.messages) == 1, SECONDS)
     message = again.messages[0]
-    assert (message.body, message.again) == (b"2", True)
+    assert (message.body, message.dup) == (b"2", True)
     assert message.identifier == source.messages[1].identifier
 
 
-def test_more_than_the_server_takes_at_once_waits_its_turn(opened: Callable[..., Wire]) -> None:
+def test_more_than_the_server_takes_at_once_waits_its_turn(
+    opened: Callable[..., MqttClient],
+) -> None:
     source, target = opened(), opened("to", window=1000)
     source.subscribe("#", 5)
     for number in range(1, 101):  # Mosquitto takes 20
@@ -72,7 +74,7 @@ def test_more_than_the_server_takes_at_once_waits_its_turn(opened: Callable[...,
     assert [int(each.body) for each in source.messages] == list(range(1, 101))
 
 
-def test_another_client_of_the_same_name_takes_over(opened: Callable[..., Wire]) -> None:
+def test_another_client_of_the_same_name_takes_over(opened: Callable[..., MqttClient]) -> None:
     first = opened()
     opened()
     lost = exceptions.RecoverableConnectionError
@@ -85,7 +87,7 @@ def test_another_client_of_the_same_name_takes_over(opened: Callable[..., Wire])
 
 
 def test_what_is_too_large_for_the_server_is_refused_before(
-    mosquitto: Roomy, opened: Callable[..., Wire]
+    mosquitto: Roomy, opened: Callable[..., MqttClient]
 ) -> None:
     mosquitto.lines = ["max_packet_size 1000"]
     mosquitto.restart()
@@ -103,7 +105,7 @@ def test_a_wrong_password_is_refused(mosquitto: Roomy) -> None:
     where = address(f"mqtt://me:secret@127.0.0.1:{mosquitto.port}/")
     for protocol in ("5", "3.1.1"):
         with pytest.raises(exceptions.AccessRefused, match="refuses the connection") as caught:
-            Wire(where, Settings(side="to", client_id="", protocol=protocol))
+            MqttClient(where, Settings(side="to", client_id="", protocol=protocol))
         assert "secret" not in str(caught.value)
 
 
@@ -117,12 +119,12 @@ def test_a_server_with_tls_is_checked(mosquitto: Roomy, tmp_path: Path) -> None:
     mosquitto.restart()
     where = address(f"mqtts://127.0.0.1:{mosquitto.port}/")
     for options in ({"ca_certs": f"{tmp_path}/ca.pem"}, {"cert_reqs": ssl.CERT_NONE}):
-        wire = Wire(where, Settings(side="to", client_id="", ssl=options))
+        wire = MqttClient(where, Settings(side="to", client_id="", ssl=options))
         wire.publish(1, "a", b"x", False, {})
         answered(wire, 1)
         wire.close()
     with pytest.raises(ssl.SSLError, match="no TLS connection to mqtts"):
-        Wire(where, Settings(side="to", client_id="", ssl=True))
+        MqttClient(where, Settings(side="to", client_id="", ssl=True))
 
 
 @pytest.mark.parametrize("said", [b"", b"\xff\xff\xff\xff\xff\xff"])
@@ -138,10 +140,10 @@ def test_what_does_not_speak_mqtt_is_told(said: bytes) -> None:
         thread.start()
         where = address(f"mqtt://127.0.0.1:{listening.getsockname()[1]}/")
         with pytest.raises((exceptions.ConnectionException, OSError)):
-            Wire(where, Settings(side="to", client_id=""))
+            MqttClient(where, Settings(side="to", client_id=""))
         thread.join()
 
 
 def test_nobody_there_is_told_with_the_url() -> None:
     with pytest.raises(OSError, match="cannot connect to mqtt://127.0.0.1:1/"):
-        Wire(address("mqtt://127.0.0.1:1/"), Settings(side="to", client_id=""))
+        MqttClient(address("mqtt://127.0.0.1:1/"), Settings(side="to", client_id=""))

@@ -12,21 +12,18 @@ import struct
 import threading
 import time
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any, Literal
+from dataclasses import replace
+from typing import Any, Literal
 
 from minibroker.wire import mqtt
+from minibroker.wire.mqtt import LARGEST, Reason
 
 from ... import exceptions
+from ...transport.base import Address
 from ...transport.dialling import dial, shown
-from .settings import MQTT5, refusal
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from ...transport.base import Address
-    from .settings import Settings
+from .settings import MQTT5, Settings, refusal
 
 SOME = 128
 """Bytes that have to arrive for a sign of life. The question itself has less, with TLS, too: the
@@ -35,7 +32,7 @@ KEEPALIVE = 600
 """Seconds that the server is told it may go without a packet. A large one on a slow link counts
 when all of it is there, so this is long; `AnswerTimeout` asks much sooner."""
 INTERVAL = 6.0
-"""Seconds of silence after which it does, unless the link's heartbeat says others."""
+"""Seconds of silence after which it asks, unless the link has another heartbeat."""
 FAREWELL = 1.0
 """Seconds that the server has to take the last acks."""
 BUFFER = 32768
@@ -48,27 +45,21 @@ STEP = 0.5
 """Seconds that `pump` waits at most before it looks whether it has to keep the connection alive."""
 CHUNK = 1 << 18
 """Bytes that are read at most before anything else happens."""
-LARGEST = (1 << 28) - 1
-"""Bytes of a packet."""
 PORT, PORT_TLS = 1883, 8883
 PING, GOODBYE = mqtt.packet(mqtt.PINGREQ), mqtt.packet(mqtt.DISCONNECT)
 AS_IN_MQTT5 = {1: 0x84, 2: 0x85, 3: 0x88, 4: 0x86, 5: 0x87}
 """Reason codes of an older server's answer to the connect."""
-UNSUPPORTED, REFUSED = 0x84, {0x86, 0x87}
-"""Reason codes of an answer to the connect."""
-FAILURE = 0x80
+FAILURE = Reason.UNSPECIFIED
 """Reason codes from here on say no."""
-TAKEN_OVER = 0x8E
-FOR_GOOD = frozenset({0x87, 0x90, 0x99})
-"""Those of an answer to a publish that will be the same next time: not authorized, no topic name,
-no such payload."""
-BY_A_MESSAGE = {
-    0x81: exceptions.FrameInvalid, 0x87: exceptions.PreconditionFailed,
-    0x90: exceptions.PreconditionFailed, 0x95: exceptions.ContentTooLarge,
-    0x99: exceptions.PreconditionFailed,
-}  # fmt: skip
-"""Why a connection is ended because of what was published: malformed, not authorized, no topic
-name, too large, no such payload."""
+PAYLOAD_FORMAT_INVALID = 0x99
+FOR_GOOD = frozenset({Reason.NOT_AUTHORIZED, Reason.TOPIC_NAME_INVALID, PAYLOAD_FORMAT_INVALID})
+"""Those of an answer to a publish that will be the same next time."""
+BY_A_MESSAGE: dict[int, type[Exception]] = {
+    Reason.MALFORMED_PACKET: exceptions.FrameInvalid,
+    Reason.PACKET_TOO_LARGE: exceptions.ContentTooLarge,
+    **dict.fromkeys(FOR_GOOD, exceptions.PreconditionFailed),
+}
+"""Those with which a server ends a connection because of what was published."""
 
 
 try:
@@ -79,29 +70,15 @@ except ImportError:  # not on Windows
 
 
 class OlderServer(exceptions.NotSupported):
-    """It does not know this version of the protocol."""
+    """The server does not know this version of the protocol."""
 
 
-class Unanswered(exceptions.ConnectionLost):
-    """It was lost before the answer to the connect."""
-
-
-@dataclass(slots=True)
-class Received:
-    """A message that came."""
-
-    topic: str
-    body: bytes
-    identifier: int
-    """What it is acked by; 0 for one that came at most once."""
-    again: bool
-    """Whether it may have come before."""
-    retained: bool
-    properties: dict[str, Any]
+class ConnectUnanswered(exceptions.ConnectionLost):
+    """The connection was lost before the answer to the connect."""
 
 
 class AnswerTimeout:
-    """Of one connection. Times are seconds on one clock."""
+    """Says when a silent server is to be asked, and when it is lost. Times are seconds."""
 
     def __init__(self, interval: float, now: float) -> None:
         """`interval` is how long each may take: silence, and then the answer. 0: for ever."""
@@ -134,15 +111,15 @@ class AnswerTimeout:
         return now - self._heard
 
 
-class Wire:
-    """Once lost it stays lost. One thread at a time."""
+class MqttClient:
+    """A connection that stays lost once it is lost. For one thread at a time."""
 
     def __init__(self, address: Address, settings: Settings) -> None:
         """Connects, or raises why not."""
         self._settings = settings
         self.where = shown(address)
         self.is_mqtt5 = settings.protocol == MQTT5
-        self.messages: deque[Received] = deque()
+        self.messages: deque[mqtt.Publish] = deque()
         """What came."""
         self.answers: deque[tuple[int, bool, str]] = deque()
         """The numbers of publishes that are answered, whether they were taken, and why not if that
@@ -151,18 +128,18 @@ class Wire:
         """What the server grants, by the names of its properties; all else is without a limit."""
         self.kept = False
         """Whether the server has kept what came while this client was away."""
-        self._greeting: int | None = None
+        self._connack: int | None = None
         """The answer to the connect, 0 for yes."""
-        self._subscribed: int | None = None
+        self._suback: int | None = None
         """The answer to the subscription: a level of service or a failure."""
-        self._said = ""
-        """The last answer's reason in words."""
+        self._last_reason = ""
+        """The reason of the last answer, in words."""
         self._events = 0
         """How many packets came that say anything."""
         self._numbers: dict[int, int] = {}
         """Those of publishes without an answer, by packet identifier."""
         self._identifier = 0
-        self._later: deque[bytes] = deque()
+        self._waiting: deque[bytes] = deque()
         """Publishes that the server has no room for yet."""
         self._came = bytearray()
         """What was received of the next packet."""
@@ -208,15 +185,15 @@ class Wire:
         more = self._properties({} if clean else asked)
         self._send(mqtt.packet(mqtt.CONNECT, mqtt.text("MQTT") + version + more + named))
         try:
-            self.until(lambda: self._greeting is not None, seconds, "does not answer the connect")
+            self.until(lambda: self._connack is not None, seconds, "does not answer the connect")
         except exceptions.ConnectionLost as error:
-            raise Unanswered(str(error)) from error
-        said = f"{self.where} refuses the connection: {self._said}"
-        if self._greeting == UNSUPPORTED:
+            raise ConnectUnanswered(str(error)) from error
+        said = f"{self.where} refuses the connection: {self._last_reason}"
+        if self._connack == Reason.UNSUPPORTED_VERSION:
             raise OlderServer(f"{said} (protocol {settings.protocol})")
-        if self._greeting in REFUSED:
+        if self._connack in {Reason.BAD_USER_NAME_OR_PASSWORD, Reason.NOT_AUTHORIZED}:
             raise exceptions.AccessRefused(said)
-        if self._greeting:
+        if self._connack:
             raise exceptions.ConnectionForced(said)
         why = refusal(settings, self.limits)
         if why:
@@ -227,7 +204,7 @@ class Wire:
 
     @property
     def closed(self) -> bool:
-        """Whether it is over with it."""
+        """Whether it was closed, or lost."""
         return self._socket is None
 
     def pump(self, seconds: float) -> bool:
@@ -262,7 +239,7 @@ class Wire:
             self._listen_for_life(now)
         if self._keepalive and now - self._sent_at > self._keepalive / 2:
             self._send(PING)
-        self._publish_later()
+        self._publish_waiting()
         if self.closed and self._events == before:
             raise self._why()
         return self._events > before
@@ -334,46 +311,40 @@ class Wire:
         self._events += kind != mqtt.PINGRESP
         match kind:
             case mqtt.PUBLISH:
-                topic = packet.text()
-                identifier = packet.number() if flags & 6 else 0
-                properties = packet.properties() if self.is_mqtt5 else {}
-                body, again = packet.rest(), bool(flags & 8)
-                self.messages.append(
-                    Received(topic, body, identifier, again, bool(flags & 1), properties)
-                )
+                self.messages.append(mqtt.read_publish(packet, flags, self.is_mqtt5))
             case mqtt.PUBACK:
                 number = self._numbers.pop(packet.number(), 0)
                 reason = self._reason(packet)
-                never = self._said if reason in FOR_GOOD else ""
+                never = self._last_reason if reason in FOR_GOOD else ""
                 self.answers.append((number, reason < FAILURE, never))
             case mqtt.CONNACK:
                 self.kept = bool(packet.byte() & 1)
-                self._greeting = self._reason(packet)
+                self._connack = self._reason(packet)
             case mqtt.SUBACK:
                 packet.number()
                 said = packet.properties() if self.is_mqtt5 else {}
-                self._subscribed = packet.byte()
-                self._said = _named(self._subscribed, said)
+                self._suback = packet.byte()
+                self._last_reason = _in_words(self._suback, said)
             case mqtt.DISCONNECT:
                 self._ended(self._reason(packet))
 
     def _reason(self, packet: mqtt.Reader) -> int:
-        """The reason code of an answer; what else the server says is in `limits`, or `_said`."""
+        """The reason code of an answer; the rest goes into `limits` and `_last_reason`."""
         code = packet.byte() if packet.left else 0
         code = AS_IN_MQTT5.get(code, code)
         said = packet.properties() if self.is_mqtt5 and packet.left else {}
-        if self._greeting is None:
+        if self._connack is None:
             self.limits = said
-        self._said = _named(code, said)
+        self._last_reason = _in_words(code, said)
         return code
 
     def _ended(self, code: int) -> None:
         """The server has ended the connection."""
         if code in BY_A_MESSAGE:
-            self._lose(BY_A_MESSAGE[code](f"{self.where}: {self._said}"))
+            self._lose(BY_A_MESSAGE[code](f"{self.where}: {self._last_reason}"))
             return
-        text = f"{self.where} ended the connection: {self._said}"
-        if code == TAKEN_OVER:
+        text = f"{self.where} ended the connection: {self._last_reason}"
+        if code == Reason.SESSION_TAKEN_OVER:
             text += f" (another client came as {self._settings.client_id!r})"
         self._lose(exceptions.ConnectionForced(text))
 
@@ -394,21 +365,19 @@ class Wire:
 
         `AccessRefused` or `NotSupported` when the server will not have it.
         """
-        self._subscribed = None
+        self._suback = None
         # 0x18: retained messages say so, and come when the subscription is new, not each time.
         how = 0x19 if self.is_mqtt5 else 1
         wanted = mqtt.text(topic_filter) + bytes((how,))
         contents = mqtt.number(self._free_identifier()) + self._properties({}) + wanted
         self._send(mqtt.packet(mqtt.SUBSCRIBE, contents, 2))
         seconds = patience or PATIENCE
-        self.until(
-            lambda: self._subscribed is not None, seconds, "does not answer the subscription"
-        )
+        self.until(lambda: self._suback is not None, seconds, "does not answer the subscription")
         said = f"{self.where}: subscription to {topic_filter!r}"
-        if not self._subscribed:
+        if not self._suback:
             raise exceptions.NotSupported(f"{said}: it gives messages at most once")
-        if self._subscribed >= FAILURE:
-            raise exceptions.AccessRefused(f"{said} is refused: {self._said}")
+        if self._suback >= FAILURE:
+            raise exceptions.AccessRefused(f"{said} is refused: {self._last_reason}")
 
     def _free_identifier(self) -> int:
         while True:
@@ -431,15 +400,15 @@ class Wire:
         if len(packet) > most:
             raise ValueError(f"a packet of {len(packet)} bytes is too large: it takes {most}")
         self._numbers[identifier] = number
-        self._later.append(packet)
-        self._publish_later()
+        self._waiting.append(packet)
+        self._publish_waiting()
 
-    def _publish_later(self) -> None:
+    def _publish_waiting(self) -> None:
         """Publish what the server has room for."""
         window = self._settings.window
         room = min(window, self.limits.get("receive_maximum", window))
-        while self._later and len(self._numbers) - len(self._later) < room:
-            self._send(self._later.popleft())
+        while self._waiting and len(self._numbers) - len(self._waiting) < room:
+            self._send(self._waiting.popleft())
 
     def ack(self, identifier: int) -> None:
         """Say of a message that it need not come again."""
@@ -457,12 +426,12 @@ class Wire:
     def close(self) -> None:
         """Say good-bye and close. The server keeps what the settings say."""
         sock = self._socket
-        if sock is not None and self._greeting is not None:
+        if sock is not None and self._connack is not None:
             with suppress(OSError):  # it was lost, or whoever waits for it has closed it
-                self._part(sock)
+                self._say_goodbye(sock)
         self._lose(exceptions.ConnectionLost(f"{self.where}: the connection is closed"))
 
-    def _part(self, sock: Any) -> None:
+    def _say_goodbye(self, sock: Any) -> None:
         """Let the server take what was sent: it loses that when what it sends is not read."""
         end = time.monotonic() + FAREWELL
         self._send(GOODBYE)
@@ -494,10 +463,10 @@ class Wire:
         return self._lost
 
 
-def _named(code: int, said: mqtt.PropertyValues) -> str:
+def _in_words(code: int, said: mqtt.PropertyValues) -> str:
     """A reason code with its name, and what the server says besides."""
     try:
-        name = mqtt.Reason(code).name.replace("_", " ").capitalize()
+        name = Reason(code).name.replace("_", " ").capitalize()
     except ValueError:
         name = "reason"
     more = f": {said['reason']}" if "reason" in said else ""

@@ -39,6 +39,7 @@ LONGEST = 65535
 SHORT = LONGEST // 4
 """Characters that are no more than that in UTF-8."""
 FOREVER = 2**32 - 1
+"""Seconds, as MQTT 5 says that something never ends."""
 _NUMBERS = {"delivery_mode", "priority", "timestamp"}
 TRANSIENT, PERSISTENT = 1, 2
 _SWAPPED = str.maketrans("./", "/.")
@@ -56,7 +57,7 @@ def is_retained(values: Properties) -> bool:
     return (values.headers or {}).get(RETAINED) in {True, "true"}
 
 
-def sent(values: Properties, prefix: str = "") -> dict[str, Any]:
+def to_mqtt(values: Properties, prefix: str = "") -> dict[str, Any]:
     """The properties of a PUBLISH by the names of `minibroker.wire.mqtt`;
     `ValueError` for what MQTT cannot carry.
     """
@@ -64,11 +65,11 @@ def sent(values: Properties, prefix: str = "") -> dict[str, Any]:
     if values.content_type is not None:
         if not is_safe(values.content_type):
             raise ValueError(f"content type {values.content_type!r}: MQTT takes no such character")
-        properties["content_type"] = _checked(values.content_type)
+        properties["content_type"] = _checked_text(values.content_type)
     if values.reply_to:
         properties["response_topic"] = topic_of(values.reply_to, prefix)
     if values.correlation_id is not None:
-        properties["correlation_data"] = _checked(values.correlation_id).encode()
+        properties["correlation_data"] = _checked_text(values.correlation_id).encode()
     if values.expiration is not None:
         properties["message_expiry"] = min(ceil(int(values.expiration) / 1000), FOREVER)
     users = _named(values)
@@ -76,7 +77,7 @@ def sent(values: Properties, prefix: str = "") -> dict[str, Any]:
         if name == CORRELATION and isinstance(value, bytes):
             properties["correlation_data"] = value
         elif name != RETAINED:
-            users += [(_user(name), _user(text)) for text in _texts(value)]
+            users += [(_escaped(name), _escaped(text)) for text in _texts(value)]
     if users:
         properties["user"] = users
     return properties
@@ -90,11 +91,11 @@ def _named(values: Properties) -> list[tuple[str, str]]:
         if isinstance(value, datetime):
             value = int(value.timestamp())
         if value is not None:
-            users.append((called, _user(str(value))))
+            users.append((called, _escaped(str(value))))
     return users
 
 
-def received(
+def to_amqp(
     properties: Mapping[str, Any], is_confirmed: bool, retain: bool, prefix: str = ""
 ) -> Properties:
     """The properties of a PUBLISH in AMQP's terms. `is_confirmed`: whether it comes until it is
@@ -103,7 +104,7 @@ def received(
     values: dict[str, Any] = {"delivery_mode": PERSISTENT if is_confirmed else TRANSIENT}
     headers: dict[str, Any] = {}
     for written, as_written in properties.get("user", ()):
-        name, text = _back(written), _back(as_written)
+        name, text = _unescaped(written), _unescaped(as_written)
         value = _property(name, text)
         if value is not None:
             values[_PROPERTY[name]] = value
@@ -173,23 +174,23 @@ def _text(value: object) -> str:
     raise TypeError(f"a header of MQTT cannot be {value!r}")
 
 
-def _user(text: str) -> str:
+def _escaped(text: str) -> str:
     """A text among the user properties. One for which a server may end the connection, such as one
     of several lines, goes as a text of JSON.
     """
     if text.isprintable() and len(text) <= SHORT and text[:1] != '"':
         return text  # most of them, without a call
-    _checked(text)
-    return text if is_safe(text) and not _is_json(text) else _checked(json.dumps(text))
+    _checked_text(text)
+    return text if is_safe(text) and not _is_json(text) else _checked_text(json.dumps(text))
 
 
-def _back(text: str) -> str:
-    """What `_user` was told."""
+def _unescaped(text: str) -> str:
+    """The reverse of `_escaped`."""
     return str(json.loads(text)) if _is_json(text) else text
 
 
 def _is_json(text: str) -> bool:
-    """Whether a text is what `_user` makes of another one."""
+    """Whether a text is what `_escaped` makes of another one."""
     if text[:1] != '"' or "\\" not in text:
         return False
     try:
@@ -199,7 +200,7 @@ def _is_json(text: str) -> bool:
     return not is_safe(meant) or _is_json(meant)
 
 
-def _checked(text: str) -> str:
+def _checked_text(text: str) -> str:
     if "\0" in text:
         raise ValueError(f"{text!r}: a text of MQTT cannot have a null character")
     if len(text.encode()) > LONGEST:
@@ -217,7 +218,7 @@ def topic_of(key: str, prefix: str = "") -> str:
     topic = key.translate(_SWAPPED)
     if prefix:
         topic = f"{prefix}/{topic}" if topic else prefix
-    _check(topic, f"routing key {key!r}")
+    _check_topic(topic, f"routing key {key!r}")
     for sign in "+#":
         if sign in topic:
             raise ValueError(f"routing key {key!r}: a topic of MQTT cannot have {sign!r}")
@@ -239,7 +240,7 @@ def filter_of(queue: str, prefix: str = "") -> str:
     if queue.startswith(SHARED):
         raise ValueError(f"topic filter {queue!r}: a shared subscription can lose messages")
     topic_filter = f"{prefix}/{queue}" if prefix else queue
-    _check(topic_filter, f"topic filter {queue!r}")
+    _check_topic(topic_filter, f"topic filter {queue!r}")
     levels = topic_filter.split("/")
     for number, level in enumerate(levels, 1):
         if level == "#" and number < len(levels):
@@ -249,7 +250,7 @@ def filter_of(queue: str, prefix: str = "") -> str:
     return topic_filter
 
 
-def _check(topic: str, what: str) -> None:
+def _check_topic(topic: str, what: str) -> None:
     if not topic:
         raise ValueError(f"{what}: a topic of MQTT cannot be empty")
     if "\0" in topic:
