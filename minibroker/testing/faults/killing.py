@@ -8,10 +8,9 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from ...common.unix_sockets import AF_UNIX
-from ...model.queues import Queue
 from ...model.vhost import VHost
 from ...storage.commit import DurabilityOptions
-from ..snapshots import apply, take
+from ..snapshots import Snapshot, after_restart, apply, take
 from ..watching.recorder import set_back
 
 if TYPE_CHECKING:
@@ -56,7 +55,7 @@ def die(broker: TestBroker, keep: bool) -> None:
         if broker.killed:
             return
         logged = broker.host.journal is not None
-        snapshot = None if logged else take(broker, killed=True, keep=keep)
+        snapshot = None if logged else _left_over(broker, keep)
         broker.faults.clients.down = True
         for connection in list(broker._connections()):
             broker.faults.clients.cut(connection, KILLED)
@@ -64,7 +63,6 @@ def die(broker: TestBroker, keep: bool) -> None:
         if snapshot is not None:
             with set_back(broker, broker.recorder, KILLED):
                 apply(broker, snapshot)
-            _look_at_heads(broker)
         broker.log_is_open = logged
         for server in broker.hosted:
             with suppress(RuntimeError):  # it was closed
@@ -95,12 +93,9 @@ def _listen_again(hosted: HostedServer) -> None:
 # -- what is left
 
 
-def _look_at_heads(broker: TestBroker) -> None:
-    """Another entry may be the head now, and expire at another time."""
-    for vhost in broker.vhosts.values():
-        for queue in vhost.queues.values():
-            if isinstance(queue, Queue):
-                queue.expire_head()
+def _left_over(broker: TestBroker, keep: bool) -> Snapshot:
+    """What the next process of a broker without a log finds."""
+    return after_restart(take(broker)) if keep else take(broker).emptied()
 
 
 def _reopen(broker: TestBroker) -> None:

@@ -5,6 +5,7 @@ For a log on a disk there is `Broker.snapshot`.
 
 from .from_broker import take
 from .images import Snapshot
+from .through_log import after_restart
 from .to_broker import apply
 
-__all__ = ["Snapshot", "apply", "take"]
+__all__ = ["Snapshot", "after_restart", "apply", "take"]

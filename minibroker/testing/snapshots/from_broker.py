@@ -2,9 +2,6 @@
 
 Auto-delete queues end with their consumers, exclusive ones with their connection, auto-delete
 exchanges with their last binding; what is unacked goes back.
-
-Source for what outlives its process: RabbitMQ documentation, "Queues" and "Persistence
-Configuration".
 """
 
 from __future__ import annotations
@@ -44,21 +41,16 @@ if TYPE_CHECKING:
     from ...model.vhost import VHost
 
 
-def take(broker: Broker, killed: bool = False, keep: bool = True) -> Snapshot:
+def take(broker: Broker) -> Snapshot:
     """Everything that the broker holds, as if all its connections were lost at this moment.
 
     What is unacked is ready again and redelivered; exclusive queues, and auto-delete ones that are
     consumed from, are not in it. The broker itself goes on as it was. Thread-safe. A broker with a
     log may be taken, too: then InternalError says that its log cannot be read.
-
-    With `killed` it is what a process finds that is started afterwards: durable queues and
-    exchanges with the bindings between them, and persistent messages, in quorum queues and streams
-    every message; virtual hosts, users, limits and policies, without `keep` these alone, as whoever
-    sets a broker up makes them first of all.
     """
     host = broker.host
     with host.guard:
-        builder = _SnapshotBuilder(host.now(), killed, keep)
+        builder = _SnapshotBuilder(host.now())
         vhosts = [builder.vhost(vhost) for vhost in host.vhosts.values()]
         for vhost in host.vhosts.values():
             builder.lose_connections(vhost)
@@ -80,10 +72,8 @@ def take(broker: Broker, killed: bool = False, keep: bool = True) -> Snapshot:
 class _SnapshotBuilder:
     """One snapshot on its way."""
 
-    def __init__(self, now: int, killed: bool, keep: bool) -> None:
+    def __init__(self, now: int) -> None:
         self.now = now
-        self.killed = killed
-        self.keep = keep
         self.numbers: dict[Destination, int] = {}
         """Of the queues and exchanges that stay."""
         self.due: dict[Timer, Deadline] = {}
@@ -95,13 +85,6 @@ class _SnapshotBuilder:
     def vhost(self, vhost: VHost) -> VHostImage:
         """A virtual host, without what ends with its connections."""
         gone = _ending(vhost)
-        if self.killed:
-            gone |= {each for each in vhost.queues.values() if not (self.keep and each.lasting)}
-            gone |= {
-                each
-                for each in vhost.exchanges.values()
-                if not (_is_predeclared(each) or (self.keep and each.durable))
-            }
         staying = [each for each in vhost.exchanges.values() if each not in gone]
         exchanges = [self._exchange(each) for each in staying]
         queues = [self._queue(each) for each in vhost.queues.values() if each not in gone]
@@ -126,11 +109,7 @@ class _SnapshotBuilder:
         number = self.numbers[exchange] = self._exchanges
         self._exchanges += 1
         if isinstance(exchange, DelayedExchange):
-            held = [
-                (due - self.now, arrival, message)
-                for due, arrival, message in exchange.all_held()
-                if not self.killed or (self.keep and message.persistent)
-            ]
+            held = [(due - self.now, arrival, each) for due, arrival, each in exchange.all_held()]
             if held:
                 self._note(
                     exchange.timer, Due.RELEASE, number, HeldMessages(held, exchange.arrivals)
@@ -147,7 +126,7 @@ class _SnapshotBuilder:
 
     def _bindings(self, exchange: Exchange, gone: set[Destination]) -> Iterator[BindingImage]:
         source = self.numbers[exchange]
-        for binding in exchange.bindings if self.keep else ():
+        for binding in exchange.bindings:
             destination = binding.destination
             if destination not in gone:
                 to_queue = not isinstance(destination, Exchange)
@@ -186,10 +165,7 @@ class _SnapshotBuilder:
                 self._note(timer, Due.RETRY, image.number, self._row(queue, entry))
 
     def _rows(self, queue: BaseQueue, entries: Iterable[Entry]) -> list[Row]:
-        rows = [self._row(queue, entry) for entry in entries]
-        if self.killed and queue.kind == "classic":
-            return [row for row in rows if row.message.persistent]
-        return rows
+        return [self._row(queue, entry) for entry in entries]
 
     def _row(self, queue: BaseQueue, entry: Entry) -> Row:
         time = None if entry.expires is None else entry.expires - self.now

@@ -10,7 +10,7 @@ times are milliseconds from the moment at which the snapshot was taken, and may 
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -154,6 +154,14 @@ class Snapshot:
     """Queues that expire unused from now on, as their consumers are gone."""
     returned: list[ReturnedEntries]
     """In the order in which it happens."""
+
+    def emptied(self) -> Snapshot:
+        """Only what an administrator has set up: virtual hosts, users, limits and policies."""
+        vhosts = []
+        for vhost in self.vhosts:
+            exchanges = [each for each in vhost.exchanges if each.predeclared]
+            vhosts.append(replace(vhost, exchanges=exchanges, queues=[], bindings=[]))
+        return replace(self, vhosts=vhosts, deadlines=[], left=[], returned=[])
 
     def __repr__(self) -> str:
         queues = sum(len(vhost.queues) for vhost in self.vhosts)

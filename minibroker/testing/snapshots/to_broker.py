@@ -40,21 +40,28 @@ def apply(broker: Broker, snapshot: Snapshot) -> None:
     for one with a log, which nobody could bring to agree with it; ConnectionForced for one that is
     closed.
     """
-    host = broker.host
-    with host.guard:
+    with broker.host.guard:
         if broker.closed:
             raise ConnectionForced("the broker is closed")
         _check_fit(broker, snapshot)
-        unused = _clear(broker)
-        host.limits = replace(snapshot.limits)
-        host.parameters = dict(snapshot.parameters)
-        broker.users.by_name = {name: user.copy() for name, user in snapshot.users.items()}
-        builder = _BrokerBuilder(host, unused)
-        for image in snapshot.vhosts:
-            builder.add_vhost(image)
-        for deadline in snapshot.deadlines:
-            builder.set_deadline(deadline)
-        builder.lose_connections(snapshot)
+        fill(broker.host, snapshot, _clear(broker))
+
+
+def fill(host: Host, snapshot: Snapshot, unused: dict[str, VHost]) -> None:
+    """Put a snapshot into a broker without virtual hosts, under its lock.
+
+    A log is not told of the messages. `unused` are virtual hosts that are as good as new, and need
+    not be made again.
+    """
+    host.limits = replace(snapshot.limits)
+    host.parameters = dict(snapshot.parameters)
+    host.users.by_name = {name: user.copy() for name, user in snapshot.users.items()}
+    builder = _BrokerBuilder(host, unused)
+    for image in snapshot.vhosts:
+        builder.add_vhost(image)
+    for deadline in snapshot.deadlines:
+        builder.set_deadline(deadline)
+    builder.lose_connections(snapshot)
 
 
 def _check_fit(broker: Broker, snapshot: Snapshot) -> None:
@@ -134,7 +141,9 @@ class _BrokerBuilder:
         self.exchanges.append(exchange)
 
     def _add_queue(self, vhost: VHost, image: QueueImage) -> None:
-        queue = vhost.install_queue(image.declaration, image.settings, None, None)
+        journal, declaration = self.host.journal, image.declaration
+        place = journal.new_place(declaration) if journal and declaration.lasting else None
+        queue = vhost.install_queue(declaration, image.settings, None, place)
         if image.levels or image.came_back:
             self._fill(queue, image)
         queue.declared = image.declared

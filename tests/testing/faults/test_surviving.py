@@ -5,10 +5,16 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
 
 from minibroker import ManualClock, Properties
+from minibroker.model.profile import PROFILES
 from minibroker.testing import TestBroker
-from minibroker.testing.snapshots import take
+from minibroker.testing.snapshots.memory_files import MemoryFiles
+
+from ..snapshots.driving import STEPS, Driver, Step, topology
+from ..snapshots.looking import contents
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -113,11 +119,54 @@ def test_what_a_process_leaves_has_virtual_hosts_and_users_in_any_case(keep: boo
     with TestBroker() as broker, TestBroker() as other:
         fill(broker)
         before = broker.save()
-        left = take(broker, killed=True, keep=keep)
-        other.restore(left)
+        broker.kill(keep)
+        other.restore(broker.save())
         assert ("plain" in other.vhosts["/"].queues) is keep
         assert list(other.vhosts) == ["/", "shop"]
         assert other.vhosts["shop"].limits.queues == 5
         assert list(other.users.by_name) == ["ann"]
         other.restore(before)
         assert len(other.messages("transient")) == 4
+
+
+@given(profile=st.sampled_from(sorted(PROFILES)), steps=STEPS)
+@settings(max_examples=10)
+def test_whatever_happened_before_a_kill_leaves_the_same_as_with_a_log(
+    profile: str, steps: list[Step]
+) -> None:
+    left = []
+    for data in (None, MemoryFiles()):
+        with TestBroker(profile=profile, data=data) as broker:
+            driver = Driver(broker, delivery_modes=(2, 2, 2, 1))
+            topology(driver)
+            for step in steps:
+                driver.take(step)
+            broker.kill()
+            broker._check()
+            left.append(contents(broker))
+    assert left[0] == left[1]
+
+
+def test_the_time_for_which_a_queue_was_unused_counts_anew_after_a_kill(
+    broker: TestBroker, channel: Channel
+) -> None:
+    channel.declare_queue("unused", durable=True, arguments={"x-expires": 60_000})
+    broker.clock.advance("50s")
+    broker.restart()
+    broker.clock.advance("59s")
+    assert "unused" in broker.vhosts["/"].queues
+    broker.clock.advance("1s")
+    assert "unused" not in broker.vhosts["/"].queues
+
+
+def test_the_journey_of_a_delayed_message_goes_on_after_a_kill(
+    broker: TestBroker, channel: Channel
+) -> None:
+    arguments = {"x-delayed-type": "fanout"}
+    channel.declare_exchange("later", "x-delayed-message", durable=True, arguments=arguments)
+    channel.bind_queue("q", "later")
+    properties = Properties(message_id="7", delivery_mode=2, headers={"x-delay": 1000})
+    channel.publish("later", "", b"", properties)
+    broker.restart()
+    broker.clock.advance("1s")
+    assert broker.journey("7").what == ["published", "released", "entered"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import cycle
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from hypothesis import strategies as st
@@ -97,8 +98,9 @@ STEPS = st.lists(st.sampled_from(KINDS).flatmap(lambda kind: kind), min_size=15,
 class Driver:
     """One connection to a broker, with a few channels."""
 
-    def __init__(self, broker: Broker) -> None:
+    def __init__(self, broker: Broker, delivery_modes: tuple[int | None, ...] = (None,)) -> None:
         self.broker = broker
+        self.delivery_modes = cycle(delivery_modes)
         self.connection = broker.connect()
         self.channels = [self.connection.channel() for _ in range(3)]
         self.count = 0
@@ -131,7 +133,12 @@ class Driver:
         """A new body each time; its headers tell it apart for a headers exchange."""
         self.count += 1
         headers = {"h": key} if delay is None else {"h": key, "x-delay": delay}
-        properties = Properties(priority=priority, expiration=expiration, headers=headers)
+        properties = Properties(
+            priority=priority,
+            expiration=expiration,
+            headers=headers,
+            delivery_mode=next(self.delivery_modes),
+        )
         self.channels[0].publish(exchange, key, b"%d" % self.count, properties)
 
     def do_get(self, number: int, queue: str, no_ack: bool) -> object:

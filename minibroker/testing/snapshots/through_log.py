@@ -1,0 +1,93 @@
+"""What a broker in memory has left after it was killed: the log decides, and nothing else.
+
+Its snapshot is put into another broker, whose log lies in memory. That one is closed and opened
+again, and what it has then is the new snapshot.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+
+from ...broker.broker import Broker
+from ...clock import ManualClock
+from ...model.exchanges import DelayedExchange
+from ...model.message import Message, copied
+from ...model.queues import QuorumQueue
+from ...model.vhost import VHost
+from ..seen import ready_entries
+from .from_broker import take
+from .images import Deadline, HeldMessages, QueueImage, Row, Snapshot
+from .memory_files import MemoryFiles
+from .to_broker import apply, fill
+
+SEGMENT = 256 << 10
+"""Bytes of one file of the log: small, because each is made in full."""
+
+
+def after_restart(snapshot: Snapshot) -> Snapshot:
+    """What a log keeps of a snapshot. Its messages are the same objects, so their trails go on."""
+    files = MemoryFiles()
+    originals: dict[Message, Message] = {}
+
+    def opened(data: MemoryFiles | None) -> Broker:
+        clock = ManualClock(snapshot.time)
+        return Broker(clock=clock, profile=snapshot.profile, data=data, segment_size=SEGMENT)
+
+    def for_the_log(message: Message) -> Message:
+        copy = copied(message)  # the log notes its position in it
+        originals[copy] = message
+        return copy
+
+    # First what was unacked comes back, and may be dead-lettered: a log wants each queue in order.
+    with opened(None) as broker:
+        apply(broker, snapshot)
+        at_rest = take(broker)
+    with opened(files) as broker, broker.host.guard:
+        broker.delete_vhost("/")  # a record: without one, closing would write no checkpoint
+        fill(broker.host, _with_messages(at_rest, for_the_log), {})
+        for vhost in broker.vhosts.values():
+            _write_messages(vhost, originals)
+    by_position = {copy.position: message for copy, message in originals.items()}
+    with opened(files) as broker:
+        left = take(broker)
+    return _with_messages(left, lambda each: by_position.get(each.position) or copied(each))
+
+
+def _write_messages(vhost: VHost, originals: dict[Message, Message]) -> None:
+    """Offer the log every message. All else is in the checkpoint that closing writes."""
+    for exchange in vhost.exchanges.values():
+        if isinstance(exchange, DelayedExchange) and exchange.place is not None:
+            for due, arrival, message in sorted(exchange.all_held(), key=lambda held: held[1]):
+                exchange.place.held(message, arrival, due)
+    for queue in vhost.queues.values():
+        if queue.place is None:
+            continue
+        retries = queue.delayed if isinstance(queue, QuorumQueue) else ()
+        for entry in sorted([*ready_entries(queue), *retries], key=lambda each: each.seq):
+            message = entry.message
+            queue.place.entered(entry)
+            originals[entry.message] = originals[message]  # the log may have made a copy
+
+
+def _with_messages(snapshot: Snapshot, other: Callable[[Message], Message]) -> Snapshot:
+    """A snapshot without unacked entries, with another object for each message."""
+
+    def rows(old: list[Row]) -> list[Row]:
+        return [row._replace(message=other(row.message)) for row in old]
+
+    def queue(old: QueueImage) -> QueueImage:
+        levels = {priority: rows(level) for priority, level in old.levels.items()}
+        return replace(old, levels=levels, came_back=rows(old.came_back))
+
+    def deadline(old: Deadline) -> Deadline:
+        if isinstance(old.what, HeldMessages):
+            held = [(due, arrival, other(message)) for due, arrival, message in old.what.rows]
+            return old._replace(what=HeldMessages(held, old.what.arrivals))
+        return old if old.what is None else old._replace(what=rows([old.what])[0])
+
+    return replace(
+        snapshot,
+        vhosts=[replace(each, queues=list(map(queue, each.queues))) for each in snapshot.vhosts],
+        deadlines=list(map(deadline, snapshot.deadlines)),
+    )
