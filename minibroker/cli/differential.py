@@ -7,24 +7,26 @@ import json
 import logging
 import sys
 from collections import Counter
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from ..broker.broker import Broker
 from ..common.userfiles import expanded, read_text
-from ..testing.differential.comparison import DIFFERENT as DIFFERS
-from ..testing.differential.comparison import Comparison, told
+from ..testing.differential.comparison import (
+    BROKEN,
+    DIFFERENT,
+    EQUAL,
+    UNSTEADY,
+    Comparison,
+    Outcome,
+    describe,
+)
 from ..testing.differential.generate import generate
-from ..testing.differential.link import Address, CannotConnect
 from ..testing.differential.program import Program
+from ..testing.differential.raw_connection import Address, CannotConnect
 
-if TYPE_CHECKING:
-    from ..testing.differential.comparison import Outcome
-
-
-EQUAL, DIFFERENT, NO_CONNECTION = 0, 1, 2
+SAME, DIFFERS, WRONG = 0, 1, 2
 PROFILE = "rabbitmq-3.10"
 MOST_DIFFERENCES = 20
 """After so many it is clear that something is wrong."""
@@ -71,7 +73,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _run(options: argparse.Namespace) -> int:
-
     try:
         programs = list(_programs(options))
         with _target(options.target) as target:
@@ -80,11 +81,10 @@ def _run(options: argparse.Namespace) -> int:
         print(f"minibroker: cannot connect: {error}", file=sys.stderr)
     except (OSError, ValueError) as error:
         print(f"minibroker: {error}", file=sys.stderr)
-    return NO_CONNECTION
+    return WRONG
 
 
 def _programs(options: argparse.Namespace) -> Iterator[Program]:
-
     if options.replay is None:
         yield from map(generate, range(options.seed, options.seed + options.programs))
         return
@@ -113,22 +113,21 @@ def _compare(options: argparse.Namespace, programs: list[Program], target: str) 
         ends = Address.parse(options.against), Address.parse(target)
     except ValueError as error:
         raise CannotConnect(str(error)) from None
-    with Comparison(*ends) as comparison:
-        for outcome in comparison.run(programs):
+    with closing(Comparison(*ends)) as comparison:
+        for outcome in map(comparison.compare, programs):
             counts[outcome.kind] += 1
             if outcome.difference is not None:
                 _report(outcome, options.save)
             _progress(counts, len(programs))
-            if counts[DIFFERS] >= MOST_DIFFERENCES:
+            if counts[DIFFERENT] >= MOST_DIFFERENCES:
                 break
-    print(_sum(counts))
-    return DIFFERENT if counts[DIFFERS] else EQUAL
+    print(_summary(counts))
+    return DIFFERS if counts[DIFFERENT] else SAME
 
 
 def _report(outcome: Outcome, directory: str | None) -> None:
-
     assert outcome.difference is not None
-    print(told(outcome.program, outcome.difference), flush=True)
+    print(describe(outcome.program, outcome.difference), flush=True)
     if directory is not None:
         path = Path(directory)
         path.mkdir(parents=True, exist_ok=True)
@@ -137,20 +136,14 @@ def _report(outcome: Outcome, directory: str | None) -> None:
 
 
 def _progress(counts: Counter[str], programs: int) -> None:
-    done = sum(counts.values())
+    done = counts.total()
     if sys.stderr.isatty():
         end = "\n" if done == programs else "\r"
-        print(f"{done} of {programs}: {_sum(counts)}", end=end, file=sys.stderr, flush=True)
+        print(f"{done} of {programs}: {_summary(counts)}", end=end, file=sys.stderr, flush=True)
     elif done % REPORT_EVERY == 0:
-        print(f"{done} of {programs}: {_sum(counts)}", file=sys.stderr, flush=True)
+        print(f"{done} of {programs}: {_summary(counts)}", file=sys.stderr, flush=True)
 
 
-def _sum(counts: Counter[str]) -> str:
-    return ", ".join(_each(counts))
-
-
-def _each(counts: Counter[str]) -> Iterable[str]:
-    yield f"{sum(counts.values())} programs"
-    for kind in ("equal", "different", "unsteady", "broken"):
-        if counts[kind] or kind in {"equal", "different"}:
-            yield f"{counts[kind]} {kind}"
+def _summary(counts: Counter[str]) -> str:
+    kinds = [EQUAL, DIFFERENT, *(kind for kind in (UNSTEADY, BROKEN) if counts[kind])]
+    return ", ".join([f"{counts.total()} programs", *(f"{counts[kind]} {kind}" for kind in kinds)])

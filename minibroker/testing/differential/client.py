@@ -6,34 +6,44 @@ it needs them.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any
 
+from ...common.real_time import monotonic
 from ...wire.amqp import encode_properties, spec
 from ...wire.amqp.reading import Command
 from ...wire.as_json import properties_from_json, table_from_json
-from .channel import Arrival, ChannelView, Peek
-from .link import END, Address, Link, as_event, method_called, name_of, reply_of
-from .program import Names, Operation
+from .channel_view import Arrival, ChannelView, Counts, QueueCounter
+from .program import Operation, Symbols
+from .raw_connection import (
+    END,
+    TIMEOUT,
+    Address,
+    RawConnection,
+    as_event,
+    method_called,
+    name_of,
+    reply_of,
+)
 
 SPARE_CHANNEL = 1999
 """Opened where there is no other to be asked on."""
-PEEK_CHANNEL = 2000
-_GOODBYE = spec.ConnectionClose(200, "done")
+COUNTING_CHANNEL = 2000
 
 
 class Client:
     """A connection that may be opened many times."""
 
-    def __init__(self, address: Address, names: Names) -> None:
+    def __init__(self, address: Address, symbols: Symbols) -> None:
         self.address = address
-        self.names = names
-        self.link: Link | None = None
+        self.symbols = symbols
+        self.link: RawConnection | None = None
         self.closing = False
         """Whether the connection is coming to its end."""
         self.ended = False
         """Whether it came to its end, since this was last set to False."""
         self.channels: dict[int, ChannelView] = {0: ChannelView()}
-        self.peek = Peek(PEEK_CHANNEL)
+        self.counter = QueueCounter(COUNTING_CHANNEL)
         self.events = 0
         """How many things came that were not asked for to see whether they come."""
 
@@ -41,7 +51,7 @@ class Client:
     def busy(self) -> bool:
         """Whether something has to come still."""
         return self.link is not None and (
-            self.closing or self.peek.busy or any(each.busy for each in self.channels.values())
+            self.closing or self.counter.busy or any(each.busy for each in self.channels.values())
         )
 
     # -- out
@@ -51,7 +61,7 @@ class Client:
         if operation.method == "connection.drop":
             self._drop()
             return True
-        link = self._connected()
+        link = self.link = self.link or RawConnection(self.address)
         if operation.method == "connection.close":
             self.close()
             return True
@@ -82,7 +92,7 @@ class Client:
         """Close the connection, if it is open."""
         if self.link is not None and not self.closing:
             self.closing = True
-            self.link.send(0, _GOODBYE)
+            self.link.send(0, spec.ConnectionClose(200, "done"))
 
     def ask(self) -> None:
         """Ask each channel for an answer that comes behind all others."""
@@ -96,7 +106,17 @@ class Client:
                 view.barriers += 1
                 self.link.send(number, spec.ChannelFlow(active=True))
 
-    def _open(self, link: Link, channel: int, view: ChannelView) -> None:
+    def count(self, queues: Iterable[str]) -> Counts:
+        """The counts of those of these queues that this connection may look at, if it is open."""
+        if self.link is None or self.closing:
+            return {}
+        self.counter.ask(self.link, queues)
+        deadline = monotonic() + TIMEOUT
+        while self.counter.busy and monotonic() < deadline:
+            self.read(deadline)
+        return self.counter.take_counts()
+
+    def _open(self, link: RawConnection, channel: int, view: ChannelView) -> None:
         """Open a channel without the program saying so."""
         link.send(channel, spec.ChannelOpen())
         view.open = True
@@ -112,34 +132,28 @@ class Client:
                     "unconfirmed": sorted(view.unconfirmed),
                     "channel.flow-ok": view.barriers,
                 }
-                view.came.append(Arrival({"method": "nothing came", **waited}))
+                view.arrivals.append(Arrival({"method": "nothing came", **waited}))
                 view.awaiting, view.barriers = [], 0
                 view.unconfirmed.clear()
-        if self.closing or self.peek.busy:
-            self.channels[0].came.append(Arrival({"method": "no end came"}))
+        if self.closing or self.counter.busy:
+            self.channels[0].arrivals.append(Arrival({"method": "no end came"}))
             self._drop()
-
-    def _connected(self) -> Link:
-        if self.link is None:
-            self.link = Link(self.address)
-            self.closing = False
-        return self.link
 
     def _drop(self) -> None:
         if self.link is not None:
             self.link.close()
-        self._ended()
-
-    def _ended(self) -> None:
         self.link = None
         self.closing = False
         self.ended = True
-        self.peek.reset()
+        self._reset_channels()
+
+    def _reset_channels(self) -> None:
+        self.counter.reset()
         for view in self.channels.values():
             view.reset()
 
-    def _send(self, link: Link, view: ChannelView, operation: Operation) -> bool:
-        fields = self.names.actual(operation.arguments)
+    def _send(self, link: RawConnection, view: ChannelView, operation: Operation) -> bool:
+        fields = self.symbols.actual(operation.arguments)
         multiple = bool(fields.get("multiple"))
         if "delivery_tag" in fields:
             tag = view.resolve(fields["delivery_tag"], multiple)
@@ -150,22 +164,14 @@ class Client:
             fields["arguments"] = table_from_json(fields["arguments"])
         method = method_called(operation.method)(**fields)
         self._expect(view, operation, fields)
-        if isinstance(method, spec.BasicPublish):
-            self._publish(link, view, operation, method)
-        else:
+        if not isinstance(method, spec.BasicPublish):
             link.send(operation.channel, method)
-        return True
-
-    def _publish(
-        self, link: Link, view: ChannelView, operation: Operation, method: spec.BasicPublish
-    ) -> None:
-        properties = encode_properties(
-            properties_from_json(self.names.actual(operation.properties))
-        )
-        for number in range(operation.times):
-            body = operation.body if operation.times == 1 else f"{operation.body}{number + 1}"
+            return True
+        properties = properties_from_json(self.symbols.actual(operation.properties))
+        for body in operation.bodies():
             view.count_publish()
-            link.publish(operation.channel, method, properties, body.encode())
+            link.publish(operation.channel, method, encode_properties(properties), body.encode())
+        return True
 
     def _expect(self, view: ChannelView, operation: Operation, fields: dict[str, Any]) -> None:
         """Note what an operation that is being sent will lead to."""
@@ -200,12 +206,12 @@ class Client:
     def _take(self, incoming: Command) -> None:
         method = incoming.method
         if incoming is END or self.link is None:
-            self.channels[0].came.append(Arrival({"method": "end of connection"}))
+            self.channels[0].arrivals.append(Arrival({"method": "end of connection"}))
             self.events += 1
-            self._ended()
+            self._drop()
             return
-        if incoming.channel == PEEK_CHANNEL:
-            self.peek.take(self.link, method)
+        if incoming.channel == COUNTING_CHANNEL:
+            self.counter.take(self.link, method)
             return
         view = self.channels.setdefault(incoming.channel, ChannelView())
         name = name_of(method)
@@ -220,46 +226,34 @@ class Client:
         awaited = "basic.get-ok" if name == "basic.get-empty" else name
         if awaited in view.awaiting:
             view.awaiting.remove(awaited)
-        self._sort(view, incoming, method)
-
-    def _sort(self, view: ChannelView, incoming: Command, method: spec.MethodRecord) -> None:
         event = as_event(method, incoming.header, incoming.body)
         if isinstance(method, spec.BasicDeliver):
             view.delivered(method, event)
-            return
-        if isinstance(method, spec.BasicGetOk):
+        elif isinstance(method, spec.BasicGetOk):
             view.got(method, event)
-            return
-        if isinstance(method, spec.BasicAck | spec.BasicNack):
+        elif isinstance(method, spec.BasicAck | spec.BasicNack):
             view.confirmed(method)
-            return
-        view.came.append(Arrival(event))
-        if isinstance(method, spec.BasicGetEmpty) and view.getting:
-            view.getting.pop(0)
-        elif isinstance(method, spec.BasicConsumeOk) and view.starting:
-            view.consumers[method.consumer_tag] = view.starting.pop(0)
-        elif isinstance(method, spec.BasicCancelOk):
-            view.consumers.pop(method.consumer_tag, None)
         else:
-            self._close(view, incoming.channel, method)
+            view.arrivals.append(Arrival(event))
+            self._react(self.link, view, incoming)
 
-    def _close(self, view: ChannelView, channel: int, method: spec.MethodRecord) -> None:
-        """Answer a close, or take the answer to one."""
-        assert self.link is not None
-        if isinstance(method, spec.ChannelClose):
-            self.link.send(channel, spec.ChannelCloseOk())
-            view.reset()
-        elif isinstance(method, spec.ChannelCloseOk):
-            view.reset()
-        elif isinstance(method, spec.ConnectionClose):
-            self.link.send(0, spec.ConnectionCloseOk())
-            self._silence()
-        elif isinstance(method, spec.ConnectionCloseOk):
-            self._drop()
-
-    def _silence(self) -> None:
-        """Nothing comes any more but the end."""
-        self.closing = True
-        self.peek.reset()
-        for view in self.channels.values():
-            view.reset()
+    def _react(self, link: RawConnection, view: ChannelView, incoming: Command) -> None:
+        """Keep track of consumers and gets, and answer a close."""
+        match incoming.method:
+            case spec.BasicGetEmpty() if view.getting:
+                view.getting.pop(0)
+            case spec.BasicConsumeOk(tag) if view.starting:
+                view.consumers[tag] = view.starting.pop(0)
+            case spec.BasicCancelOk(tag):
+                view.consumers.pop(tag, None)
+            case spec.ChannelClose():
+                link.send(incoming.channel, spec.ChannelCloseOk())
+                view.reset()
+            case spec.ChannelCloseOk():
+                view.reset()
+            case spec.ConnectionClose():
+                link.send(0, spec.ConnectionCloseOk())
+                self.closing = True  # nothing comes any more but the end
+                self._reset_channels()
+            case spec.ConnectionCloseOk():
+                self._drop()

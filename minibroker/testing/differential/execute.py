@@ -17,11 +17,10 @@ from typing import NamedTuple
 
 from ...common.real_time import monotonic
 from ...wire.as_json import Json
-from .channel import ChannelView
+from .channel_view import ChannelView, Counts
 from .client import Client
-from .link import Address
-from .program import Names, Operation, Program
-from .watch import Watch
+from .observer import Observer
+from .program import Operation, Program, Symbols
 
 MOST_ROUNDS = 60
 AFTER_DROP = 0.03
@@ -39,14 +38,12 @@ class WaitLimits(NamedTuple):
     """Seconds that an answer may take."""
 
 
-def execute(
-    program: Program, address: Address, watch: Watch, prefix: str, patience: WaitLimits
-) -> list[Json]:
-    """The record of a program on the broker at `address`, which is as before afterwards.
+def execute(program: Program, observer: Observer, prefix: str, limits: WaitLimits) -> list[Json]:
+    """The record of a program on the broker of `observer`, which is as before afterwards.
 
     Raises CannotConnect, and ValueError for an operation that cannot be sent.
     """
-    run = _Run(program, address, watch, prefix, patience)
+    run = _Run(program, observer, prefix, limits)
     try:
         return run.record()
     finally:
@@ -55,25 +52,29 @@ def execute(
 
 class _Run:
     def __init__(
-        self, program: Program, address: Address, watch: Watch, prefix: str, patience: WaitLimits
+        self, program: Program, observer: Observer, prefix: str, limits: WaitLimits
     ) -> None:
         self.program = program
-        self.watch = watch
-        self.patience = patience
-        self.names = Names(prefix, address.user, address.vhost)
+        self.observer = observer
+        self.limits = limits
+        address = observer.address
+        self.symbols = Symbols(prefix, address.user, address.vhost)
         number = 1 + max((each.connection for each in program.operations), default=0)
-        self.clients = [Client(address, self.names) for _ in range(number)]
+        self.clients = [Client(address, self.symbols) for _ in range(number)]
         self.quorum = program.uses_quorum()
         self.queues: dict[str, str] = {}
         """Those that may exist: the name by its symbol."""
         self.made: set[str] = set()
         """The names of all that may ever have existed."""
-        self.counts: dict[str, tuple[int, int] | None] = {}
-        self.seen: dict[str, tuple[int, int] | None] = {}
+        self.counts: Counts = {}
+        """The latest ones, by name."""
+        self.recorded: Counts = {}
+        """As the record has them so far, by symbol."""
 
     def record(self) -> list[Json]:
         found = [self._operation(each) for each in self.program.operations]
-        return [*found, *self._end()]
+        found += [self._close(client) for client in self.clients]
+        return [*found, self._left()]
 
     # -- operations
 
@@ -95,15 +96,15 @@ class _Run:
 
     def _may_exist(self, symbol: str) -> None:
         if symbol and not symbol.startswith("amq."):
-            self.queues[symbol] = self.names.actual(symbol)
+            self.queues[symbol] = self.symbols.actual(symbol)
             self.made.add(self.queues[symbol])
 
     def _settle(self, pause: float = 0.0) -> None:
         quiet = 0
         self._await()
-        pause = max(pause, self.patience.pause)
+        pause = max(pause, self.limits.pause)
         for _ in range(MOST_ROUNDS):
-            if quiet >= self.patience.rounds:
+            if quiet >= self.limits.rounds:
                 return
             if pause:
                 time.sleep(pause)
@@ -113,26 +114,25 @@ class _Run:
         """Ask everything once; whether anything is new."""
         events = sum(each.events for each in self.clients)
         if self.quorum:
-            self.watch.settle_quorum()
+            self.observer.settle_quorum()
         for client in self.clients:
             client.ask()
         self._await()
-        counts = self.watch.counts(self.queues.values(), self.clients)
+        counts = self.observer.counts(self.queues.values(), self.clients)
         changed = counts != self.counts or events != sum(each.events for each in self.clients)
         self.counts = counts
         return changed
 
     def _await(self) -> None:
         """Wait until every answer is there."""
-        deadline = monotonic() + self.patience.timeout
-        while any(each.busy for each in self.clients):
-            for client in self.clients:
-                if client.busy:
+        deadline = monotonic() + self.limits.timeout
+        while busy := [each for each in self.clients if each.busy]:
+            over = monotonic() >= deadline
+            for client in busy:
+                if over:
+                    client.give_up()
+                else:
                     client.read(deadline)
-            if monotonic() >= deadline:
-                for client in self.clients:
-                    if client.busy:
-                        client.give_up()
 
     # -- observations
 
@@ -151,7 +151,7 @@ class _Run:
         deliveries = view.take_deliveries()
         if ended:  # its channels may have delivered to each other while they ended
             deliveries.clear()
-        events = [self.names.symbolic(each.event) for each in view.came]
+        events = [self.symbols.symbolic(each.event) for each in view.arrivals]
         cancelled = [each for each in events if each["method"] == "basic.cancel"]
         replies = [each for each in events if each["method"] != "basic.cancel"]
         for reply in replies:
@@ -162,11 +162,11 @@ class _Run:
         if cancelled:
             found[f"{where} cancelled"] = sorted(each["consumer_tag"] for each in cancelled)
         for queue, each in deliveries.items():
-            found[f"{where} from {queue}"] = self.names.symbolic(each)
+            found[f"{where} from {queue}"] = self.symbols.symbolic(each)
         for name, tags in (("acked", view.acked), ("nacked", view.nacked)):
             if tags:
                 found[f"{where} {name}"] = sorted(tags)
-        view.came, view.acked, view.nacked = [], [], []
+        view.arrivals, view.acked, view.nacked = [], [], []
 
     def _changes(self) -> dict[str, Json]:
         """The queues that have other counts than the last time."""
@@ -175,18 +175,14 @@ class _Run:
             if name not in self.counts:
                 continue  # it was not known yet when the queues were counted
             counts = self.counts[name]
-            if symbol not in self.seen or self.seen[symbol] != counts:
+            if symbol not in self.recorded or self.recorded[symbol] != counts:
                 changes[symbol] = "none" if counts is None else list(counts)
-            self.seen[symbol] = counts
-        for symbol in [each for each, counts in self.seen.items() if counts is None]:
-            self.queues.pop(symbol, None)
-            del self.seen[symbol]
+            self.recorded[symbol] = counts
+            if counts is None:
+                del self.queues[symbol], self.recorded[symbol]
         return changes
 
     # -- the end
-
-    def _end(self) -> list[Json]:
-        return [*(self._close(client) for client in self.clients), self._left()]
 
     def _close(self, client: Client) -> Json:
         if client.link is None:
@@ -206,11 +202,9 @@ class _Run:
     def _left(self) -> Json:
         found: Json = {}
         for symbol, name in sorted(self.queues.items()):
-            found[f"left in {symbol}"] = [
-                self.names.symbolic(event) for event in self.watch.drain(name)
-            ]
+            found[f"left in {symbol}"] = self.symbols.symbolic(list(self.observer.drain(name)))
         exchanges = self.program.names("exchange")
-        there = [each for each in exchanges if self.watch.exists(self.names.actual(each))]
+        there = [each for each in exchanges if self.observer.exists(self.symbols.actual(each))]
         if there:
             found["exchanges"] = there
         return found
@@ -219,5 +213,5 @@ class _Run:
         for client in self.clients:
             client.close()
         self._await()
-        exchanges = self.names.actual(self.program.names("exchange"))
-        self.watch.clean(sorted(self.made), exchanges)
+        exchanges = self.symbols.actual(self.program.names("exchange"))
+        self.observer.clean(sorted(self.made), exchanges)

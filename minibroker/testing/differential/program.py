@@ -14,7 +14,7 @@ from decimal import Decimal
 
 from ...wire.as_json import Json, bytes_to_json
 
-_NOTHING = {"arguments": {}, "properties": {}, "body": "", "times": 1, "more": False, "raw": False}
+_DEFAULTS = {"arguments": {}, "properties": {}, "body": "", "times": 1, "more": False, "raw": False}
 _TABLES = {"arguments", "headers"}
 
 
@@ -39,10 +39,16 @@ class Operation:
     raw: bool = False
     """Whether it is sent also on a channel that is not open."""
 
+    def bodies(self) -> list[str]:
+        """The bodies of the messages that it publishes."""
+        if self.times == 1:
+            return [self.body]
+        return [f"{self.body}{number + 1}" for number in range(self.times)]
+
     def to_json(self) -> Json:
         """As JSON, without what is as usual."""
         shown: Json = {"on": [self.connection, self.channel], "do": self.method}
-        for name, usual in _NOTHING.items():
+        for name, usual in _DEFAULTS.items():
             value = getattr(self, name)
             if value != usual:
                 shown[name] = value
@@ -54,12 +60,12 @@ class Operation:
         try:
             connection, channel = shown["on"]
             method = shown["do"]
-            known = {"on", "do", *_NOTHING}
+            known = {"on", "do", *_DEFAULTS}
             if not known.issuperset(shown):
                 raise ValueError(f"operation {shown!r} has other fields than {sorted(known)}")
-            rest = {name: shown[name] for name in _NOTHING if name in shown}
+            rest = {name: shown[name] for name in _DEFAULTS if name in shown}
             for name in rest.keys() & {"arguments", "properties"}:
-                rest[name] = _new_form(rest[name])
+                rest[name] = _upgraded(rest[name])
         except (KeyError, TypeError) as error:
             raise ValueError(f"no operation: {shown!r}: {error}") from None
         return cls(connection, channel, method, **rest)
@@ -104,9 +110,10 @@ class Program:
         """The program with each message that is published several times as operations apart."""
         apart: list[Operation] = []
         for each in self.operations:
-            several = each.times > 1 and each.method == "basic.publish"
-            bodies = [f"{each.body}{number + 1}" for number in range(each.times)]
-            apart += [replace(each, body=body, times=1) for body in bodies] if several else [each]
+            if each.method == "basic.publish":
+                apart += [replace(each, body=body, times=1) for body in each.bodies()]
+            else:
+                apart.append(each)
         return Program(apart, self.seed)
 
     def names(self, kind: str) -> list[str]:
@@ -126,7 +133,7 @@ class Program:
         )
 
 
-def _new_form(fields: dict[str, Json]) -> dict[str, Json]:
+def _upgraded(fields: dict[str, Json]) -> dict[str, Json]:
     """Fields as they are saved today: a table was a list of names, each with a letter and value."""
     return {name: _table(each) if name in _TABLES else each for name, each in fields.items()}
 
@@ -156,8 +163,12 @@ _MADE = re.compile(r"amq\.gen-[\w-]+|amq\.ctag-[\w-]+|amq\.rabbitmq\.reply-to\.[
 _KINDS = {"amq.gen": "queue", "amq.ctag": "tag", "amq.rabbitmq.reply": "reply"}
 
 
-class Names:
-    """The symbols of one run of a program on one broker."""
+class Symbols:
+    """Translates between the names in a program and those of one run of it on one broker.
+
+    `~` stands for the prefix of the run, `<user>` for the user, and `<queue-1>`, `<tag-1>` and
+    `<reply-1>` for names that the server made up.
+    """
 
     def __init__(self, prefix: str, user: str = "guest", vhost: str = "/") -> None:
         self.prefix = prefix

@@ -63,9 +63,9 @@ class Chooser(Random):
         """Whether it happens this time."""
         return self.random() * 100 < percent
 
-    def pick(self, values: Sequence[_Value]) -> _Value:
-        """Any of them."""
-        return values[self.randrange(len(values))]
+    def flags(self, **percents: float) -> dict[str, Json]:
+        """Those of these flags that are set this time."""
+        return {name: True for name, percent in percents.items() if self.chance(percent)}
 
     def weighted(self, weights: dict[_Value, float]) -> _Value:
         """Any of them, the heavy ones more often."""
@@ -73,22 +73,21 @@ class Chooser(Random):
 
     def any_value(self) -> Json:
         """A field of any type."""
-        return self.pick(_NUMBERS if self.chance(50) else _OTHERS)
+        return self.choice(_NUMBERS if self.chance(50) else _OTHERS)
 
     def headers(self, most: int = 3) -> Json:
         """A table of headers."""
-        names = self.sample(_HEADER_NAMES, self.randint(0, min(most, len(_HEADER_NAMES))))
+        names = self.sample(_HEADER_NAMES, self.randint(0, most))
         usual = (1, "one", True)
-        return {name: self.pick(usual) if self.chance(60) else self.any_value() for name in names}
+        return {name: self.choice(usual) if self.chance(60) else self.any_value() for name in names}
 
     def bind_arguments(self) -> Json:
         """The arguments of a binding, most of use to a headers exchange."""
         table = self.headers(2)
         if self.chance(80):
-            good = ("all", "any", "all-with-x", "any-with-x")
-            table["x-match"] = self.pick(good)
+            table["x-match"] = self.choice(("all", "any", "all-with-x", "any-with-x"))
         elif self.chance(20):
-            table["x-match"] = self.pick(("none", 1, None))
+            table["x-match"] = self.choice(("none", 1, None))
         return table
 
     def properties(self, keys: Sequence[str]) -> dict[str, Json]:
@@ -134,10 +133,6 @@ class Chooser(Random):
                 "count": {"$l": 3}, "reason": "rejected", "queue": "~q1",
                 "time": {"$T": 1_700_000_000}, "exchange": "", "routing-keys": ["~q1"],
             }  # fmt: skip
-            return {name: self.weighted_value({"good": 5, "bad": 1}, [death])}
-        targets = [self.pick(keys) for _ in range(self.randint(0, 2))]
+            return {name: [death] if self.weighted({True: 5, False: 1}) else self.any_value()}
+        targets = [self.choice(keys) for _ in range(self.randint(0, 2))]
         return {name: targets if self.chance(92) else self.any_value()}
-
-    def weighted_value(self, weights: dict[str, float], good: Json) -> Json:
-        """The good value, or any."""
-        return good if self.weighted(weights) == "good" else self.any_value()

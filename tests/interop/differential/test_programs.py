@@ -14,9 +14,9 @@ import pytest
 
 from minibroker import Broker
 from minibroker.testing.differential.execute import WaitLimits, execute
-from minibroker.testing.differential.link import Address
+from minibroker.testing.differential.observer import Observer
 from minibroker.testing.differential.program import Program
-from minibroker.testing.differential.watch import Watch
+from minibroker.testing.differential.raw_connection import Address
 
 from ..servers import AmqpServer
 
@@ -34,11 +34,11 @@ def check(url: str, file: Path) -> None:
     saved = json.loads(file.read_text(encoding="utf-8"))
     program = Program.from_json(saved["program"])
     address = Address.parse(url)
-    watch = Watch(address, "programs")
+    observer = Observer(address, "programs")
     try:
-        record = execute(program, address, watch, "programs-", WaitLimits(rounds=3, pause=0.005))
+        record = execute(program, observer, "programs-", WaitLimits(rounds=3, pause=0.005))
     finally:
-        watch.close()
+        observer.close()
     assert record == saved["record"]
 
 

@@ -8,8 +8,8 @@ from contextlib import ExitStack
 import pytest
 
 from minibroker import Broker
-from minibroker.testing.differential.link import Address, Link
-from minibroker.testing.differential.watch import Watch
+from minibroker.testing.differential.observer import Observer
+from minibroker.testing.differential.raw_connection import Address, RawConnection
 
 PREFIX = "test0001-"
 
@@ -33,16 +33,16 @@ def address(serve: Callable[[str], Address]) -> Address:
 
 
 @pytest.fixture
-def watch(address: Address) -> Iterator[Watch]:
+def observer(address: Address) -> Iterator[Observer]:
     """A look at that broker."""
-    watch = Watch(address, "test")
-    yield watch
-    watch.close()
+    observer = Observer(address, "test")
+    yield observer
+    observer.close()
 
 
 @pytest.fixture
-def link(address: Address) -> Iterator[Link]:
+def link(address: Address) -> Iterator[RawConnection]:
     """A connection to it."""
-    link = Link(address)
+    link = RawConnection(address)
     yield link
     link.close()

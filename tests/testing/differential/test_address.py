@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from minibroker.testing.differential.link import Address
+from minibroker.testing.differential.raw_connection import Address
 
 
 def test_an_address_has_five_parts() -> None:

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from minibroker.testing.differential.channel import ChannelView
+from minibroker.testing.differential.channel_view import ChannelView
 from minibroker.wire.amqp import spec
 
 

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from minibroker.testing.differential.client import Client
-from minibroker.testing.differential.link import Address
-from minibroker.testing.differential.program import Names, Operation
+from minibroker.testing.differential.program import Operation, Symbols
+from minibroker.testing.differential.raw_connection import Address
 from minibroker.wire.as_json import Json
 
 from .conftest import PREFIX
@@ -18,7 +18,7 @@ from .conftest import PREFIX
 
 @pytest.fixture
 def client(address: Address) -> Iterator[Client]:
-    client = Client(address, Names(PREFIX))
+    client = Client(address, Symbols(PREFIX))
     yield client
     if client.link is not None:
         client.link.close()
@@ -38,8 +38,8 @@ def do(client: Client, method: str, channel: int = 1, **fields: Any) -> list[Jso
     for number in (channel, 0):
         view = client.channels.get(number)
         if view is not None:
-            found += [each.event for each in view.came if each.queue is None]
-            view.came = [each for each in view.came if each.queue is not None]
+            found += [each.event for each in view.arrivals if each.queue is None]
+            view.arrivals = [each for each in view.arrivals if each.queue is not None]
     return found
 
 
@@ -114,7 +114,7 @@ def test_what_does_not_come_is_recorded(client: Client) -> None:
     view.awaiting.append("tx.commit-ok")
     client.closing = True
     client.give_up()
-    assert [each.event["method"] for each in view.came] == ["nothing came"]
-    assert [each.event["method"] for each in client.channels[0].came] == ["no end came"]
+    assert [each.event["method"] for each in view.arrivals] == ["nothing came"]
+    assert [each.event["method"] for each in client.channels[0].arrivals] == ["no end came"]
     assert not client.busy
     assert client.link is None

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from minibroker.testing.differential.comparison import Difference, first_difference, told
+from minibroker.testing.differential.comparison import Difference, describe, first_difference
 from minibroker.testing.differential.program import Operation, Program
 
 PROGRAM = Program([Operation(0, 1, "tx.select"), Operation(0, 1, "tx.commit")], seed=3)
@@ -20,7 +20,7 @@ def test_the_first_difference_shows_only_what_differs() -> None:
 
 def test_a_difference_is_told_in_lines() -> None:
     difference = Difference(1, {"0.1": [{"method": "tx.commit-ok"}]}, {})
-    assert told(PROGRAM, difference).splitlines() == [
+    assert describe(PROGRAM, difference).splitlines() == [
         "program of seed 3:",
         "   0: 0.1 tx.select()",
         " > 1: 0.1 tx.commit()",
@@ -29,6 +29,6 @@ def test_a_difference_is_told_in_lines() -> None:
         "  found:",
         "    nothing",
     ]
-    ended = told(PROGRAM, Difference(2, {}, {"queues": {"~q": [1, 0]}}))
+    ended = describe(PROGRAM, Difference(2, {}, {"queues": {"~q": [1, 0]}}))
     assert " > the end: one connection after the other closes" in ended
     assert '    queues: {"~q": [1, 0]}' in ended

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 
 import pytest
 
-from minibroker.testing.differential import comparison as hunting
+from minibroker.testing.differential import comparison
 from minibroker.testing.differential.comparison import (
     BROKEN,
     DIFFERENT,
@@ -17,8 +17,9 @@ from minibroker.testing.differential.comparison import (
 )
 from minibroker.testing.differential.execute import WaitLimits
 from minibroker.testing.differential.generate import generate
-from minibroker.testing.differential.link import Address
+from minibroker.testing.differential.observer import Observer
 from minibroker.testing.differential.program import Operation, Program
+from minibroker.testing.differential.raw_connection import Address
 from minibroker.wire.as_json import Json
 
 PROGRAM = Program(
@@ -33,23 +34,23 @@ PROGRAM = Program(
 
 
 @pytest.fixture
-def hunt(serve: Callable[[str], Address]) -> Iterator[Callable[..., Comparison]]:
-    """`hunt(measure, target)`, by profile."""
+def compare_profiles(serve: Callable[[str], Address]) -> Iterator[Callable[..., Comparison]]:
+    """`compare_profiles(measure, target)`, by profile."""
     with ExitStack() as stack:
 
         def start(measure: str = "rabbitmq-3.10", target: str = "rabbitmq-3.10") -> Comparison:
-            return stack.enter_context(Comparison(serve(measure), serve(target)))
+            return stack.enter_context(closing(Comparison(serve(measure), serve(target))))
 
         yield start
 
 
-def test_a_broker_is_equal_to_itself(hunt: Callable[..., Comparison]) -> None:
-    for outcome in hunt().run(map(generate, range(12))):
+def test_a_broker_is_equal_to_itself(compare_profiles: Callable[..., Comparison]) -> None:
+    for outcome in map(compare_profiles().compare, map(generate, range(12))):
         assert (outcome.kind, outcome.difference) == (EQUAL, None)
 
 
-def test_a_difference_is_found_and_shrunk(hunt: Callable[..., Comparison]) -> None:
-    outcome = hunt(target="rabbitmq-4.2").compare(PROGRAM)
+def test_a_difference_is_found_and_shrunk(compare_profiles: Callable[..., Comparison]) -> None:
+    outcome = compare_profiles(target="rabbitmq-4.2").compare(PROGRAM)
     assert outcome.kind == DIFFERENT
     assert [str(each) for each in outcome.program.operations] == [
         "0.1 exchange.declare(exchange='~x', type='nonsense')"
@@ -69,9 +70,9 @@ Answer = Callable[[int], Json]
 
 @pytest.fixture
 def answers(serve: Callable[[str], Address]) -> Iterator[Comparison]:
-    """A hunt that asks nobody, once the test has set what is answered."""
-    with Comparison(serve("rabbitmq-3.10"), serve("rabbitmq-3.10")) as hunt:
-        yield hunt
+    """A comparison that asks nobody, once the test has set what is answered."""
+    with closing(Comparison(serve("rabbitmq-3.10"), serve("rabbitmq-3.10"))) as made:
+        yield made
 
 
 def always(what: Json) -> Answer:
@@ -91,26 +92,26 @@ def always(what: Json) -> Answer:
 def test_a_record_that_differs_is_looked_at_again(
     answers: Comparison, monkeypatch: pytest.MonkeyPatch, measure: Answer, target: Answer, kind: str
 ) -> None:
-    asked = {answers._measure.address: 0, answers._target.address: 0}
-    answering = {answers._measure.address: measure, answers._target.address: target}
+    asked = {answers._measure: 0, answers._target: 0}
+    answering = {answers._measure: measure, answers._target: target}
 
-    def execute(_: Program, address: Address, *__: object) -> list[Json]:
-        asked[address] += 1
-        return [{"n": answering[address](asked[address] - 1)}]
+    def execute(_: Program, observer: Observer, *__: object) -> list[Json]:
+        asked[observer] += 1
+        return [{"n": answering[observer](asked[observer] - 1)}]
 
-    monkeypatch.setattr(hunting, "execute", execute)
+    monkeypatch.setattr(comparison, "execute", execute)
     assert answers.compare(PROGRAM).kind == kind
 
 
 def test_a_shrunk_program_is_not_one_on_which_the_measure_fails(
     answers: Comparison, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def execute(program: Program, address: Address, *_: object) -> list[Json]:
-        if address == answers._target.address:
+    def execute(program: Program, observer: Observer, *_: object) -> list[Json]:
+        if observer == answers._target:
             return [{"n": 0}]
         return [{"n": {"reply_code": 541} if len(program.operations) < 3 else 1}]
 
-    monkeypatch.setattr(hunting, "execute", execute)
+    monkeypatch.setattr(comparison, "execute", execute)
     outcome = answers.compare(PROGRAM)
     assert (outcome.kind, len(outcome.program.operations)) == (DIFFERENT, 3)
 
@@ -119,11 +120,11 @@ def test_a_shrunk_program_is_not_one_on_which_the_measure_fails(
 def test_a_difference_that_only_the_pace_makes_is_none(
     answers: Comparison, monkeypatch: pytest.MonkeyPatch, apart: int, kind: str
 ) -> None:
-    def execute(program: Program, address: Address, *_: object) -> list[Json]:
+    def execute(program: Program, observer: Observer, *_: object) -> list[Json]:
         at_once = any(each.times > 1 for each in program.operations)
-        return [{"n": (1 if at_once else apart) if address == answers._target.address else 0}]
+        return [{"n": (1 if at_once else apart) if observer == answers._target else 0}]
 
-    monkeypatch.setattr(hunting, "execute", execute)
+    monkeypatch.setattr(comparison, "execute", execute)
     twice = Operation(0, 1, "basic.publish", {"routing_key": "~q"}, body="m", times=2)
     assert answers.compare(Program([*PROGRAM.operations, twice])).kind == kind
 
@@ -138,6 +139,6 @@ def test_patience_is_only_for_what_differs(
         seen.append(arguments[-1])
         return []
 
-    monkeypatch.setattr(hunting, "execute", execute)
+    monkeypatch.setattr(comparison, "execute", execute)
     assert answers.compare(PROGRAM).kind == EQUAL
     assert [each.pause for each in seen] == [0.0, 0.0]

@@ -9,7 +9,7 @@ from minibroker.testing.differential.generate import (
     REPLY_TO,
     TOPOLOGY,
     TRAFFIC,
-    Draft,
+    ProgramBuilder,
     QueueMaker,
 )
 from minibroker.testing.differential.values import Chooser
@@ -18,54 +18,49 @@ MANY = 300
 
 
 @pytest.fixture
-def draft() -> Draft:
-    return Draft(Chooser(1), "classic")
+def builder() -> ProgramBuilder:
+    return ProgramBuilder(Chooser(1), "classic")
 
 
-def test_what_is_done_is_kept_in_order(draft: Draft) -> None:
-    draft.add("tx.select", (0, 2))
-    draft.put("basic.publish", (1, 1), {"exchange": ""}, body="m", times=2)
-    draft.add("tx.commit")
-    assert [str(each) for each in draft.done[:2]] == [
+def test_what_is_done_is_kept_in_order(builder: ProgramBuilder) -> None:
+    builder.add("tx.select", {}, (0, 2))
+    builder.add("basic.publish", {"exchange": ""}, (1, 1), body="m", times=2)
+    builder.add("tx.commit", {})
+    assert [str(each) for each in builder.operations[:2]] == [
         "0.2 tx.select()",
         "1.1 basic.publish(exchange='', body='m', times=2)",
     ]
-    assert draft.done[2].connection in {0, 1, 2}
+    assert builder.operations[2].connection in {0, 1, 2}
 
 
 def test_what_lives_briefly_is_waited_for() -> None:
-    draft = Draft(Chooser(1), "brief")
-    draft.add("tx.select", (0, 2))
-    selected, pause = draft.done
+    builder = ProgramBuilder(Chooser(1), "brief")
+    builder.add("tx.select", {}, (0, 2))
+    selected, pause = builder.operations
     assert (selected.more, pause.method, pause.times) == (True, "pause", PAUSE)
 
 
-def test_names_are_mostly_of_what_there_is(draft: Draft) -> None:
-    assert "amq.direct" in {draft.exchange() for _ in range(MANY)}
-    assert "~q1" in {draft.queue() for _ in range(MANY)}
-    draft.add("queue.declare", queue="~q7")
-    draft.add("exchange.declare", exchange="~x7")
-    queues = [draft.queue() for _ in range(MANY)]
-    exchanges = [draft.exchange() for _ in range(MANY)]
+def test_names_are_mostly_of_what_there_is(builder: ProgramBuilder) -> None:
+    assert "amq.direct" in {builder.exchange() for _ in range(MANY)}
+    assert "~q1" in {builder.queue() for _ in range(MANY)}
+    builder.add("queue.declare", {"queue": "~q7"})
+    builder.add("exchange.declare", {"exchange": "~x7"})
+    queues = [builder.queue() for _ in range(MANY)]
+    exchanges = [builder.exchange() for _ in range(MANY)]
     assert queues.count("~q7") > 0.8 * MANY
     assert exchanges.count("~x7") > 0.8 * MANY
     assert {"~missing", "<queue-1>"} <= set(queues)
     assert {"~missing", "amq.topic"} <= set(exchanges)
 
 
-def test_a_topic_exchange_has_patterns(draft: Draft) -> None:
-    assert "a.#" in {draft.key("amq.topic") for _ in range(MANY)}
-    assert "a.#" not in {draft.key("amq.direct") for _ in range(MANY)}
+def test_a_topic_exchange_has_patterns(builder: ProgramBuilder) -> None:
+    assert "a.#" in {builder.key("amq.topic") for _ in range(MANY)}
+    assert "a.#" not in {builder.key("amq.direct") for _ in range(MANY)}
 
 
-def test_a_flag_is_set_now_and_then(draft: Draft) -> None:
-    assert draft.flag("passive", 100) == {"passive": True}
-    assert draft.flag("passive", 0) == {}
-
-
-def test_what_has_something_to_settle_is_busy(draft: Draft) -> None:
-    draft.receiving = [(2, 9)]
-    assert [draft.busy_channel() for _ in range(MANY)].count((2, 9)) > 0.9 * MANY
+def test_what_has_something_to_settle_is_busy(builder: ProgramBuilder) -> None:
+    builder.receiving = [(2, 9)]
+    assert [builder.busy_channel() for _ in range(MANY)].count((2, 9)) > 0.9 * MANY
 
 
 # -- queues and exchanges
@@ -97,78 +92,78 @@ def test_a_server_named_queue_is_exclusive_for_nobody_could_delete_it() -> None:
     assert all(each["exclusive"] and not each.get("nowait") for each in made)
 
 
-def test_everything_is_done_to_queues_and_exchanges(draft: Draft) -> None:
-    draft._unbind()
-    assert draft.done == [], "there is nothing to take back"
+def test_everything_is_done_to_queues_and_exchanges(builder: ProgramBuilder) -> None:
+    builder._unbind()
+    assert builder.operations == [], "there is nothing to take back"
     for _ in range(MANY):
         for operation in TOPOLOGY:
-            operation(draft)
-    assert {each.method for each in draft.done} == {
+            operation(builder)
+    assert {each.method for each in builder.operations} == {
         "exchange.bind", "exchange.declare", "exchange.delete", "exchange.unbind", "queue.bind",
         "queue.declare", "queue.delete", "queue.purge", "queue.unbind",
     }  # fmt: skip
 
 
-def test_no_binding_outlives_the_queues_and_exchanges_of_a_program(draft: Draft) -> None:
+def test_no_binding_outlives_the_queues_and_exchanges_of_a_program(builder: ProgramBuilder) -> None:
     for _ in range(MANY):
-        draft._exchange_bind()
-    for each in draft.done:
+        builder._exchange_bind()
+    for each in builder.operations:
         assert not each.arguments["destination"].startswith("amq.")
 
 
-def test_a_headers_exchange_is_bound_with_arguments(draft: Draft) -> None:
-    draft.types = {"~x1": "headers"}
-    draft.add("exchange.declare", exchange="~x1")
+def test_a_headers_exchange_is_bound_with_arguments(builder: ProgramBuilder) -> None:
+    builder.types = {"~x1": "headers"}
+    builder.add("exchange.declare", {"exchange": "~x1"})
     for _ in range(MANY):
-        draft._queue_bind()
-    bound = [each.arguments for each in draft.done[1:]]
+        builder._queue_bind()
+    bound = [each.arguments for each in builder.operations[1:]]
     assert all("arguments" in each for each in bound if each["exchange"] == "~x1")
     assert not all("arguments" in each for each in bound)
 
 
-def test_an_unbind_is_mostly_of_what_was_bound(draft: Draft) -> None:
-    draft.add("queue.bind", queue="~q1", exchange="amq.topic", nowait=True)
+def test_an_unbind_is_mostly_of_what_was_bound(builder: ProgramBuilder) -> None:
+    builder.add("queue.bind", {"queue": "~q1", "exchange": "amq.topic", "nowait": True})
     for _ in range(MANY):
-        draft._unbind()
-    unbound = [each.arguments for each in draft.done[1:]]
+        builder._unbind()
+    unbound = [each.arguments for each in builder.operations[1:]]
     assert unbound.count({"queue": "~q1", "exchange": "amq.topic"}) > 0.7 * MANY
 
 
 # -- messages and channels
 
 
-def test_everything_is_done_with_messages(draft: Draft) -> None:
-    draft._cancel()
-    assert draft.done == [], "there is nobody to cancel"
+def test_everything_is_done_with_messages(builder: ProgramBuilder) -> None:
+    builder._cancel()
+    assert builder.operations == [], "there is nobody to cancel"
     for _ in range(MANY):
         for operation in TRAFFIC:
-            operation(draft)
-    done = {each.method for each in draft.done}
+            operation(builder)
+    done = {each.method for each in builder.operations}
     assert {"basic.cancel", "basic.recover-async", "connection.drop", "tx.rollback"} <= done
-    assert any(each.raw for each in draft.done)
+    assert any(each.raw for each in builder.operations)
 
 
-def test_a_question_is_answered(draft: Draft) -> None:
-    draft._reply_to()
-    consumed, asked, got, answered, *_ = draft.done
+def test_a_question_is_answered(builder: ProgramBuilder) -> None:
+    builder._reply_to()
+    consumed, asked, got, answered, *_ = builder.operations
     assert consumed.arguments["queue"] == REPLY_TO
     assert asked.properties["reply_to"] == REPLY_TO
     assert got.arguments["queue"] == asked.arguments["routing_key"]
     assert answered.arguments["routing_key"] == "<reply-1>"
 
 
-def test_transactions_end_mostly_where_they_began(draft: Draft) -> None:
+def test_transactions_end_mostly_where_they_began(builder: ProgramBuilder) -> None:
     for _ in range(MANY):
-        draft._transact()
-    without = len(draft.done)
+        builder._transact()
+    without = len(builder.operations)
     assert 0 < without < 0.2 * MANY
-    draft.add("tx.select", (2, 5))
-    draft._transact()
-    assert (draft.done[-1].connection, draft.done[-1].channel) == (2, 5)
+    builder.add("tx.select", {}, (2, 5))
+    builder._transact()
+    assert (builder.operations[-1].connection, builder.operations[-1].channel) == (2, 5)
 
 
-def test_consumer_tags_are_hardly_ever_used_twice(draft: Draft) -> None:
+def test_consumer_tags_are_hardly_ever_used_twice(builder: ProgramBuilder) -> None:
     for _ in range(MANY):
-        draft._consume()
-    tags = [tag for _, _, tag in draft.tags]
+        builder._consume()
+    tags = [tag for _, _, tag in builder.tags]
     assert 0.9 * len(tags) < len(set(tags)) < len(tags)

@@ -4,7 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from minibroker.testing.differential.link import as_event, method_called, name_of, reply_of
+from minibroker.testing.differential.raw_connection import (
+    as_event,
+    method_called,
+    name_of,
+    reply_of,
+)
 from minibroker.wire.amqp import encode_properties, spec
 from minibroker.wire.as_json import Json, table_from_json
 from minibroker.wire.properties import Properties

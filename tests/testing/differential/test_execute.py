@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from minibroker.testing.differential.execute import WaitLimits, execute
-from minibroker.testing.differential.link import Address
+from minibroker.testing.differential.observer import Observer
 from minibroker.testing.differential.program import Program
-from minibroker.testing.differential.watch import Watch
+from minibroker.testing.differential.raw_connection import Address
 from minibroker.wire.as_json import Json
 
 from .conftest import PREFIX
@@ -25,10 +25,10 @@ def op(method: str, connection: int = 0, channel: int = 1, **arguments: Any) -> 
 
 
 @pytest.fixture
-def run(address: Address, watch: Watch) -> Any:
-    def run(*operations: Json, patience: WaitLimits | None = None) -> list[Json]:
+def run(observer: Observer) -> Any:
+    def run(*operations: Json, limits: WaitLimits | None = None) -> list[Json]:
         program = Program.from_json({"operations": list(operations)})
-        return execute(program, address, watch, PREFIX, patience or WaitLimits())
+        return execute(program, observer, PREFIX, limits or WaitLimits())
 
     return run
 
@@ -93,7 +93,7 @@ def test_what_cannot_be_settled_is_left_out(run: Any) -> None:
 def test_a_dropped_connection_gives_back_what_it_had(run: Any) -> None:
     records = run(
         QUEUE, PUBLISH, op("basic.get", 1, queue="~q"), op("connection.drop", 1, 0),
-        patience=WaitLimits(pause=0.001),
+        limits=WaitLimits(pause=0.001),
     )  # fmt: skip
     assert records[2]["queues"] == {"~q": [0, 0]}
     assert records[3] == {"queues": {"~q": [1, 0]}}
@@ -142,16 +142,16 @@ def test_quorum_queues_are_waited_for(run: Any) -> None:
     assert run(quorum, {**PUBLISH, "times": 5})[1]["queues"] == {"~q": [5, 0]}
 
 
-def test_nothing_stays_behind(run: Any, address: Address, watch: Watch) -> None:
+def test_nothing_stays_behind(run: Any, address: Address, observer: Observer) -> None:
     run(op("queue.declare", queue="~q", durable=True), op("exchange.declare", exchange="~x"))
-    assert watch.counts([f"{PREFIX}q"], []) == {f"{PREFIX}q": None}
-    assert not watch.exists(f"{PREFIX}x")
+    assert observer.counts([f"{PREFIX}q"], []) == {f"{PREFIX}q": None}
+    assert not observer.exists(f"{PREFIX}x")
 
 
 def test_an_answer_that_does_not_come_is_not_waited_for(run: Any) -> None:
     records = run(
         op("channel.flow"),
         op("basic.consume", queue="amq.rabbitmq.reply-to", no_ack=True),
-        patience=WaitLimits(timeout=0.0),
+        limits=WaitLimits(timeout=0.0),
     )
     assert all(isinstance(each, dict) for each in records)

@@ -7,7 +7,12 @@ from time import monotonic
 
 import pytest
 
-from minibroker.testing.differential.link import END, Address, CannotConnect, Link
+from minibroker.testing.differential.raw_connection import (
+    END,
+    Address,
+    CannotConnect,
+    RawConnection,
+)
 from minibroker.wire.amqp import encode_properties, spec
 from minibroker.wire.amqp.reading import Command
 from minibroker.wire.properties import Properties
@@ -17,19 +22,19 @@ def soon() -> float:
     return monotonic() + 10
 
 
-def call(link: Link, method: spec.MethodRecord, channel: int = 1) -> Command:
+def call(link: RawConnection, method: spec.MethodRecord, channel: int = 1) -> Command:
     link.send(channel, method)
     (incoming,) = link.receive(soon())
     return incoming
 
 
-def test_methods_go_out_and_come_in(link: Link) -> None:
+def test_methods_go_out_and_come_in(link: RawConnection) -> None:
     assert call(link, spec.ChannelOpen()) == Command(1, spec.ChannelOpenOk())
     assert call(link, spec.QueueDeclare("q")).method == spec.QueueDeclareOk("q")
 
 
 @pytest.mark.parametrize("size", [0, 1, 500_000])
-def test_content_comes_whole(link: Link, size: int) -> None:
+def test_content_comes_whole(link: RawConnection, size: int) -> None:
     call(link, spec.ChannelOpen())
     call(link, spec.QueueDeclare("q"))
     properties = encode_properties(Properties(priority=3))
@@ -39,7 +44,7 @@ def test_content_comes_whole(link: Link, size: int) -> None:
     assert (incoming.header, incoming.body) == (properties, b"x" * size)
 
 
-def test_the_end_is_told_once(link: Link) -> None:
+def test_the_end_is_told_once(link: RawConnection) -> None:
     assert call(link, spec.ChannelFlow(), channel=5).method == spec.ConnectionClose(
         504, "CHANNEL_ERROR - expected 'channel.open'", 20, 20
     )
@@ -50,7 +55,7 @@ def test_the_end_is_told_once(link: Link) -> None:
     link.send(0, spec.ConnectionCloseOk())
 
 
-def test_who_waits_too_long_gets_nothing(link: Link) -> None:
+def test_who_waits_too_long_gets_nothing(link: RawConnection) -> None:
     assert link.receive(monotonic() + 0.01) == []
     assert link.receive(monotonic() - 1) == []
 
@@ -59,17 +64,17 @@ def test_nobody_there_and_nobody_let_in_cannot_connect(address: Address) -> None
     with socket.socket() as nobody:
         nobody.bind(("127.0.0.1", 0))
         with pytest.raises(CannotConnect, match="refused"):
-            Link(address._replace(port=nobody.getsockname()[1]))
+            RawConnection(address._replace(port=nobody.getsockname()[1]))
     with pytest.raises(CannotConnect, match="Login was refused"):
-        Link(address._replace(password="wrong"))
+        RawConnection(address._replace(password="wrong"))
     with pytest.raises(CannotConnect, match="vhost none not found"):
-        Link(address._replace(vhost="none"))
+        RawConnection(address._replace(vhost="none"))
 
 
 def test_who_says_nothing_cannot_be_connected_to(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("minibroker.testing.differential.link.TIMEOUT", 0.05)
+    monkeypatch.setattr("minibroker.testing.differential.raw_connection.TIMEOUT", 0.05)
     with (
         socket.create_server(("127.0.0.1", 0)) as silent,
         pytest.raises(CannotConnect, match="no answer"),
     ):
-        Link(Address("127.0.0.1", silent.getsockname()[1], "guest", "guest", "/"))
+        RawConnection(Address("127.0.0.1", silent.getsockname()[1], "guest", "guest", "/"))

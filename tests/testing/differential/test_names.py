@@ -1,12 +1,12 @@
-"""Names of one run, and their symbols."""
+"""Symbols of one run, and their symbols."""
 
 from __future__ import annotations
 
-from minibroker.testing.differential.program import Names
+from minibroker.testing.differential.program import Symbols
 
 
 def test_names_become_symbols_at_any_depth() -> None:
-    names = Names("p1-", "me", "/v")
+    names = Symbols("p1-", "me", "/v")
     text = "NOT_FOUND - no queue 'p1-q' in vhost '/v', access refused for user 'me'"
     assert names.symbolic([{"a": text, "n": 1}, ("me", None)]) == [
         {
@@ -18,7 +18,7 @@ def test_names_become_symbols_at_any_depth() -> None:
 
 
 def test_what_the_server_makes_is_numbered() -> None:
-    names = Names("p1-")
+    names = Symbols("p1-")
     shown = names.symbolic(["amq.gen-Xy_1", "amq.gen-2", "amq.ctag-z", "amq.gen-Xy_1"])
     assert shown == ["<queue-1>", "<queue-2>", "<tag-1>", "<queue-1>"]
     assert names.symbolic("no queue 'amq.rabbitmq.reply-to.g2d/=+x.' here") == (
@@ -28,7 +28,7 @@ def test_what_the_server_makes_is_numbered() -> None:
 
 
 def test_symbols_become_names_again() -> None:
-    names = Names("p1-", "me")
+    names = Symbols("p1-", "me")
     names.symbolic("amq.gen-Xy_1")
     assert names.actual({"queue": "<queue-1>", "to": ["~q", "<user>", "<tag-1>", 5]}) == {
         "queue": "amq.gen-Xy_1",

@@ -41,5 +41,5 @@ def test_choices_follow_their_weights() -> None:
     random = Chooser(1)
     assert not random.chance(0)
     assert random.chance(100)
-    assert random.pick(["one"]) == "one"
+    assert random.flags(passive=100, durable=0) == {"passive": True}
     assert random.weighted({"never": 0, "always": 1}) == "always"

@@ -8,12 +8,15 @@ are the tags that a program and its record speak of, and `tags` leads back to th
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
+from ...errors import ResourceLocked
 from ...wire.amqp import spec
 from ...wire.as_json import Json
-from .link import Link
+from .raw_connection import RawConnection
 
+Counts: TypeAlias = dict[str, tuple[int, int] | None]
+"""Ready messages and consumers by queue; None for a queue that is not there."""
 UNKNOWN = "?"
 """Where a delivery belongs whose consumer tag is of no consumer."""
 
@@ -31,7 +34,7 @@ class ChannelView:
     """One channel as its client sees it."""
 
     def __init__(self) -> None:
-        self.came: list[Arrival] = []
+        self.arrivals: list[Arrival] = []
         """What the operation led to; what comes at the channel's end included."""
         self.acked: list[int] = []
         self.nacked: list[int] = []
@@ -77,7 +80,9 @@ class ChannelView:
         elif method == "tx.select":
             self.transactional = not self.confirming
         elif method in {"tx.commit", "tx.rollback"}:
-            self._end_transaction(rolled_back=method == "tx.rollback")
+            if method == "tx.rollback":  # what was settled comes back
+                self.unsettled = sorted(self.unsettled + self.pending)
+            self.pending = []
 
     def count_publish(self) -> None:
         """A message is being published: it will be confirmed, if that was asked for."""
@@ -98,17 +103,17 @@ class ChannelView:
     def delivered(self, method: spec.BasicDeliver, event: Json) -> None:
         """A consumer got a message."""
         queue, no_ack = self.consumers.get(method.consumer_tag, (UNKNOWN, False))
-        self.came.append(Arrival(event, queue, no_ack, method.delivery_tag))
+        self.arrivals.append(Arrival(event, queue, no_ack, method.delivery_tag))
 
     def got(self, method: spec.BasicGetOk, event: Json) -> None:
         """A `basic.get` got a message."""
         queue, no_ack = self.getting.pop(0) if self.getting else (UNKNOWN, False)
-        self.came.append(Arrival(event, queue, no_ack, method.delivery_tag))
+        self.arrivals.append(Arrival(event, queue, no_ack, method.delivery_tag))
 
     def take_deliveries(self) -> dict[str, list[Json]]:
         """The deliveries that came, by queue, with the record's tags; they are not kept."""
-        deliveries = [each for each in self.came if each.queue is not None]
-        self.came = [each for each in self.came if each.queue is None]
+        deliveries = [each for each in self.arrivals if each.queue is not None]
+        self.arrivals = [each for each in self.arrivals if each.queue is None]
         real = sorted(each.tag for each in deliveries)
         found: dict[str, list[Json]] = {}
         deliveries.sort(key=lambda each: each.queue or "")
@@ -144,28 +149,15 @@ class ChannelView:
         if self.transactional:
             self.pending += sorted(gone)
 
-    def _end_transaction(self, rolled_back: bool) -> None:
-        """What was settled stays so, or comes back."""
-        if rolled_back:
-            self.unsettled = sorted(self.unsettled + self.pending)
-        self.pending = []
 
-
-LOCKED = 405
-"""The queue is another connection's alone."""
-
-
-class Peek:
-    """One channel for passive declares, many at once."""
+class QueueCounter:
+    """Asks for the counts of many queues at once, by passive declares on a channel of its own."""
 
     def __init__(self, channel: int) -> None:
         self.channel = channel
         self._open = False
         self._asked: list[str] = []
-        self.counts: dict[str, tuple[int, int] | None] = {}
-        """Ready messages and consumers by queue; None for a queue that is not there."""
-        self.locked: list[str] = []
-        """The queues that may not be looked at from here."""
+        self._counts: Counts = {}
 
     @property
     def busy(self) -> bool:
@@ -177,7 +169,7 @@ class Peek:
         self._open = False
         self._asked.clear()
 
-    def ask(self, link: Link, queues: Iterable[str]) -> None:
+    def ask(self, link: RawConnection, queues: Iterable[str]) -> None:
         """Ask for each queue."""
         if not self._open:
             link.send(self.channel, spec.ChannelOpen())
@@ -186,17 +178,20 @@ class Peek:
             self._asked.append(queue)
             link.send(self.channel, spec.QueueDeclare(queue, passive=True))
 
-    def take(self, link: Link, method: spec.MethodRecord) -> None:
+    def take_counts(self) -> Counts:
+        """The answers since the last call. An exclusive queue of another connection has none."""
+        counts, self._counts = self._counts, {}
+        return counts
+
+    def take(self, link: RawConnection, method: spec.MethodRecord) -> None:
         """Take an answer, that of the queue that was asked for first."""
         if isinstance(method, spec.QueueDeclareOk):
-            self.counts[self._asked.pop(0)] = (method.message_count, method.consumer_count)
+            self._counts[self._asked.pop(0)] = (method.message_count, method.consumer_count)
         elif isinstance(method, spec.ChannelClose):
             link.send(self.channel, spec.ChannelCloseOk())
             self._open = False
             queue, *others = self._asked
             self._asked = []
-            if method.reply_code == LOCKED:
-                self.locked.append(queue)
-            else:
-                self.counts[queue] = None
+            if method.reply_code != ResourceLocked.reply_code:
+                self._counts[queue] = None
             self.ask(link, others)

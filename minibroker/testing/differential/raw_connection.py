@@ -1,4 +1,4 @@
-"""A client's connection without opinions: what it is told to send, and whatever comes.
+"""An AMQP connection that sends whatever it is told to, and hands over whatever comes.
 
 Blocking, with a time-out wherever it waits. It logs in, and it answers nothing by itself: closing,
 channels and replies are its owner's. What came is shown as JSON by which two servers can be
@@ -8,8 +8,9 @@ compared: left out is only the time of a death.
 from __future__ import annotations
 
 import socket
+from contextlib import suppress
 from hashlib import sha256
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from ...common.real_time import monotonic
 from ...common.urls import read_url
@@ -78,8 +79,7 @@ def as_event(
 ) -> Json:
     """A method with its fields, and with its content if it has one."""
     event: Json = {"method": name_of(method)}
-    for name, value in zip(getattr(method, "_fields", ()), method, strict=True):
-        event[name] = value
+    event.update(zip(getattr(method, "_fields", ()), method, strict=True))
     if isinstance(method, spec.ChannelClose | spec.ConnectionClose):
         ids = event.pop("class_id"), event.pop("method_id")
         event["failed"] = spec.method_name(*ids)
@@ -108,8 +108,9 @@ def _shortened(body: bytes) -> str:
     return f"{text}... ({len(body)} bytes, sha256 {sha256(body).hexdigest()[:16]})"
 
 
+T = TypeVar("T")
 TIMEOUT = 10.0
-"""Seconds that connecting may take."""
+"""Seconds that connecting may take, and an answer that is no part of a program."""
 END = Command(0, spec.ConnectionClose(0, "the socket has ended"))
 """Comes last."""
 _CAPABILITIES = (
@@ -125,7 +126,7 @@ class CannotConnect(OSError):
     """Nobody listens there, or who listens does not let the client in."""
 
 
-class Link:
+class RawConnection:
     """One open connection. Raises CannotConnect when it does not come to that."""
 
     def __init__(self, address: Address) -> None:
@@ -133,7 +134,7 @@ class Link:
         """Whether the other side has closed the socket."""
         self._contents = Contents()
         self._reader = FrameReader(self._take)
-        self._came: list[Command] = []
+        self._received: list[Command] = []
         where = f"{address.host}:{address.port}"
         try:
             self._socket = socket.create_connection((address.host, address.port), TIMEOUT)
@@ -156,13 +157,12 @@ class Link:
         response = f"\0{address.user}\0{address.password}".encode()
         self.send(0, spec.ConnectionStartOk(properties, "PLAIN", response))
         tune = self._expect(spec.ConnectionTune)
-        assert isinstance(tune, spec.ConnectionTune)
         self.send(0, spec.ConnectionTuneOk(tune.channel_max, tune.frame_max, 0))
         self.send(0, spec.ConnectionOpen(address.vhost))
         self._expect(spec.ConnectionOpenOk)
         return tune.frame_max
 
-    def _expect(self, kind: type[spec.MethodRecord]) -> spec.MethodRecord:
+    def _expect(self, kind: type[T]) -> T:
         for incoming in self.receive(monotonic() + TIMEOUT):
             if isinstance(incoming.method, kind):
                 return incoming.method
@@ -171,20 +171,17 @@ class Link:
 
     def send(self, channel: int, method: spec.MethodRecord) -> None:
         """Send a method without content."""
-        self.send_bytes(method_frame(channel, method))
+        self._write(method_frame(channel, method))
 
     def publish(
         self, channel: int, method: spec.MethodRecord, properties: bytes, body: bytes
     ) -> None:
         """Send a method with content; the properties are encoded already."""
-        self.send_bytes(b"".join(content_frames(channel, method, properties, body, self.frame_max)))
+        self._write(b"".join(content_frames(channel, method, properties, body, self.frame_max)))
 
-    def send_bytes(self, data: bytes) -> None:
-        """Send frames. What the other side does not want to read any more is lost, as it is."""
-        try:
+    def _write(self, data: bytes) -> None:
+        with suppress(OSError):  # what the other side no longer reads is lost, as for any client
             self._socket.sendall(data)
-        except OSError:
-            return
 
     def close(self) -> None:
         """Close the socket, without a word."""
@@ -193,13 +190,13 @@ class Link:
 
     def receive(self, deadline: float) -> list[Command]:
         """What came, at least one method unless the time is over or so is the connection."""
-        while not self._came and not self.over:
+        while not self._received and not self.over:
             remaining = deadline - monotonic()
             if remaining <= 0:
                 break
             self._socket.settimeout(remaining)
             self._read()
-        came, self._came = self._came, []
+        came, self._received = self._received, []
         return came
 
     def _read(self) -> None:
@@ -213,9 +210,9 @@ class Link:
             self._reader.read(data)
         else:
             self.close()
-            self._came.append(END)
+            self._received.append(END)
 
     def _take(self, kind: int, channel: int, payload: bytes) -> None:
         command = self._contents.take(kind, channel, payload)
         if command is not None:
-            self._came.append(command)
+            self._received.append(command)
