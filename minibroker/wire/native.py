@@ -120,7 +120,8 @@ def pack_properties(properties: Properties) -> bytes:
     """
     data = properties.packed
     if data is None:
-        refuse(properties)
+        if not properties.is_plain():
+            refuse(properties)
         values = properties.as_dict()
         data = properties.packed = pack(values) if values else b""
     return data
@@ -133,14 +134,14 @@ def unpack_properties(data: bytes) -> Properties:
     values = unpack(data)
     if type(values) is not dict:
         raise SyntaxInvalid(f"properties are not a map: {short.repr(values)}")
-    for name in values:
-        if name not in FIELDS:
-            raise SyntaxInvalid(f"property {short.repr(name)} is not known")
     try:
         properties = Properties(**values)
-        refuse(properties)
+        if not properties.is_plain():
+            refuse(properties)
     except (TypeError, ValueError) as error:
-        raise SyntaxInvalid(str(error)) from None
+        unknown = [name for name in values if name not in FIELDS]
+        text = f"property {short.repr(unknown[0])} is not known" if unknown else str(error)
+        raise SyntaxInvalid(text) from None
     properties.packed, properties.checked = data, True
     return properties
 

@@ -57,9 +57,11 @@ class Repeated:
         """What the frame of an ack begins with there."""
 
     def published(self, channel: NativeChannel, item: list[Any], route: Route) -> None:
-        """A single message came, and was decoded."""
-        if channel is not self._publishing or item != self._item:
-            self._publishing, self._item, self._route = channel, item, route
+        """A single message came, and was decoded. After two of a kind the next are compared."""
+        if item != self._item:
+            self._publishing, self._item = None, item
+        elif channel is not self._publishing:
+            self._publishing, self._route = channel, route
             self._begin = pack([PUBLISH, channel.number, [item, b""]])[:-2]
             self._head = b""
 
