@@ -122,6 +122,8 @@ def _incoming(session: Session, asked: Attach, target: Target) -> Link:
 
 
 def _consumer(session: Session, asked: Attach, source: Source) -> ConsumerLink:
+    source.default_outcome = Released()
+    source.outcomes = _outcomes(source)  # first: a refusal must not leave a consumer behind
     tag, model = str(asked.handle), session.model
     matches: tuple[Matches, ...] = ()
     if source.dynamic and VOLATILE in _capabilities(source):
@@ -142,8 +144,6 @@ def _consumer(session: Session, asked: Attach, source: Source) -> ConsumerLink:
         if priority is not None:
             arguments["x-priority"] = to_field(priority)
         model.consume(queue, tag=tag, arguments=arguments, credited=True)
-    source.default_outcome = Released()
-    source.outcomes = _outcomes(source)
     return ConsumerLink(session, asked, model.consumers[tag], matches)
 
 

@@ -156,6 +156,16 @@ def test_what_is_not_there_is_refused(client: Client, channel: Channel) -> None:
     assert condition(client.heard(Detach).error) == "amqp:not-implemented"
 
 
+def test_a_link_that_is_refused_for_its_outcomes_leaves_no_consumer(
+    client: Client, channel: Channel
+) -> None:
+    client.receiver(None, credit=0, source=Source("/queues/q", outcomes=Symbol("other")))
+    assert condition(client.heard(Detach).error) == "amqp:not-implemented"
+    assert channel.declare_queue("q", passive=True).consumer_count == 0
+    client.ask(Detach(1, closed=True))
+    assert client.receiver("/queues/q").source is not None
+
+
 # -- publishing
 
 
