@@ -5,8 +5,11 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 
 from ...wire.amqp1.records import Attach, Flow, Transfer
-from .conditions import Refusal
+from .conditions import Refusal, too_large
 from .session import NUMBERS, Link, Session
+
+OVERHEAD = 1 << 20
+"""Bytes that all but the body of a message may have."""
 
 
 class IncomingLink(Link, ABC):
@@ -39,7 +42,9 @@ class IncomingLink(Link, ABC):
                 text = "a message without credit for it"
                 raise Refusal("amqp:link:transfer-limit-exceeded", text)
         self._size += len(payload)
-        self.check_size(self._size)
+        most = self.session.model.max_message_size
+        if self._size > most + OVERHEAD:
+            raise too_large(self._size, most)
         self._parts.append(payload)
         if record.more and not record.aborted:
             return
@@ -57,9 +62,6 @@ class IncomingLink(Link, ABC):
     def close(self) -> None:
         """What is confirmed from now on renews nothing."""
         self._credit = self.credit_max
-
-    def check_size(self, size: int) -> None:
-        """Refuse a message that has grown to so many bytes, if that is too much."""
 
     @abstractmethod
     def message(self, data: bytes, delivery: int, settled: bool) -> None:

@@ -20,8 +20,6 @@ from .session import Session
 REMEMBERED = 100
 SHORT = 256
 """Bytes before a body that are worth remembering."""
-OVERHEAD = 1 << 20
-"""Bytes that all but the body of a message may have."""
 
 
 class PublisherLink(IncomingLink):
@@ -65,12 +63,6 @@ class PublisherLink(IncomingLink):
         super().close()
         if self._owns_queue and self._queue is not None and not self._queue.deleted:
             self.session.model.vhost.remove_queue(self._queue)
-
-    def check_size(self, size: int) -> None:
-        """Refuse a message before it is whole, if its body cannot be small enough any more."""
-        most = self.session.model.max_message_size
-        if size > most + OVERHEAD:
-            raise too_large(size, most)
 
     def message(self, data: bytes, delivery: int, settled: bool) -> None:
         """Publish a message."""

@@ -118,3 +118,10 @@ def test_who_may_not_do_it_is_told_so(broker: Broker) -> None:
 def test_links_of_this_node_come_in_pairs(client: Client) -> None:
     client.sender("/management")
     assert condition(client.heard(Detach).error) == "amqp:invalid-field"
+
+
+def test_a_request_that_never_ends_is_refused_for_its_size(manager: Manager) -> None:
+    piece = frame(0, Transfer(0, 0, b"", 0, more=True).encoded() + bytes(100_000))
+    for _ in range(200):
+        manager.send(piece)
+    assert condition(manager.heard(Detach).error) == "amqp:link:message-size-exceeded"
