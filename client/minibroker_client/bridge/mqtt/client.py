@@ -316,7 +316,8 @@ class MqttClient:
                 number = self._numbers.pop(packet.number(), 0)
                 reason = self._reason(packet)
                 never = self._last_reason if reason in FOR_GOOD else ""
-                self.answers.append((number, reason < FAILURE, never))
+                if number:  # else it answers nothing that is under way
+                    self.answers.append((number, reason < FAILURE, never))
             case mqtt.CONNACK:
                 self.kept = bool(packet.byte() & 1)
                 self._connack = self._reason(packet)

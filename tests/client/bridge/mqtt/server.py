@@ -50,6 +50,8 @@ class MqttServer:
     """Versions of the protocol."""
     answers_unknown: bool = True
     """Whether another version is answered before the connection is closed."""
+    acks: int = 1
+    """How often each publish is answered."""
     silent: bool = False
     """Whether nothing is read or written any more."""
     came: list[Came] = field(default_factory=list)
@@ -146,7 +148,8 @@ class MqttServer:
         if not code:
             at += 1 + body[at] if version == NEWER else 0  # its properties are short here
             self.came.append(Came(topic, body[at:], bool(first & 1), size))
-        client.sendall(_made(PUBACK, number + (bytes([code, 0]) if version == NEWER else b"")))
+        answer = _made(PUBACK, number + (bytes([code, 0]) if version == NEWER else b""))
+        client.sendall(answer * self.acks)
         return True
 
     def __enter__(self) -> Self:

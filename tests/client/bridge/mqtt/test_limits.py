@@ -59,6 +59,14 @@ def test_a_topic_that_is_forbidden_is_unfit_and_the_others_go_on(near: Side, pol
     assert near.count() == 0 if policy == "drop" else near.count() >= 1
 
 
+def test_a_second_answer_to_a_publish_is_passed_over(near: Side) -> None:
+    filled(near, "a", "b")
+    with MqttServer(acks=2) as server, Bridge(up(near, server)) as bridge:
+        until(lambda: bridge.health()["up"].forwarded == 2 or bridge.health()["up"].errors)
+        assert bridge.health()["up"].last_error is None
+    assert near.count() == 0
+
+
 def test_what_is_refused_for_now_is_tried_again(near: Side) -> None:
     filled(near, "a")
     with (
