@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from ..broker.broker import Broker
     from ..management import HostedApp
-    from ..management.under_test import Control
+    from ..management.routes.kit_control import Control
 
 DEFAULTS = {option.name: option.default for option in OPTIONS if option.name in LISTEN}
 logger = logging.getLogger("minibroker.serve")

@@ -42,7 +42,7 @@ def _run(options: argparse.Namespace) -> int:
 
 
 def _made(api: Api) -> Starlette:
-    from ..management.far_page import make  # noqa: PLC0415 -- an optional dependency
+    from ..management.page_proxy import make  # noqa: PLC0415 -- an optional dependency
 
     return make(api.send, Unreachable)
 

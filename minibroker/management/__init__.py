@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from .hosting import HostedApp, ensure_installed
-from .rates import History
+from .stats.rates import History
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from starlette.applications import Starlette
 
     from ..broker.broker import Broker
-    from .under_test import Control
+    from .routes.kit_control import Control
 
 __all__ = ["HostedApp", "app", "serve", "serve_metrics"]
 
@@ -80,7 +80,7 @@ def serve_metrics(broker: Broker, host: str = "localhost", port: int = 15692) ->
     """
 
     def make() -> Starlette:
-        from .metrics import app  # noqa: PLC0415 -- an optional dependency
+        from .routes.metrics import app  # noqa: PLC0415 -- an optional dependency
 
         return app(broker)
 

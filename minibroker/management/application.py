@@ -20,29 +20,29 @@ from starlette.routing import Match, Mount, Route, WebSocketRoute
 
 from ..errors import AMQPError, MiniBrokerError
 from ..server.sockets import is_loopback
-from . import (
+from .access import NOBODY, Login, log_in
+from .asked import Asked, Refused, bad_request, not_found, refusal_of
+from .node import Shown
+from .pages_elsewhere import ensure_own_page, is_own_name
+from .resource import with_status
+from .routes import (
+    cluster,
     connections,
+    definitions,
     exchanges,
     messages,
     nodes,
-    one_node,
     overview,
     parameters,
     queues,
     users,
     vhosts,
 )
-from .asked import Asked, Refused, bad_request, not_found, refusal_of
-from .definitions import resources as definitions
-from .live import LiveAnswers
-from .login import NOBODY, Login, log_in
-from .metrics import Metrics, beside_the_api
-from .mqtt_client import PATH, MQTTClient, subprotocol_of
-from .page_files import is_open, page_routes, reference
-from .pages_elsewhere import ensure_own_page, is_own_name
-from .resource import with_status
-from .shown import Shown
-from .under_test import test_resources
+from .routes.event_stream import LiveAnswers
+from .routes.kit_control import test_resources
+from .routes.metrics import Metrics, beside_the_api
+from .routes.mqtt_websocket import PATH, MQTTClient, subprotocol_of
+from .routes.page_files import is_open, page_routes, reference
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence
@@ -53,9 +53,9 @@ if TYPE_CHECKING:
     from starlette.websockets import WebSocket
 
     from ..broker.broker import Broker
-    from .rates import History
     from .resource import Resource
-    from .under_test import Control
+    from .routes.kit_control import Control
+    from .stats.rates import History
 
 RESOURCES: Sequence[Sequence[Resource]] = (
     overview.RESOURCES,
@@ -67,7 +67,7 @@ RESOURCES: Sequence[Sequence[Resource]] = (
     users.RESOURCES,
     parameters.RESOURCES,
     nodes.RESOURCES,
-    one_node.RESOURCES,
+    cluster.RESOURCES,
     definitions.RESOURCES,
 )
 """Everything that can be asked for. Of two paths that match, the first one counts."""

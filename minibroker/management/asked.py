@@ -19,8 +19,8 @@ if TYPE_CHECKING:
     from ..broker.broker import Broker
     from ..model.channel import Channel
     from ..model.vhost import VHost
-    from .login import Login
-    from .shown import Shown
+    from .access import Login
+    from .node import Shown
 
 
 class Refused(Exception):

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, TypeAlias
 from starlette.responses import Response
 
 if TYPE_CHECKING:
+    from .access import Tag
     from .asked import Asked
-    from .login import Tag
 
 Answer: TypeAlias = Callable[["Asked"], object]
 """Answers a request: with a value that JSON has, None for "done" (204), or a `Response`.

@@ -11,7 +11,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from minibroker.management import serve_metrics
-from minibroker.management.metrics import Metrics
+from minibroker.management.routes.metrics import Metrics
 from minibroker_client import Connection
 
 from .asking import Asking

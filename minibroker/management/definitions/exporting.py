@@ -10,7 +10,7 @@ from ...model.exchanges import Exchange
 from ...model.parameters import USER_LIMITS
 from ...model.passwords import algorithm_of
 from ...model.users import GUEST, NOBODY
-from ..shown import as_json
+from ..node import as_json
 
 if TYPE_CHECKING:
     from ...broker.broker import Broker

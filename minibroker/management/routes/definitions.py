@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Any
 from starlette.responses import JSONResponse
 
 from ..asked import bad_request
+from ..definitions.exporting import export_definitions
+from ..definitions.importing import import_definitions
+from ..definitions.reading import read_definitions
 from ..resource import Resource
-from .exporting import export_definitions
-from .importing import import_definitions
-from .reading import read_definitions
 
 if TYPE_CHECKING:
     from ..asked import Asked

@@ -9,18 +9,18 @@ from __future__ import annotations
 import secrets
 from typing import TYPE_CHECKING, Any
 
-from ..model.passwords import SALT_SIZE, algorithm_of, hash_password
-from .asked import bad_request, not_found
-from .lists import Fields, detailed, listed, paged
-from .resource import Answer, Resource, put
+from ...model.passwords import SALT_SIZE, algorithm_of, hash_password
+from ..asked import bad_request, not_found
+from ..lists import Fields, detailed, listed, paged
+from ..resource import Answer, Resource, put
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from ..model.access import Permissions, TopicPermissions
-    from ..model.users import User
-    from .asked import Asked
-    from .shown import Shown
+    from ...model.access import Permissions, TopicPermissions
+    from ...model.users import User
+    from ..asked import Asked
+    from ..node import Shown
 
 ALL_OF_THEM = ("configure", "write", "read")
 

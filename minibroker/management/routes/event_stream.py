@@ -14,7 +14,7 @@ from starlette.concurrency import run_in_threadpool
 from starlette.requests import Request
 from starlette.responses import StreamingResponse
 
-from .asked import bad_request
+from ..asked import bad_request
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable

@@ -12,8 +12,8 @@ from starlette.routing import Route
 
 from ..server.sockets import is_loopback
 from .asked import Refused
-from .page_files import page_routes
 from .pages_elsewhere import ensure_own_page, is_own_name
+from .routes.page_files import page_routes
 
 if TYPE_CHECKING:
     from starlette.requests import Request

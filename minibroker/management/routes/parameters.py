@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from .asked import bad_request, not_found
-from .lists import Fields, detailed, listed
-from .resource import Resource, put
-from .shown import as_json
+from ..asked import bad_request, not_found
+from ..lists import Fields, detailed, listed
+from ..node import as_json
+from ..resource import Resource, put
 from .vhosts import vhost_limits
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from ..model.policy import Policy
-    from ..model.vhost import VHost
-    from .asked import Asked
-    from .shown import Shown
+    from ...model.policy import Policy
+    from ...model.vhost import VHost
+    from ..asked import Asked
+    from ..node import Shown
 
 Found = tuple["VHost", "Policy"]
 """A policy, and where it applies."""

@@ -8,22 +8,22 @@ import json
 from typing import TYPE_CHECKING
 from urllib.parse import quote, quote_plus
 
-from ..model.counts import exchange_counts
-from ..model.exchanges import Exchange
-from .asked import not_found
-from .lists import LEFT_OUT, Fields, detailed, listed, paged
+from ...model.counts import exchange_counts
+from ...model.exchanges import Exchange
+from ..asked import not_found
+from ..lists import LEFT_OUT, Fields, detailed, listed, paged
+from ..node import as_json
+from ..resource import Resource, created, put
 from .queues import find_queue
-from .resource import Resource, created, put
-from .shown import as_json
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
-    from ..model.exchanges import Binding
-    from ..model.vhost import VHost
-    from ..wire.fields import FieldValue
-    from .asked import Asked
-    from .shown import Shown
+    from ...model.exchanges import Binding
+    from ...model.vhost import VHost
+    from ...wire.fields import FieldValue
+    from ..asked import Asked
+    from ..node import Shown
 
 DEFAULT = "amq.default"
 """How the exchange without a name is called in a path."""

@@ -5,25 +5,25 @@ from __future__ import annotations
 from operator import attrgetter
 from typing import TYPE_CHECKING
 
-from ..model.alarm import ENTRY_BYTES
-from ..model.counts import queue_counts
-from ..model.queues import Queue
-from ..model.queues.paged import Page
-from .asked import not_found
+from ...model.alarm import ENTRY_BYTES
+from ...model.counts import queue_counts
+from ...model.queues import Queue
+from ...model.queues.paged import Page
+from ..asked import not_found
+from ..lists import LEFT_OUT, Fields, detailed, listed, paged
+from ..node import as_json
+from ..resource import Resource, put
 from .connections import connection_details, consumer_fields
-from .lists import LEFT_OUT, Fields, detailed, listed, paged
-from .resource import Resource, put
-from .shown import as_json
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from ..model.policy import Policy
-    from ..model.queues import BaseQueue
-    from ..model.queues.consumers import Consumer
-    from ..model.vhost import VHost
-    from .asked import Asked
-    from .shown import BodyBytes, Shown
+    from ...model.policy import Policy
+    from ...model.queues import BaseQueue
+    from ...model.queues.consumers import Consumer
+    from ...model.vhost import VHost
+    from ..asked import Asked
+    from ..node import BodyBytes, Shown
 
 
 DECLARED = (

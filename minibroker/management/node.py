@@ -16,7 +16,7 @@ from ..model.queues.paged import Page, PagedFifo
 from ..model.queues.ready import Levels
 from ..wire.as_json import bytes_to_json, for_people
 from .lists import LEFT_OUT
-from .rates import Rates
+from .stats.rates import Rates
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable, Iterable, Iterator
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from ..model.queues.ready import Fifo
     from ..model.vhost import VHost
     from .lists import Fields
-    from .rates import History
+    from .stats.rates import History
 
 
 def as_json(value: object) -> object:

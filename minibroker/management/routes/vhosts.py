@@ -4,20 +4,20 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from ..errors import PreconditionFailed
-from ..model.counts import vhost_counts
-from ..model.parameters import PROTECTED
-from .asked import Refused, bad_request, not_found
-from .lists import LEFT_OUT, Fields, detailed, paged
-from .resource import Resource, put
+from ...errors import PreconditionFailed
+from ...model.counts import vhost_counts
+from ...model.parameters import PROTECTED
+from ..asked import Refused, bad_request, not_found
+from ..lists import LEFT_OUT, Fields, detailed, paged
+from ..resource import Resource, put
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from ..model.vhost import VHost
-    from ..server.sasl import Peer
-    from .asked import Asked
-    from .shown import Shown
+    from ...model.vhost import VHost
+    from ...server.sasl import Peer
+    from ..asked import Asked
+    from ..node import Shown
 
 DESCRIPTION = {"/": "Default virtual host"}
 """What is said of a virtual host that nobody has described."""

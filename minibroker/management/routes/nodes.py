@@ -8,22 +8,22 @@ import threading
 from dataclasses import fields
 from typing import TYPE_CHECKING
 
-from ..model.counts import Churn
-from ..model.exchanges import TYPES
-from ..model.gate import DISK, MEMORY
-from ..model.queues import KINDS
-from ..version import __version__
-from . import process
-from .asked import bad_request, not_found
-from .lists import Fields, detailed, listed
-from .resource import Answer, Resource
+from ...model.counts import Churn
+from ...model.exchanges import TYPES
+from ...model.gate import DISK, MEMORY
+from ...model.queues import KINDS
+from ...version import __version__
+from ..asked import bad_request, not_found
+from ..lists import Fields, detailed, listed
+from ..resource import Answer, Resource
+from ..stats import process
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from ..broker.broker import Broker
-    from .asked import Asked
-    from .shown import Shown
+    from ...broker.broker import Broker
+    from ..asked import Asked
+    from ..node import Shown
 
 LEAST_DISK = 50_000_000
 """Bytes that RabbitMQ wants to be free by default. Here publishing stops when a write fails."""

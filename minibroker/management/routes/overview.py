@@ -9,22 +9,22 @@ from urllib.parse import parse_qs
 
 from starlette.responses import Response
 
-from ..model.counts import add_up, vhost_counts
-from ..server.tls import ServerContext
-from ..version import __version__
-from .asked import not_found
-from .lists import Fields, detailed
-from .login import identify
+from ...model.counts import add_up, vhost_counts
+from ...server.tls import ServerContext
+from ...version import __version__
+from ..access import identify
+from ..asked import not_found
+from ..lists import Fields, detailed
+from ..resource import Resource, with_status
 from .nodes import exchange_types
-from .resource import Resource, with_status
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
-    from ..broker.broker import Broker
-    from ..model.vhost import VHost
-    from .asked import Asked
-    from .shown import Shown
+    from ...broker.broker import Broker
+    from ...model.vhost import VHost
+    from ..asked import Asked
+    from ..node import Shown
 
 ABOUT_BROKER = ("node", "listeners", "contexts")
 """What only those see who may look at the whole broker."""

@@ -10,17 +10,17 @@ from typing import TYPE_CHECKING
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
-from ..server.sockets import is_loopback
-from ..version import __version__
-from .pages_elsewhere import is_own_name
+from ...server.sockets import is_loopback
+from ...version import __version__
+from ..pages_elsewhere import is_own_name
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from starlette.requests import Request
 
-    from ..broker.broker import Broker
-    from .resource import Resource
+    from ...broker.broker import Broker
+    from ..resource import Resource
 
 TYPES = {
     "css": "text/css; charset=utf-8",

@@ -5,22 +5,22 @@ from __future__ import annotations
 from operator import attrgetter
 from typing import TYPE_CHECKING
 
-from ..model.counts import channel_counts
-from .asked import not_authorised, not_found
-from .lists import LEFT_OUT, Fields, detailed, listed, paged
-from .resource import Resource
-from .shown import as_json
+from ...model.counts import channel_counts
+from ..asked import not_authorised, not_found
+from ..lists import LEFT_OUT, Fields, detailed, listed, paged
+from ..node import as_json
+from ..resource import Resource
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
-    from ..model.channel import Channel
-    from ..model.connection import Connection
-    from ..model.queues.consumers import Consumer
-    from ..server.connection import ServerConnection
-    from ..server.sasl import Peer
-    from .asked import Asked
-    from .shown import Shown
+    from ...model.channel import Channel
+    from ...model.connection import Connection
+    from ...model.queues.consumers import Consumer
+    from ...server.connection import ServerConnection
+    from ...server.sasl import Peer
+    from ..asked import Asked
+    from ..node import Shown
 
 
 def _protocol(connection: Connection) -> str:

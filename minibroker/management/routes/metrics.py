@@ -17,23 +17,23 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from ..model.counts import SIZES, add_up, queue_counts, vhost_counts
-from ..model.queues import KINDS
+from ...model.counts import SIZES, add_up, queue_counts, vhost_counts
+from ...model.queues import KINDS
+from ..node import Shown
+from ..resource import Resource
+from ..stats.rates import History
 from .connections import channel_fields, connection_fields
 from .nodes import attempts, node_fields
 from .queues import queue_fields
-from .rates import History
-from .resource import Resource
-from .shown import Shown
 
 if TYPE_CHECKING:
-    from ..broker.broker import Broker
-    from ..model.channel import Channel
-    from ..model.counts import Counts
-    from ..model.queues import BaseQueue
-    from ..model.vhost import VHost
-    from .asked import Asked
-    from .lists import Fields
+    from ...broker.broker import Broker
+    from ...model.channel import Channel
+    from ...model.counts import Counts
+    from ...model.queues import BaseQueue
+    from ...model.vhost import VHost
+    from ..asked import Asked
+    from ..lists import Fields
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 SIZE = "message_size_bytes"

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeAlias
 
-from .resource import Answer, Resource
+from ..resource import Answer, Resource
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from .asked import Asked
+    from ..asked import Asked
 
 Control: TypeAlias = Callable[[str, str, dict[str, object]], object]
 """Called with a method, a path and fields, as the test kit's endpoint; raises Refused."""

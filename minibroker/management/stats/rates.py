@@ -7,10 +7,10 @@ from collections import deque
 from collections.abc import Callable, Hashable, Mapping
 from typing import TYPE_CHECKING, Any
 
-from ..model.counts import add_up, vhost_counts
+from ...model.counts import add_up, vhost_counts
 
 if TYPE_CHECKING:
-    from ..broker.broker import Broker
+    from ...broker.broker import Broker
 
 INTERVAL = 5_000
 """Milliseconds that a rate is taken over, at least, as long as there are looks that far apart."""

@@ -11,17 +11,17 @@ from typing import TYPE_CHECKING
 
 from starlette.websockets import WebSocketDisconnect
 
-from ..errors import FrameInvalid, InternalError
-from ..server.events import log_event
-from ..server.mqtt import MQTTConnection
-from ..server.sasl import Peer
-from ..server.settings import ServerSettings
-from .asked import bad_request
+from ...errors import FrameInvalid, InternalError
+from ...server.events import log_event
+from ...server.mqtt import MQTTConnection
+from ...server.sasl import Peer
+from ...server.settings import ServerSettings
+from ..asked import bad_request
 
 if TYPE_CHECKING:
     from starlette.websockets import WebSocket
 
-    from ..broker.broker import Broker
+    from ...broker.broker import Broker
 
 PATH = "/ws"
 SUBPROTOCOLS = ("mqtt", "mqttv3.1")

@@ -6,12 +6,12 @@ from typing import TYPE_CHECKING
 
 from starlette.responses import Response
 
-from .asked import Refused, bad_request, not_found
+from ..asked import Refused, bad_request, not_found
+from ..resource import Resource
 from .queues import find_queue
-from .resource import Resource
 
 if TYPE_CHECKING:
-    from .asked import Asked
+    from ..asked import Asked
 
 NOTHING = (
     "/shovels",

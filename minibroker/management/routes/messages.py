@@ -11,25 +11,25 @@ import binascii
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Literal
 
-from ..errors import PublisherBlocked
-from ..events import Blocked, Confirmed, Returned, Unblocked
-from ..model.explaining import explain
-from ..wire.amqp import encode_properties
-from ..wire.lettered import Long
-from ..wire.properties import FIELDS, Properties
-from .asked import Refused, bad_request
+from ...errors import PublisherBlocked
+from ...events import Blocked, Confirmed, Returned, Unblocked
+from ...model.explaining import explain
+from ...wire.amqp import encode_properties
+from ...wire.lettered import Long
+from ...wire.properties import FIELDS, Properties
+from ..asked import Refused, bad_request
+from ..node import as_json
+from ..resource import Resource
 from .exchanges import find_exchange, name_of
 from .queues import find_queue
-from .resource import Resource
-from .shown import as_json
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from ..broker.contents import Moved, Peek, PeekedMessage
-    from ..model.channel import Channel
-    from ..model.queues import Entry
-    from .asked import Asked
+    from ...broker.contents import Moved, Peek, PeekedMessage
+    from ...model.channel import Channel
+    from ...model.queues import Entry
+    from ..asked import Asked
 
 PATIENCE = 30.0
 """Seconds until a message is confirmed, at the most."""
