@@ -6,14 +6,13 @@ need is the extra `management`, and is imported when it is asked for.
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import TYPE_CHECKING
 
 from .hosting import HostedApp, ensure_installed
 from .stats.rates import History
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
-
     from starlette.applications import Starlette
 
     from ..broker.broker import Broker
@@ -34,7 +33,7 @@ def app(broker: Broker, *, origins: Collection[str] = ()) -> Starlette:
     ensure_installed()
     from .application import make  # noqa: PLC0415 -- an optional dependency
 
-    return make(broker, origins, History(broker), None, lambda: False)
+    return make(broker, History(broker), origins, None, lambda: False)
 
 
 def serve(
@@ -63,7 +62,7 @@ def serve(
     def made() -> Starlette:
         from .application import below, make  # noqa: PLC0415 -- an optional dependency
 
-        found = make(broker, origins, history, control, lambda: hosted.closing)
+        found = make(broker, history, origins, control, lambda: hosted.closing)
         return below(prefix, found) if prefix else found
 
     hosted = HostedApp(made, broker.host.failed, host, port, beat=history.look)

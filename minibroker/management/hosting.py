@@ -11,6 +11,7 @@ import logging
 import select
 import socket
 import threading
+from collections.abc import Callable
 from contextlib import suppress
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Self
@@ -20,25 +21,22 @@ from ..common.real_time import new_event_loop
 from ..server.sockets import Listener, give_back_in_child, listening, url_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from types import TracebackType
-
     import uvicorn
     from starlette.types import ASGIApp
 
 BEAT = 5.0
-"""Seconds."""
-PATIENCE = 1
+"""Seconds between two calls of `beat`."""
+CLOSE_TIMEOUT = 1
 """Seconds that requests have to end when it closes."""
-LARGEST = (16 << 20) + (64 << 10)
+MAX_WEBSOCKET_MESSAGE = (16 << 20) + (64 << 10)
 """Bytes of a WebSocket's message: the largest of RabbitMQ 4's, and what stands before it."""
-MISSING = "the HTTP API needs the extra `management`: pip install 'minibroker[management]'"
+NOT_INSTALLED = "the HTTP API needs the extra `management`: pip install 'minibroker[management]'"
 
 
 def ensure_installed() -> None:
     """Raise ImportError that says what to install, if something is missing."""
     if find_spec("starlette") is None or find_spec("uvicorn") is None:
-        raise ImportError(MISSING)
+        raise ImportError(NOT_INSTALLED)
 
 
 class HostedApp:
@@ -107,21 +105,21 @@ class HostedApp:
             self._make(),
             lifespan="off",
             ws="none" if find_spec("wsproto") is None else "wsproto",
-            ws_max_size=LARGEST,
+            ws_max_size=MAX_WEBSOCKET_MESSAGE,
             ws_per_message_deflate=False,
             log_config=None,
             log_level=logging.WARNING,
             access_log=False,
             proxy_headers=False,  # or anybody behind a proxy could be from this machine
             server_header=False,
-            timeout_graceful_shutdown=PATIENCE,
+            timeout_graceful_shutdown=CLOSE_TIMEOUT,
         )
 
         class Server(uvicorn.Server):
             async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
                 await _stop_accepting(sockets or [])
                 await super().shutdown(sockets)
-                for each in list(self.server_state.connections):  # that outlasted its patience
+                for each in list(self.server_state.connections):  # that outlasted the timeout
                     each.transport.abort()
                 await asyncio.sleep(0)
 
@@ -159,12 +157,7 @@ class HostedApp:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.close()
 
     def __repr__(self) -> str:

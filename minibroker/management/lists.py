@@ -1,66 +1,63 @@
 """Which objects a request gets, in which order, and which of their fields: the same for all kinds.
 
-What an object looks like is a table of functions, one for each field, so that only what is asked
-for is looked up: to sort 10,000 queues by one column takes that column of each, and the page alone
-all the others. Source: RabbitMQ documentation, "HTTP API", and its `rabbit_mgmt_util`.
+Objects come with their `Fields`, so that only what is asked for is looked up: to sort 10,000 queues
+by one column takes that column of each, and the page alone all the others. Without `Fields` they
+are rows already. Source: RabbitMQ documentation, "HTTP API", and its `rabbit_mgmt_util`.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from operator import itemgetter
+from typing import Any, TypeAlias, TypeVar
 
 from ..common.turns import in_turns
 from .asked import Refused, bad_request
-
-if TYPE_CHECKING:
-    from .asked import Asked
+from .request import ApiRequest
+from .to_json import LEFT_OUT, Fields, Row
 
 T = TypeVar("T")
 R = TypeVar("R")
-Fields: TypeAlias = Mapping[str, Callable[[T], object]]
-"""How objects of one kind are shown: the names of their fields, and what gives them."""
 Columns: TypeAlias = dict[str, "Columns | None"]
 """Names of fields, with the names within them, or None for all of it."""
 
-LEFT_OUT: Any = object()
-"""What a field gives that an object does not have."""
-SOME = 16
+BATCH = 16
 """Objects that are looked at in one go."""
-PAGE_SIZE, MOST = 100, 500
+PAGE_SIZE, MAX_PAGE_SIZE = 100, 500
 
 
-def detailed(asked: Asked, found: T, fields: Fields[T]) -> dict[str, object]:
+def detailed(request: ApiRequest, found: T, fields: Fields[T] | None = None) -> Row:
     """One object, with the columns that are asked for, or all."""
-    with asked.broker.host.guard:
-        return _show(found, fields, _columns(asked.query.get("columns")))
+    return _rows(request, [found], fields or _fields_of([found]))[0]
 
 
-def listed(asked: Asked, found: Sequence[T], fields: Fields[T]) -> list[dict[str, object]]:
+def listed(request: ApiRequest, found: Sequence[T], fields: Fields[T] | None = None) -> list[Row]:
     """All of these objects, in the order that is asked for, or as they are."""
-    return _shown_all(asked, _sorted(asked, found, fields), fields)
+    fields = fields or _fields_of(found)
+    return _rows(request, _sorted(request, found, fields), fields)
 
 
-def paged(asked: Asked, found: Sequence[T], fields: Fields[T]) -> object:
+def paged(request: ApiRequest, found: Sequence[T], fields: Fields[T] | None = None) -> object:
     """As `listed`, or one page of them if the query asks for one. Raises Refused."""
-    query = asked.query
+    query, fields = request.query, fields or _fields_of(found)
     if "page" not in query:
-        return listed(asked, found, fields)
-    number = _number(query["page"], "page", 1, None)
-    size = _number(query.get("page_size", str(PAGE_SIZE)), "page_size", 1, MOST)
-    matches = _matcher(query.get("name", ""), asked.asks_for("use_regex"))
-    get = fields["name"]
-    meant = [each for each in found if matches(str(get(each)))] if "name" in query else found
+        return listed(request, found, fields)
+    number = _number(query["page"], "page", None)
+    size = _number(query.get("page_size", str(PAGE_SIZE)), "page_size", MAX_PAGE_SIZE)
+    meant = found
+    if "name" in query:
+        matches = _matcher(query["name"], request.asks_for("use_regex"))
+        meant = [each for each in found if matches(str(fields["name"](each)))]
     count = max(-(-len(meant) // size), 1)
     if number > count:
         reason = f"page {number} is out of range: there are {count} of {size}"
         raise Refused(400, "page_out_of_range", reason)
-    items = _sorted(asked, meant, fields)[(number - 1) * size : number * size]
+    items = _sorted(request, meant, fields)[(number - 1) * size : number * size]
     return {
         "filtered_count": len(meant),
         "item_count": len(items),
-        "items": _shown_all(asked, items, fields),
+        "items": _rows(request, items, fields),
         "page": number,
         "page_count": count,
         "page_size": size,
@@ -68,13 +65,17 @@ def paged(asked: Asked, found: Sequence[T], fields: Fields[T]) -> object:
     }
 
 
-def _number(said: str, name: str, least: int, most: int | None) -> int:
-    if not said.lstrip("-").isdecimal():
-        raise bad_request(f"{name} is a number, not {said!r:.100}")
-    if least <= int(said) and (most is None or int(said) <= most):
-        return int(said)
-    rule = f"at least {least}" if most is None else f"{least} to {most}"
-    reason = f"{name} is a number of {rule}, not {said!r:.100}"
+def _fields_of(rows: Sequence[Any]) -> Fields[Any]:
+    return {name: itemgetter(name) for name in rows[0]} if rows else {}
+
+
+def _number(text: str, name: str, most: int | None) -> int:
+    if not text.lstrip("-").isdecimal():
+        raise bad_request(f"{name} is a number, not {text!r:.100}")
+    if int(text) >= 1 and (most is None or int(text) <= most):
+        return int(text)
+    rule = "at least 1" if most is None else f"1 to {most}"
+    reason = f"{name} is a number of {rule}, not {text!r:.100}"
     raise Refused(400, "invalid_pagination_parameters", reason)
 
 
@@ -88,19 +89,15 @@ def _matcher(name: str, is_pattern: bool) -> Callable[[str], object]:
         raise bad_request(f"name: {name!r:.100} is no regular expression: {error}") from None
 
 
-def _sorted(asked: Asked, found: Sequence[T], fields: Fields[T]) -> Sequence[T]:
+def _sorted(request: ApiRequest, found: Sequence[T], fields: Fields[T]) -> Sequence[T]:
     """By a column, objects without it first; those that are alike stay in their order."""
-    column = asked.query.get("sort")
-    if not column:
+    first, *inner = request.query.get("sort", "").split(".")
+    if first not in fields:
         return found
-    first, *inner = column.split(".")
-    get = fields.get(first)
-    if get is None:
-        return found
-    values: list[Any] = _of_each(asked, found, get)
+    values: list[Any] = _of_each(request, found, fields[first])
     if inner or set(map(type, values)) != {int}:  # numbers alone need no ranks
         values = [_rank(value, inner) for value in values]
-    reverse = asked.asks_for("sort_reverse")
+    reverse = request.asks_for("sort_reverse")
     order = sorted(range(len(found)), key=values.__getitem__, reverse=reverse)
     return [found[place] for place in order]
 
@@ -114,29 +111,37 @@ def _rank(value: object, inner: Sequence[str]) -> tuple[int, Any]:
     return (1, value) if isinstance(value, int | float) else (2, str(value))
 
 
-def _shown_all(asked: Asked, found: Sequence[T], fields: Fields[T]) -> list[dict[str, object]]:
-    columns = _columns(asked.query.get("columns"))
-    return _of_each(asked, found, lambda each: _show(each, fields, columns))
+def _rows(request: ApiRequest, found: Sequence[T], fields: Fields[T]) -> list[Row]:
+    columns = _columns(request.query.get("columns"))
+
+    def row(each: T) -> Row:
+        if columns is not None:
+            return _chosen(
+                {name: fields[name](each) for name in columns if name in fields}, columns
+            )
+        return {name: value for name, get in fields.items() if (value := get(each)) is not LEFT_OUT}
+
+    return _of_each(request, found, row)
 
 
-def _of_each(asked: Asked, found: Sequence[T], look: Callable[[T], R]) -> list[R]:
+def _of_each(request: ApiRequest, found: Sequence[T], look: Callable[[T], R]) -> list[R]:
     """What `look` gives of each, in turns with others who want the broker's lock."""
     given: list[R] = []
 
     def look_at_some() -> bool:
         begin = len(given)
-        given.extend([look(each) for each in found[begin : begin + SOME]])
+        given.extend([look(each) for each in found[begin : begin + BATCH]])
         return len(given) < len(found)
 
-    in_turns(asked.broker.host.guard, look_at_some)
+    in_turns(request.broker.host.guard, look_at_some)
     return given
 
 
-def _columns(said: str | None) -> Columns | None:
-    if not said:
+def _columns(text: str | None) -> Columns | None:
+    if not text:
         return None
     found: Columns = {}
-    for column in said.split(","):
+    for column in text.split(","):
         first, *inner = column.strip().split(".")
         level = found.setdefault(first, {} if inner else None)
         for depth, name in enumerate(inner, 1):
@@ -146,20 +151,11 @@ def _columns(said: str | None) -> Columns | None:
     return found
 
 
-def _show(found: T, fields: Fields[T], columns: Columns | None) -> dict[str, object]:
-    if columns is None:
-        return {
-            name: value for name, get in fields.items() if (value := get(found)) is not LEFT_OUT
-        }
-    shown = {name: fields[name](found) for name in columns if name in fields}
-    return _chosen(shown, columns)
-
-
-def _chosen(shown: Mapping[str, object], columns: Columns) -> dict[str, object]:
-    chosen: dict[str, object] = {}
+def _chosen(row: Mapping[str, object], columns: Columns) -> Row:
+    chosen: Row = {}
     for name, inner in columns.items():
-        value = shown.get(name, LEFT_OUT)
-        if value is not LEFT_OUT and inner and isinstance(value, Mapping):
+        value = row.get(name, LEFT_OUT)
+        if inner and isinstance(value, Mapping):
             value = _chosen(value, inner) or LEFT_OUT
         if value is not LEFT_OUT:
             chosen[name] = value

@@ -11,7 +11,9 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from minibroker.management import serve_metrics
+from minibroker.management.node import Node
 from minibroker.management.routes.metrics import Metrics
+from minibroker.management.stats.rates import History
 from minibroker_client import Connection
 
 from .asking import Asking
@@ -69,7 +71,7 @@ class Told:
 
 @pytest.fixture
 def told(broker: Broker) -> Callable[[], Told]:
-    metrics = Metrics(broker)
+    metrics = Metrics(Node(broker, History(broker)))
     return lambda: Told(metrics.aggregated())
 
 
@@ -213,7 +215,7 @@ def test_each_queue_is_told_of_by_itself_whatever_its_name(broker: Broker) -> No
     with broker.connect() as connection:
         connection.channel().declare_queue(name)
         connection.channel().publish("", name, b"")
-        found = Told(Metrics(broker).per_object())
+        found = Told(Metrics(Node(broker, History(broker))).per_object())
         assert found("queue_messages_ready", queue=name, vhost="/") == 1
         assert found("channel_messages_published_total", exchange="") == 1
         assert len([each for each in found.samples if each.name.endswith("channel_consumers")]) == 2

@@ -2,22 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
-from itertools import chain
-from typing import TYPE_CHECKING, Any, TypeAlias
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any
 
 from ...model.exchanges import Exchange
-from ...model.parameters import USER_LIMITS
-from ...model.passwords import algorithm_of
-from ...model.users import GUEST, NOBODY
-from ..node import as_json
+from ...model.vhost import VHost
+from ..to_json import (
+    Row,
+    as_json,
+    parameter_rows,
+    permission_rows,
+    policy_rows,
+    topic_permission_rows,
+    user_row,
+)
 
 if TYPE_CHECKING:
     from ...broker.broker import Broker
-    from ...model.policy import Policy
-    from ...model.vhost import VHost
-
-Items: TypeAlias = Iterator[dict[str, Any]]
 
 
 def export_definitions(
@@ -44,123 +45,39 @@ def export_definitions(
     with broker.host.guard:
         if vhost is not None and vhost not in broker.vhosts:
             raise KeyError(f"no vhost {vhost!r}")
-        hosts = list(broker.vhosts.values()) if vhost is None else [broker.vhosts[vhost]]
+        vhosts = list(broker.vhosts.values()) if vhost is None else [broker.vhosts[vhost]]
         if vhost is None:
-            found["users"] = list(_users(broker))
-            found["vhosts"] = [_vhost(each) for each in hosts]
-            found["permissions"] = list(_permissions(broker))
-            found["topic_permissions"] = list(_topic_permissions(broker))
+            users = list(broker.users.by_name.values()) or broker.accounts()  # or `guest`
+            found["users"] = [user_row(broker, user) for user in users]
+            found["vhosts"] = [_vhost(each) for each in vhosts]
+            found["permissions"] = permission_rows(users)
+            found["topic_permissions"] = topic_permission_rows(users)
             found["global_parameters"] = [
                 {"name": name, "value": value}
                 for (_, name), value in broker.parameters(vhost=None).items()
             ]
-        found["parameters"] = list(chain.from_iterable(_parameters(broker, each) for each in hosts))
-        found["policies"] = [
-            {"vhost": each.name, "name": policy.name, **_settings(policy)}
-            for each in hosts
-            for policy in each.policies.list()
-        ]
-        for section, make in (
-            ("queues", _queues),
-            ("exchanges", _exchanges),
-            ("bindings", _bindings),
-        ):
-            found[section] = list(chain.from_iterable(make(each, transient) for each in hosts))
+        in_vhosts = {
+            "parameters": [row for each in vhosts for row in parameter_rows(broker, each)],
+            "policies": policy_rows(vhosts),
+            "queues": [row for each in vhosts for row in _queues(each, transient)],
+            "exchanges": [row for each in vhosts for row in _exchanges(each, transient)],
+            "bindings": [row for each in vhosts for row in _bindings(each, transient)],
+        }
     if vhost is not None:
-        for section in ("parameters", "policies", "queues", "exchanges", "bindings"):
-            for item in found[section]:
-                del item["vhost"]
-    return found
+        for rows in in_vhosts.values():
+            for row in rows:
+                del row["vhost"]
+    return found | in_vhosts
 
 
-# -- who may do what
-
-
-def _users(broker: Broker) -> Items:
-    if not broker.users.by_name:
-        yield _user(GUEST, NOBODY, ["administrator"], {})
-    for user in broker.users.by_name.values():
-        limits = broker.host.parameters.get((None, USER_LIMITS, user.name), {})
-        if user.connections is not None:
-            limits = {"max-connections": user.connections, **limits}
-        yield _user(user.name, user.password, user.tags, limits)
-
-
-def _user(
-    name: str, password: str | None, tags: Iterable[str], limits: Mapping[str, int]
-) -> dict[str, Any]:
-    algorithm = "sha256" if password is None else algorithm_of(password)
-    return {
-        "name": name,
-        "password_hash": password or "",
-        "hashing_algorithm": f"rabbit_password_hashing_{algorithm}",
-        "tags": sorted(tags),
-        "limits": limits,
-    }
-
-
-def _permissions(broker: Broker) -> Items:
-    if not broker.users.by_name:
-        for vhost in broker.vhosts:
-            yield {"user": GUEST, "vhost": vhost, "configure": ".*", "write": ".*", "read": ".*"}
-    for user in broker.users.by_name.values():
-        for vhost, may in user.permissions.items():
-            yield {
-                "user": user.name,
-                "vhost": vhost,
-                "configure": may.configure,
-                "write": may.write,
-                "read": may.read,
-            }
-
-
-def _topic_permissions(broker: Broker) -> Items:
-    for user in broker.users.by_name.values():
-        for vhost, several in user.topics.items():
-            for may in several:
-                yield {
-                    "user": user.name,
-                    "vhost": vhost,
-                    "exchange": may.exchange,
-                    "write": may.write,
-                    "read": may.read,
-                }
-
-
-# -- what there is
-
-
-def _vhost(vhost: VHost) -> dict[str, Any]:
-    said = {"description": "", "tags": [], **vhost.metadata}
+def _vhost(vhost: VHost) -> Row:
+    metadata = {"description": "", "tags": [], **vhost.metadata}
     exchanges = vhost.limits.exchanges  # a limit that RabbitMQ does not have, and refuses elsewhere
     limits = {} if exchanges is None else {"max-exchanges": exchanges}
-    return {"name": vhost.name, **said, "metadata": said, "limits": limits}
+    return {"name": vhost.name, **metadata, "metadata": metadata, "limits": limits}
 
 
-def _parameters(broker: Broker, vhost: VHost) -> Items:
-    def parameter(component: str, name: str, value: object) -> dict[str, Any]:
-        return {"vhost": vhost.name, "component": component, "name": name, "value": value}
-
-    limits = {"max-connections": vhost.limits.connections, "max-queues": vhost.limits.queues}
-    given = {name: limit for name, limit in limits.items() if limit is not None}
-    if given:
-        yield parameter("vhost-limits", "limits", given)
-    for policy in vhost.policies.list(operator=True):
-        yield parameter("operator_policy", policy.name, _settings(policy))
-    for (component, name), value in broker.parameters(vhost=vhost.name).items():
-        yield parameter(component, name, value)
-
-
-def _settings(policy: Policy) -> dict[str, Any]:
-    return {
-        "pattern": policy.pattern,
-        "apply-to": policy.apply_to,
-        "definition": as_json(policy.definition),
-        "priority": policy.priority,
-    }
-
-
-def _queues(vhost: VHost, transient: bool) -> Items:
+def _queues(vhost: VHost, transient: bool) -> Iterator[Row]:
     for queue in vhost.queues.values():
         declared = queue.declaration
         if queue.owner is None and (declared.durable or transient):
@@ -173,14 +90,10 @@ def _queues(vhost: VHost, transient: bool) -> Items:
             }
 
 
-def _exchanges(vhost: VHost, transient: bool) -> Items:
+def _exchanges(vhost: VHost, transient: bool) -> Iterator[Row]:
     for exchange in vhost.exchanges.values():
-        # Those with the prefix are there in each virtual host.
-        if (
-            exchange.name
-            and not exchange.name.startswith("amq.")
-            and (exchange.durable or transient)
-        ):
+        is_predeclared = not exchange.name or exchange.name.startswith("amq.")
+        if not is_predeclared and (exchange.durable or transient):
             yield {
                 "name": exchange.name,
                 "vhost": vhost.name,
@@ -192,7 +105,7 @@ def _exchanges(vhost: VHost, transient: bool) -> Items:
             }
 
 
-def _bindings(vhost: VHost, transient: bool) -> Items:
+def _bindings(vhost: VHost, transient: bool) -> Iterator[Row]:
     for exchange in vhost.exchanges.values():
         if not exchange.name:
             continue  # each queue is bound to the default exchange

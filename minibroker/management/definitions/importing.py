@@ -13,24 +13,24 @@ from typing import TYPE_CHECKING, Any
 
 from ...common.turns import in_turns
 from ...errors import AMQPError, PreconditionFailed
-from ...model.access import TopicPermissions
 from ...model.arguments import QueueDeclaration, check_equivalent_exchange, check_equivalent_queue
 from ...model.commits import Work
 from ...model.connection import Connection
-from ...model.exchanges import Exchange, ExchangeDeclaration
+from ...model.exchanges import Binding, Destination, Exchange, ExchangeDeclaration
 from ...model.parameters import PROTECTED
 from ...model.users import GUEST
+from ...model.vhost import VHost
+from ..from_json import JsonObject
+from ..to_json import VERBS
 from .exporting import export_definitions
-from .reading import SHOWN, Changes, DefinitionsError, Item, checked, difference, items, misspelled
+from .reading import SECTIONS, Changes, DefinitionsError, checked, difference, items, misspelled
 
 if TYPE_CHECKING:
     from ...broker.broker import Broker
-    from ...model.exchanges import Binding, Destination
-    from ...model.vhost import VHost
 
-PLUGINS = frozenset({"federation-upstream", "federation-upstream-set", "shards-per-node"})
+PLUGIN_KEYS = frozenset({"federation-upstream", "federation-upstream-set", "shards-per-node"})
 """Keys of policies that mean something to plugins of RabbitMQ alone."""
-MEANINGLESS = frozenset({"x-queue-mode", "x-queue-version"})
+OBSOLETE_ARGUMENTS = frozenset({"x-queue-mode", "x-queue-version"})
 """Arguments that older versions of RabbitMQ take, and newer ones refuse."""
 
 
@@ -67,8 +67,8 @@ def import_definitions(
         before = export_definitions(copy, transient=True)
         if guest_stays:
             copy.keep_guest()
-        tried = _Import(copy, vhost)
-        deque(tried.pieces(definitions), maxlen=0)
+        tried = _Importer(copy, vhost)
+        deque(tried.steps(definitions), maxlen=0)
         changes = difference(before, export_definitions(copy, transient=True))
     changes.left_out = tried.left_out
     if not dry_run:
@@ -80,8 +80,8 @@ def _bring_in(
     broker: Broker, vhost: str | None, definitions: Mapping[str, Any], guest_stays: bool
 ) -> list[str]:
     """Bring in what was tried, in turns with others; what was left out."""
-    importing, commits = _Import(broker, vhost, tried=True), broker.host.commits
-    work = Work(importing.pieces(definitions))
+    importing, commits = _Importer(broker, vhost, tried=True), broker.host.commits
+    work = Work(importing.steps(definitions))
     with broker.host.guard:
         if guest_stays:
             broker.keep_guest()
@@ -92,7 +92,7 @@ def _bring_in(
     return importing.left_out
 
 
-class _Import:
+class _Importer:
     """One run over definitions. Raises DefinitionsError in the middle, unless they were `tried`."""
 
     def __init__(self, broker: Broker, vhost: str | None, tried: bool = False) -> None:
@@ -103,9 +103,9 @@ class _Import:
         self._connections: dict[str, Connection] = {}
         self._bindings: dict[tuple[VHost, Exchange], list[Binding]] = {}
 
-    def pieces(self, definitions: Mapping[str, Any]) -> Iterator[None]:
+    def steps(self, definitions: Mapping[str, Any]) -> Iterator[None]:
         """Do all of it, an item in each step. Bindings come last: an exchange gets all in one."""
-        self.left_out += misspelled(definitions, SHOWN)
+        self.left_out += misspelled(definitions, SECTIONS)
         for section, bring in self._sections().items():
             for item in items(definitions, section):
                 self._bring(item, bring)
@@ -118,28 +118,28 @@ class _Import:
         for connection in self._connections.values():
             connection.close()
 
-    def _bring(self, item: Item, bring: Callable[[Item], None]) -> None:
+    def _bring(self, item: JsonObject, bring: Callable[[JsonObject], None]) -> None:
         try:
             bring(item)
         except (AMQPError, KeyError, TypeError, ValueError) as error:
             why = error.args[0] if isinstance(error, KeyError) else error
             if not self._tried:
-                raise DefinitionsError(f"{item.where}: {why}") from None
+                raise DefinitionsError(f"{item.place}: {why}") from None
             self._leave_out(item, f"somebody changed the broker during the import: {why}")
             return
-        for words in misspelled(item.fields, item.asked):
+        for words in misspelled(item.fields, item.names_read):
             self._leave_out(item, words)
 
-    def _sections(self) -> dict[str, Callable[[Item], None]]:
+    def _sections(self) -> dict[str, Callable[[JsonObject], None]]:
         """The lists, each after those that it needs."""
-        whole: dict[str, Callable[[Item], None]] = {
+        whole: dict[str, Callable[[JsonObject], None]] = {
             "vhosts": self._vhost,
             "users": self._user,
             "permissions": self._permissions,
             "topic_permissions": self._topic_permissions,
             "global_parameters": self._global_parameter,
         }
-        inside: dict[str, Callable[[Item], None]] = {
+        inside: dict[str, Callable[[JsonObject], None]] = {
             "policies": self._policy,
             "parameters": self._parameter,
             "exchanges": self._exchange,
@@ -148,37 +148,36 @@ class _Import:
         }
         return {**whole, **inside} if self.vhost is None else inside
 
-    def _leave_out(self, item: Item, what: str) -> None:
-        self.left_out.append(f"{item.where}: {what}")
+    def _leave_out(self, item: JsonObject, what: str) -> None:
+        self.left_out.append(f"{item.place}: {what}")
 
     # -- the broker's own
 
-    def _vhost(self, item: Item) -> None:
+    def _vhost(self, item: JsonObject) -> None:
         name = item.text("name")
         self.broker.add_vhost(name)
-        said = Item(item.where, {**item.fields, **item.table("metadata")})
-        kind = said.text("default_queue_type", None)
+        metadata = JsonObject({**item.fields, **item.table("metadata")}, item.place)
+        kind = metadata.text("default_queue_type", None)
         self.broker.describe_vhost(
             name,
-            description=said.text("description", None),
-            tags=said.fields.get("tags"),
+            description=metadata.text("description", None),
+            tags=metadata.fields.get("tags"),
             default_queue_type=None if kind in {"", "undefined"} else kind,
-            protected=said.flag(PROTECTED, False) if PROTECTED in said.fields else None,
+            protected=metadata.flag(PROTECTED) if PROTECTED in metadata.fields else None,
         )
         self._limit(name, item.inner("limits"))
 
-    def _limit(self, vhost: str, limits: Item) -> None:
+    def _limit(self, vhost: str, limits: JsonObject) -> None:
         if limits.fields:
+            before = self.broker.vhosts[vhost].limits
             self.broker.set_limits(
                 vhost,
                 queues=limits.number("max-queues", None),
                 connections=limits.number("max-connections", None),
-                exchanges=limits.number(
-                    "max-exchanges", self.broker.vhosts[vhost].limits.exchanges
-                ),
+                exchanges=limits.number("max-exchanges", before.exchanges),
             )
 
-    def _user(self, item: Item) -> None:
+    def _user(self, item: JsonObject) -> None:
         name, password = item.text("name"), item.text("password", None)
         kept = item.text("password_hash", None) or None
         limits = item.inner("limits")
@@ -193,39 +192,29 @@ class _Import:
         if password is None and kept is None:
             self.broker.change_password(name, None)
 
-    def _permissions(self, item: Item) -> None:
+    def _permissions(self, item: JsonObject) -> None:
         name, vhost = item.text("user"), item.text("vhost")
         users = self.broker.users
         if name == GUEST and not users.by_name:
             return  # who may do everything as long as there is no user
         topics = users.get(name).topics.get(vhost, ())
-        verbs = {verb: item.text(verb) for verb in ("configure", "write", "read")}
+        verbs = {verb: item.text(verb) for verb in VERBS}
         self.broker.set_permissions(name, vhost, **verbs, topics=topics)
 
-    def _topic_permissions(self, item: Item) -> None:
+    def _topic_permissions(self, item: JsonObject) -> None:
         name, vhost = item.text("user"), item.text("vhost")
-        user = self.broker.users.get(name)
-        may = user.permissions.get(vhost)
-        if may is None:
+        if vhost not in self.broker.users.get(name).permissions:
             self._leave_out(item, f"{name!r} has no permissions in vhost {vhost!r}")
             return
-        topic = TopicPermissions(item.text("exchange"), item.text("write"), item.text("read"))
-        others = [each for each in user.topics.get(vhost, ()) if each.exchange != topic.exchange]
-        self.broker.set_permissions(
-            name,
-            vhost,
-            configure=may.configure,
-            write=may.write,
-            read=may.read,
-            topics=[*others, topic],
-        )
+        exchange, write, read = item.text("exchange"), item.text("write"), item.text("read")
+        self.broker.set_topic_permissions(name, vhost, exchange, write=write, read=read)
 
-    def _global_parameter(self, item: Item) -> None:
+    def _global_parameter(self, item: JsonObject) -> None:
         self.broker.set_parameter("", item.text("name"), item.fields.get("value"), vhost=None)
 
     # -- what lies in a virtual host
 
-    def _where(self, item: Item) -> VHost:
+    def _vhost_of(self, item: JsonObject) -> VHost:
         name = self.vhost or item.text("vhost", None)
         if name is None:
             raise ValueError(
@@ -242,38 +231,42 @@ class _Import:
             self._connections[vhost.name] = Connection(vhost)
         return self._connections[vhost.name]
 
-    def _policy(self, item: Item, name: str | None = None, operator: bool = False) -> None:
+    def _policy(self, item: JsonObject, name: str | None = None, operator: bool = False) -> None:
         definition = item.table("definition")
-        for key in sorted(PLUGINS & definition.keys()):
+        for key in sorted(PLUGIN_KEYS & definition.keys()):
             self._leave_out(item, f"{key} is for a plugin of RabbitMQ")
         self.broker.set_policy(
             item.text("name") if name is None else name,
             item.text("pattern"),
-            {key: value for key, value in definition.items() if key not in PLUGINS},
-            vhost=self._where(item).name,
+            {key: value for key, value in definition.items() if key not in PLUGIN_KEYS},
+            vhost=self._vhost_of(item).name,
             priority=item.number("priority", 0),
             apply_to=item.text("apply-to", "all"),
             operator=operator,
         )
 
-    def _parameter(self, item: Item) -> None:
-        component, name, vhost = item.text("component"), item.text("name"), self._where(item).name
+    def _parameter(self, item: JsonObject) -> None:
+        component, name, vhost = (
+            item.text("component"),
+            item.text("name"),
+            self._vhost_of(item).name,
+        )
         if component == "vhost-limits":
             self._limit(vhost, item.inner("value"))
         elif component == "operator_policy":
             fields = {**item.table("value"), "vhost": vhost}
-            self._policy(Item(item.where, fields), name, operator=True)
+            self._policy(JsonObject(fields, item.place), name, operator=True)
         else:
             self.broker.set_parameter(component, name, item.fields.get("value"), vhost=vhost)
 
-    def _exchange(self, item: Item) -> None:
-        vhost = self._where(item)
+    def _exchange(self, item: JsonObject) -> None:
+        vhost = self._vhost_of(item)
         declaration = ExchangeDeclaration(
             item.text("name"),
             item.text("type", "direct"),
             item.flag("durable", True),
-            item.flag("auto_delete", False),
-            item.flag("internal", False),
+            item.flag("auto_delete"),
+            item.flag("internal"),
             item.table("arguments"),
         )
         current = vhost.exchanges.get(declaration.name)
@@ -282,21 +275,21 @@ class _Import:
         else:
             self._compare(item, check_equivalent_exchange, current, declaration, vhost.name)
 
-    def _queue(self, item: Item) -> None:
-        vhost = self._where(item)
+    def _queue(self, item: JsonObject) -> None:
+        vhost = self._vhost_of(item)
         name, kind = item.text("name"), item.text("type", None)
         arguments = item.table("arguments")
         from_elsewhere = name.startswith("amq.")  # another broker made that name
         if kind is not None or from_elsewhere:
             arguments = {"x-queue-type": kind or "classic", **arguments}
         if vhost.profile.queue_mode_refused:
-            for key in sorted(MEANINGLESS & arguments.keys()):
+            for key in sorted(OBSOLETE_ARGUMENTS & arguments.keys()):
                 self._leave_out(item, f"{key} means nothing to RabbitMQ {vhost.profile.version}")
                 arguments = {each: arguments[each] for each in arguments if each != key}
         declaration = QueueDeclaration(
             name,
             durable=item.flag("durable", True),
-            auto_delete=item.flag("auto_delete", False),
+            auto_delete=item.flag("auto_delete"),
             arguments=arguments,
             vhost=vhost.name,
             server_named=from_elsewhere,
@@ -308,15 +301,15 @@ class _Import:
             compare = check_equivalent_queue
             self._compare(item, compare, current.declaration, declaration, vhost.profile)
 
-    def _compare(self, item: Item, compare: Callable[..., None], *args: object) -> None:
+    def _compare(self, item: JsonObject, compare: Callable[..., None], *args: object) -> None:
         """Tell of a queue or an exchange that is there, and another one than in the file."""
         try:
             compare(*args)
         except PreconditionFailed as error:
             self._leave_out(item, f"it is there, and stays as it is: {error}")
 
-    def _binding(self, item: Item) -> None:
-        vhost = self._where(item)
+    def _binding(self, item: JsonObject) -> None:
+        vhost = self._vhost_of(item)
         source = item.text("source")
         if source.startswith("amq.rabbitmq.") and source not in vhost.exchanges:
             self._leave_out(item, f"the exchange {source!r} is RabbitMQ's own")

@@ -10,9 +10,9 @@ from typing import Any
 
 from ...common.advice import meant
 from ...common.userfiles import decoded
+from ..from_json import JsonObject
 
-MISSING: Any = object()
-_APART = re.compile(r'("(?:[^"\\]|\\.)*")|//[^\n]*|/\*.*?\*/|#[^\n]*', re.DOTALL)
+_COMMENT = re.compile(r'("(?:[^"\\]|\\.)*")|//[^\n]*|/\*.*?\*/|#[^\n]*', re.DOTALL)
 """A text, or a comment."""
 _LAST_COMMA = re.compile(r'("(?:[^"\\]|\\.)*")|,(?=\s*[}\]])', re.DOTALL)
 """A text, or a comma behind which nothing follows."""
@@ -61,67 +61,11 @@ def _parsed(text: str) -> Any:
         return json.loads(text)
     except json.JSONDecodeError:
         # Lines and columns stay what they are.
-        without = _APART.sub(lambda part: part[1] or re.sub(r"[^\n]", " ", part[0]), text)
+        without = _COMMENT.sub(lambda part: part[1] or re.sub(r"[^\n]", " ", part[0]), text)
         return json.loads(_LAST_COMMA.sub(lambda part: part[1] or " ", without))
 
 
-class Item:
-    """One thing of a list. What its fields cannot be is refused by their names."""
-
-    def __init__(self, where: str, fields: Mapping[str, Any]) -> None:
-        self.where = where
-        """For people who look for it in the file."""
-        self.fields = fields
-        self.asked: set[str] = set()
-        """The names of the fields that were read."""
-
-    def text(self, name: str, default: Any = MISSING) -> Any:
-        """A text, or the default for one that is missing or null. Raises ValueError."""
-        found = self._value(name, default)
-        if found is not default and not isinstance(found, str):
-            raise ValueError(f"{name}: a text is wanted, not {found!r:.60}")
-        return found
-
-    def flag(self, name: str, default: bool) -> bool:
-        """True or false, which may be a text."""
-        found = self._value(name, default)
-        if isinstance(found, str):
-            found = {"true": True, "false": False}.get(found.lower(), found)
-        if not isinstance(found, bool):
-            raise ValueError(f"{name}: true or false is wanted, not {found!r:.60}")
-        return found
-
-    def number(self, name: str, default: int | None) -> Any:
-        """A whole number, which may be a text."""
-        found = self._value(name, default)
-        if isinstance(found, str) and re.fullmatch(r"-?[0-9]{1,20}", found):
-            found = int(found)
-        if found is not default and (not isinstance(found, int) or isinstance(found, bool)):
-            raise ValueError(f"{name}: a whole number is wanted, not {found!r:.60}")
-        return found
-
-    def table(self, name: str) -> dict[str, Any]:
-        """An object; an empty list is an empty one, as Erlang writes it."""
-        found = self._value(name, {}) or {}
-        if not isinstance(found, dict):
-            raise ValueError(f"{name}: an object is wanted, not {found!r:.60}")
-        return found
-
-    def inner(self, name: str) -> Item:
-        """An object within, to be read like this one."""
-        return Item(self.where, self.table(name))
-
-    def _value(self, name: str, default: Any) -> Any:
-        self.asked.add(name)
-        found = self.fields.get(name)
-        if found is not None:
-            return found
-        if default is MISSING:
-            raise ValueError(f"{name} is missing")
-        return default
-
-
-def items(definitions: Mapping[str, Any], section: str) -> Iterator[Item]:
+def items(definitions: Mapping[str, Any], section: str) -> Iterator[JsonObject]:
     """The things of a list, which need not be there. Raises DefinitionsError."""
     found = definitions.get(section) or []
     if not isinstance(found, list):
@@ -131,10 +75,10 @@ def items(definitions: Mapping[str, Any], section: str) -> Iterator[Item]:
         if not isinstance(fields, dict):
             raise DefinitionsError(f"{where}: an object is wanted, not {fields!r:.60}")
         name = fields.get("name")
-        yield Item(where if name is None else f"{where} {name!r:.100}", fields)
+        yield JsonObject(fields, where if name is None else f"{where} {name!r:.100}")
 
 
-SHOWN = {
+SECTIONS = {
     "vhosts": "vhost {name!r}",
     "users": "user {name!r}",
     "permissions": "permissions of {user!r} in vhost {vhost!r}",
@@ -147,7 +91,7 @@ SHOWN = {
     "bindings": "binding of {destination_type} {destination!r} to {source!r} by {routing_key!r}"
     "{with_arguments} in vhost {vhost!r}",
 }
-"""What things are called, which also tells them apart."""
+"""The lists of a file, and what a thing in each is called, which also tells them apart."""
 
 
 @dataclass
@@ -179,7 +123,7 @@ class Changes:
 def difference(before: Mapping[str, Any], after: Mapping[str, Any]) -> Changes:
     """What has to happen for one export to become another."""
     changes = Changes()
-    for section, words in SHOWN.items():
+    for section, words in SECTIONS.items():
         old = {_named(words, item): item for item in before[section]}
         new = {_named(words, item): item for item in after[section]}
         changes.created += [name for name in new if name not in old]

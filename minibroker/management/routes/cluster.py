@@ -1,50 +1,61 @@
-"""What a cluster, or a plugin, would have more of: the answers of a RabbitMQ with one node."""
+"""Paths for clusters, plugins and feature flags: answered as by one RabbitMQ node without any."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from starlette.responses import Response
 
-from ..asked import Refused, bad_request, not_found
-from ..resource import Resource
-from .queues import find_queue
+from ...model.queues import KINDS
+from ..asked import Refused, bad_request
+from ..request import ApiRequest, Resource
 
-if TYPE_CHECKING:
-    from ..asked import Asked
-
-NOTHING = (
+PLUGIN_LISTS = (
     "/shovels",
-    "/shovels/{vhost}",
     "/federation-links",
-    "/federation-links/{vhost}",
     "/stream/connections",
-    "/stream/connections/{vhost}",
     "/stream/publishers",
-    "/stream/publishers/{vhost}",
     "/stream/consumers",
-    "/stream/consumers/{vhost}",
 )
-"""Lists in which there is never anything."""
+"""They are always empty."""
 REPLICAS = "/queues/quorum/{vhost}/{queue}/replicas"
+REPLICAS_ON_NODE = "/queues/quorum/replicas/on/{node}"
 ETS = ("ets", "ets/relative", "ets/{filter}", "ets/{filter}/relative")
 
 
-def _nothing(asked: Asked) -> object:
-    if "vhost" in asked.names:
-        _ = asked.vhost  # 404 without one
+def _empty(request: ApiRequest) -> object:
+    request.vhosts()  # 404 for a path with one that is not there
     return []
 
 
-def _status(asked: Asked) -> object:
+def _feature_flags(_: ApiRequest) -> object:
+    """Types of queues, which were features that had to be enabled once."""
+    return [
+        {
+            "name": f"{kind}_queue",
+            "desc": f"Support queues of type `{kind}`",
+            "doc_url": "",
+            "state": "enabled",
+            "stability": "stable",
+            "provided_by": "rabbit",
+        }
+        for kind in KINDS
+        if kind != "classic"
+    ]
+
+
+def _enable_feature(request: ApiRequest) -> None:
+    if request.names["name"] not in {f"{kind}_queue" for kind in KINDS}:
+        raise bad_request("there is no such feature flag")
+
+
+def _quorum_status(request: ApiRequest) -> object:
     """The replicas of a quorum queue: this one, which has all that was written."""
-    queue = find_queue(asked)
+    queue = request.queue()
     if queue.kind != "quorum":
         raise bad_request(f"{queue.name!r:.300} is no quorum queue")
     written = ("Last Log Index", "Last Written", "Last Applied", "Commit Index")
     return [
         {
-            "Node Name": asked.shown.node,
+            "Node Name": request.node.name,
             "Raft State": "leader",
             "Membership": "voter",
             **dict.fromkeys(written, queue.seq),
@@ -55,51 +66,51 @@ def _status(asked: Asked) -> object:
     ]
 
 
-def _act(asked: Asked) -> None:
-    """Mirrors of a classic queue: there is none that could differ."""
-    find_queue(asked)
-    action = asked.text("action")
+def _sync_mirrors(request: ApiRequest) -> None:
+    """A classic queue has no mirror that could differ."""
+    request.queue()
+    action = request.body.text("action")
     if action not in {"sync", "cancel_sync"}:
         raise bad_request(f"unknown action {action!r:.100}")
 
 
-def _grow(asked: Asked) -> None:
-    """All replicas that this node can have are there."""
-    if asked.names["node"] != asked.shown.node:
-        raise not_found()
-
-
-def _add_replica(asked: Asked) -> None:
-    find_queue(asked)
-    if asked.text("node") != asked.shown.node:
+def _add_replica(request: ApiRequest) -> None:
+    request.queue()
+    if request.body.text("node") != request.node.name:
         raise Refused(503, "service_unavailable", "node_not_running")
 
 
-def _delete_replica(asked: Asked) -> None:
-    find_queue(asked)
-    if asked.text("node") == asked.shown.node:
+def _delete_replica(request: ApiRequest) -> None:
+    request.queue()
+    if request.body.text("node") == request.node.name:
         raise Refused(503, "service_unavailable", "last_node")
 
 
-def _tables(asked: Asked) -> object:
-    """Erlang has tables in memory that it tells of."""
-    if asked.names["node"] != asked.shown.node:
-        raise not_found()
+def _shrink(_: ApiRequest) -> object:
+    return Response(status_code=202)
+
+
+def _ets(request: ApiRequest) -> object:
+    """Erlang's tables in memory."""
+    request.ensure_this_node()
     return {"ets_tables_memory": "no_tables"}
 
 
 RESOURCES = (
-    *(Resource(path, {"GET": _nothing}) for path in NOTHING),
-    Resource("/queues/quorum/{vhost}/{queue}/status", {"GET": _status}, "monitoring"),
-    Resource("/queues/quorum/replicas/on/{node}/grow", {"POST": _grow}, "administrator"),
-    Resource(
-        "/queues/quorum/replicas/on/{node}/shrink",
-        {"DELETE": lambda _: Response(status_code=202)},
-        "administrator",
-    ),
+    Resource("/feature-flags", {"GET": _feature_flags}, "administrator"),
+    Resource("/feature-flags/{name}/enable", {"PUT": _enable_feature}, "administrator"),
+    Resource("/deprecated-features", {"GET": _empty}, "administrator"),
+    Resource("/deprecated-features/used", {"GET": _empty}, "administrator"),
+    # With one node every queue is where it belongs, and has all replicas that it can have.
+    Resource("/rebalance/queues", {"POST": lambda _: None}, "administrator"),
+    Resource("/extensions", {"GET": _empty}),
+    *(Resource(path + end, {"GET": _empty}) for path in PLUGIN_LISTS for end in ("", "/{vhost}")),
+    Resource("/queues/quorum/{vhost}/{queue}/status", {"GET": _quorum_status}, "monitoring"),
+    Resource(f"{REPLICAS_ON_NODE}/grow", {"POST": ApiRequest.ensure_this_node}, "administrator"),
+    Resource(f"{REPLICAS_ON_NODE}/shrink", {"DELETE": _shrink}, "administrator"),
     Resource(f"{REPLICAS}/add", {"POST": _add_replica}, "administrator"),
     Resource(f"{REPLICAS}/delete", {"DELETE": _delete_replica}, "administrator"),
-    *(Resource(f"/nodes/{{node}}/memory/{path}", {"GET": _tables}, "monitoring") for path in ETS),
-    Resource("/queues/{vhost}/{queue}/actions", {"POST": _act}),
+    *(Resource("/nodes/{node}/memory/" + path, {"GET": _ets}, "monitoring") for path in ETS),
+    Resource("/queues/{vhost}/{queue}/actions", {"POST": _sync_mirrors}),
     Resource("/auth", {"GET": lambda _: {"oauth_enabled": False}}, needs=None),
 )

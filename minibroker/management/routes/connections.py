@@ -1,65 +1,54 @@
-"""Connections, their channels and consumers; closing a connection."""
+"""`/api/connections`, `/api/channels` and `/api/consumers`; closing connections."""
 
 from __future__ import annotations
 
-from operator import attrgetter
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterable
+from typing import Any
 
+from ...model.channel import Channel
+from ...model.connection import Connection
 from ...model.counts import channel_counts
-from ..asked import not_authorised, not_found
-from ..lists import LEFT_OUT, Fields, detailed, listed, paged
-from ..node import as_json
-from ..resource import Resource
+from ...model.queues.consumers import Consumer
+from ...server.connection import ServerConnection
+from ...server.sasl import Peer
+from ..asked import not_authorised, not_found, or_not_found
+from ..lists import detailed, listed, paged
+from ..node import Node
+from ..request import ApiRequest, Resource
+from ..to_json import LEFT_OUT, Fields, Row, as_json
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
+SHORT_NAMES = {
+    "commonName": "CN",
+    "organizationName": "O",
+    "organizationalUnitName": "OU",
+    "countryName": "C",
+    "stateOrProvinceName": "ST",
+    "localityName": "L",
+}
+"""Of the parts of a name in a certificate."""
 
-    from ...model.channel import Channel
-    from ...model.connection import Connection
-    from ...model.queues.consumers import Consumer
-    from ...server.connection import ServerConnection
-    from ...server.sasl import Peer
-    from ..asked import Asked
-    from ..node import Shown
-
-
-def _protocol(connection: Connection) -> str:
-    return "Direct 0-9-1" if connection.served is None else connection.served.protocol
-
-
-def _state(connection: Connection) -> str:
-    if not connection.vhost.gate.on:
-        return "running"
-    return "blocked" if connection.served is None or not connection.served.reading else "blocking"
+# -- connections
 
 
-def connection_fields(shown: Shown) -> Fields[Connection]:
+def connection_fields(node: Node) -> Fields[Connection]:
     """How a connection is shown. What only a socket has is missing for one within the process."""
 
     def served(
         get: Callable[[ServerConnection], object], without: object = LEFT_OUT
-    ) -> Callable[[Connection], object]:
+    ) -> Callable[[Connection], Any]:
         return lambda found: without if found.served is None else get(found.served)
 
-    def octets(name: str, get: Callable[[Peer], int]) -> Fields[Connection]:
-        def details(found: Connection) -> object:
-            if found.served is None:
-                return LEFT_OUT
-            return shown.rates.details((found.address, name), get(found.served.peer))
-
-        return {name: served(lambda it: get(it.peer)), f"{name}_details": details}
-
-    def tls(place: int) -> Callable[[Connection], object]:
-        return served(lambda it: it.peer.cipher and it.peer.cipher[place], None)
+    def octets(name: str, get: Callable[[ServerConnection], int]) -> Fields[Connection]:
+        return node.with_rates(lambda found: found.address, {name: served(get)})
 
     return {
         "name": lambda found: found.address,
-        "node": lambda _: shown.node,
+        "node": lambda _: node.name,
         "vhost": lambda found: found.vhost.name,
         "user": lambda found: found.user,
         "user_who_performed_action": lambda found: found.user,
-        "protocol": _protocol,
-        "type": lambda found: "direct" if found.served is None else "network",
+        "protocol": served(lambda it: it.protocol, "Direct 0-9-1"),
+        "type": served(lambda _: "network", "direct"),
         "state": _state,
         "connected_at": lambda found: found.since,
         "host": served(lambda it: it.peer.own_address and it.peer.own_address[0]),
@@ -76,38 +65,34 @@ def connection_fields(shown: Shown) -> Fields[Connection]:
         ),
         "auth_mechanism": served(lambda it: it.peer.mechanism),
         "ssl": served(lambda it: it.peer.cipher is not None, False),
-        "ssl_cipher": tls(0),
-        "ssl_protocol": tls(1),
+        "ssl_cipher": served(lambda it: it.peer.cipher and it.peer.cipher[0], None),
+        "ssl_protocol": served(lambda it: it.peer.cipher and it.peer.cipher[1], None),
         "ssl_hash": lambda _: None,
         "ssl_key_exchange": lambda _: None,
-        "peer_cert_subject": served(lambda it: _distinguished(it.peer, "subject"), None),
-        "peer_cert_issuer": served(lambda it: _distinguished(it.peer, "issuer"), None),
+        "peer_cert_subject": served(lambda it: _distinguished_name(it.peer, "subject"), None),
+        "peer_cert_issuer": served(lambda it: _distinguished_name(it.peer, "issuer"), None),
         "peer_cert_validity": served(lambda it: _validity(it.peer), None),
-        **octets("recv_oct", attrgetter("received")),
+        **octets("recv_oct", lambda it: it.peer.received),
         "recv_cnt": served(lambda it: it.peer.reads),
-        **octets("send_oct", attrgetter("sent")),
+        **octets("send_oct", lambda it: it.peer.sent),
         "send_cnt": served(lambda it: it.peer.writes),
         "send_pend": lambda found: len(found.outbox),
     }
 
 
-def _distinguished(peer: Peer, whose: str) -> str | None:
+def _state(connection: Connection) -> str:
+    if not connection.vhost.gate.on:
+        return "running"
+    return "blocked" if connection.served is None or not connection.served.reading else "blocking"
+
+
+def _distinguished_name(peer: Peer, whose: str) -> str | None:
     """A name in a certificate, such as `CN=guest,O=Example` (RFC 4514)."""
     names = None if peer.certificate is None else peer.certificate.get(whose)
     if not isinstance(names, tuple):
         return None
     pairs = [pair for each in reversed(names) for pair in each]
-    return ",".join(f"{_SHORT.get(name, name)}={value}" for name, value in pairs)
-
-
-_SHORT = {
-    "commonName": "CN",
-    "organizationName": "O",
-    "organizationalUnitName": "OU",
-    "countryName": "C",
-    "stateOrProvinceName": "ST",
-    "localityName": "L",
-}
+    return ",".join(f"{SHORT_NAMES.get(name, name)}={value}" for name, value in pairs)
 
 
 def _validity(peer: Peer) -> str | None:
@@ -116,45 +101,75 @@ def _validity(peer: Peer) -> str | None:
     return f"{peer.certificate.get('notBefore')} - {peer.certificate.get('notAfter')}"
 
 
+def connection_details(connection: Connection) -> Row:
+    """How a channel or a queue names the connection that it belongs to."""
+    address = None if connection.served is None else connection.served.peer.address
+    host, port = address or ("", 0)
+    return {"name": connection.address, "peer_host": host, "peer_port": port}
+
+
+def _visible(request: ApiRequest) -> list[Connection]:
+    """The connections that the user may see: its own, or with a tag all."""
+    found = [each for vhost in request.vhosts() for each in request.broker.connections(vhost.name)]
+    login = request.login
+    return [each for each in found if login.has("monitoring") or each.user == login.name]
+
+
+def _find(request: ApiRequest) -> Connection:
+    for each in request.broker.connections():
+        if each.address == request.names["connection"]:
+            if each.user != request.login.name and not request.login.has("monitoring"):
+                raise not_authorised("User not authorised to access object")
+            return each
+    raise not_found()
+
+
+def _of_user(request: ApiRequest) -> list[Connection]:
+    return [each for each in _visible(request) if each.user == request.names["user"]]
+
+
+def _connections(request: ApiRequest) -> object:
+    return paged(request, _visible(request), connection_fields(request.node))
+
+
+def _connection(request: ApiRequest) -> object:
+    return detailed(request, _find(request), connection_fields(request.node))
+
+
+def _connections_of_user(request: ApiRequest) -> object:
+    fields = connection_fields(request.node)
+    chosen = {name: fields[name] for name in ("name", "node", "vhost", "user")}
+    return listed(request, _of_user(request), chosen)
+
+
+def _close(request: ApiRequest) -> None:
+    reason = request.headers.get("x-reason", "Closed via management plugin")
+    for each in _of_user(request) if "user" in request.names else [_find(request)]:
+        if each.user != request.login.name:
+            request.login.ensure("administrator")
+        request.broker.close_connection(each.address, f"CONNECTION_FORCED - {reason}")
+
+
+def _sessions(request: ApiRequest) -> object:
+    """Sessions of AMQP 1.0 are not listed."""
+    _find(request)
+    return []
+
+
 # -- channels
 
 
-def _name(channel: Channel) -> str:
+def channel_name(channel: Channel) -> str:
+    """The name of its connection, and its number."""
     return f"{channel.connection.address} ({channel.number})"
 
 
-def connection_details(connection: Connection) -> dict[str, object]:
-    """How what belongs to a connection says which one that is."""
-    return {"name": connection.address, **_ends(connection)}
-
-
-def _ends(connection: Connection) -> dict[str, object]:
-    address = None if connection.served is None else connection.served.peer.address
-    host, port = address or ("", 0)
-    return {"peer_host": host, "peer_port": port}
-
-
-def channel_fields(shown: Shown) -> Fields[Channel]:
+def channel_fields(node: Node) -> Fields[Channel]:
     """How a channel is shown."""
-
-    def uncommitted(channel: Channel) -> tuple[int, int]:
-        transaction = channel.transaction
-        if transaction is None:
-            return 0, 0
-        acks = sum(len(settlement.entries) for settlement in transaction.settled)
-        return len(transaction.published), acks
-
-    def unconfirmed(channel: Channel) -> int:
-        """At least one until the next commit, which confirms all."""
-        return int(channel.journal is not None and channel in channel.journal.confirms)
-
-    def stats(channel: Channel) -> object:
-        return shown.stats(_name(channel), channel_counts(channel)) or LEFT_OUT
-
     return {
-        "name": _name,
+        "name": channel_name,
         "number": lambda channel: channel.number,
-        "node": lambda _: shown.node,
+        "node": lambda _: node.name,
         "vhost": lambda channel: channel.vhost.name,
         "user": lambda channel: channel.connection.user,
         "user_who_performed_action": lambda channel: channel.connection.user,
@@ -166,22 +181,59 @@ def channel_fields(shown: Shown) -> Fields[Channel]:
         "prefetch_count": lambda channel: channel.prefetch,
         "global_prefetch_count": lambda channel: channel.shared.most or 0,
         "messages_unacknowledged": lambda channel: len(channel.unacked),
-        "messages_unconfirmed": unconfirmed,
-        "messages_uncommitted": lambda channel: uncommitted(channel)[0],
-        "acks_uncommitted": lambda channel: uncommitted(channel)[1],
-        "message_stats": stats,
+        "messages_unconfirmed": _unconfirmed,
+        "messages_uncommitted": lambda channel: _uncommitted(channel)[0],
+        "acks_uncommitted": lambda channel: _uncommitted(channel)[1],
+        "message_stats": lambda channel: node.message_stats(
+            channel_name(channel), channel_counts(channel)
+        ),
     }
+
+
+def _unconfirmed(channel: Channel) -> int:
+    """At least one until the next commit, which confirms all."""
+    return int(channel.journal is not None and channel in channel.journal.confirms)
+
+
+def _uncommitted(channel: Channel) -> tuple[int, int]:
+    """Messages and acks of its transaction."""
+    transaction = channel.transaction
+    if transaction is None:
+        return 0, 0
+    return len(transaction.published), sum(len(each.entries) for each in transaction.settled)
+
+
+def channels_of(connections: Iterable[Connection]) -> list[Channel]:
+    """The channels of these connections."""
+    return [channel for each in connections for channel in each.channels]
+
+
+def _channels(request: ApiRequest) -> object:
+    fields = channel_fields(request.node)
+    if "connection" in request.names:
+        return listed(request, channels_of([_find(request)]), fields)
+    return paged(request, channels_of(_visible(request)), fields)
+
+
+def _channel(request: ApiRequest) -> object:
+    name, channels = request.names["channel"], channels_of(_visible(request))
+    channel = or_not_found(next((each for each in channels if channel_name(each) == name), None))
+    row = detailed(request, channel, channel_fields(request.node))
+    if "columns" in request.query:
+        return row
+    consumers = listed(request, list(channel.consumers.values()), consumer_fields(request.node))
+    return {**row, "consumer_details": consumers, "publishes": [], "deliveries": []}
 
 
 # -- consumers
 
 
-def consumer_fields(shown: Shown) -> Fields[Consumer]:
+def consumer_fields(node: Node) -> Fields[Consumer]:
     """How a consumer is shown."""
 
     def timeout(consumer: Consumer) -> int:
         own = consumer.settings.timeout
-        return shown.profile.consumer_timeout if own is None else own
+        return node.broker.profile.consumer_timeout if own is None else own
 
     return {
         "consumer_tag": lambda consumer: consumer.tag,
@@ -197,113 +249,26 @@ def consumer_fields(shown: Shown) -> Fields[Consumer]:
         "arguments": lambda consumer: as_json(consumer.arguments),
         "consumer_timeout": timeout,
         "channel_details": lambda consumer: {
-            "name": _name(consumer.channel),
+            **connection_details(consumer.channel.connection),
+            "name": channel_name(consumer.channel),
             "number": consumer.channel.number,
             "connection_name": consumer.channel.connection.address,
-            "node": shown.node,
+            "node": node.name,
             "user": consumer.channel.connection.user,
-            **_ends(consumer.channel.connection),
         },
     }
 
 
-# -- what is asked
-
-
-def _seen(asked: Asked) -> list[Connection]:
-    """The connections that the user may see: its own, or with a tag all."""
-    found = [each for vhost in asked.vhosts() for each in asked.broker.connections(vhost.name)]
-    name = asked.login.name
-    return [each for each in found if asked.login.has("monitoring") or each.user == name]
-
-
-def _connections(asked: Asked) -> object:
-    return paged(asked, _seen(asked), asked.shown.fields(connection_fields))
-
-
-def _find(asked: Asked) -> Connection:
-    for each in asked.broker.connections():
-        if each.address == asked.names["connection"]:
-            if each.user != asked.login.name and not asked.login.has("monitoring"):
-                raise not_authorised("User not authorised to access object")
-            return each
-    raise not_found()
-
-
-def _connection(asked: Asked) -> object:
-    return detailed(asked, _find(asked), asked.shown.fields(connection_fields))
-
-
-def _close_all(asked: Asked, found: Iterable[Connection]) -> None:
-    reason = asked.headers.get("x-reason", "Closed via management plugin")
-    for each in found:
-        if each.user != asked.login.name:
-            asked.login.ensure("administrator")
-        asked.broker.close_connection(each.address, f"CONNECTION_FORCED - {reason}")
-
-
-def _close(asked: Asked) -> None:
-    _close_all(asked, [_find(asked)])
-
-
-def _of_user(asked: Asked) -> list[Connection]:
-    return [each for each in _seen(asked) if each.user == asked.names["user"]]
-
-
-def _users_connections(asked: Asked) -> object:
-    chosen: Mapping[str, Callable[[Connection], object]] = {
-        name: get
-        for name, get in asked.shown.fields(connection_fields).items()
-        if name in {"name", "vhost", "user", "node"}
-    }
-    return listed(asked, _of_user(asked), chosen)
-
-
-def _channels(asked: Asked) -> object:
-    connections = [_find(asked)] if "connection" in asked.names else _seen(asked)
-    found = [channel for each in connections for channel in each.channels]
-    fields = asked.shown.fields(channel_fields)
-    return (
-        listed(asked, found, fields) if "connection" in asked.names else paged(asked, found, fields)
-    )
-
-
-def _sessions(asked: Asked) -> object:
-    """Those of AMQP 1.0, which is not spoken here."""
-    _find(asked)
-    return []
-
-
-def _channel(asked: Asked) -> object:
-    for each in _seen(asked):
-        for channel in each.channels:
-            if _name(channel) == asked.names["channel"]:
-                shown = detailed(asked, channel, asked.shown.fields(channel_fields))
-                if "columns" in asked.query:
-                    return shown
-                consumers = [*channel.consumers.values()]
-                details = listed(asked, consumers, asked.shown.fields(consumer_fields))
-                return {**shown, "consumer_details": details, "publishes": [], "deliveries": []}
-    raise not_found()
-
-
-def _consumers(asked: Asked) -> object:
-    found = [
-        consumer
-        for vhost in asked.vhosts()
-        for queue in list(vhost.queues.values())
-        for consumer in queue.consumers.all
-    ]
-    return listed(asked, found, asked.shown.fields(consumer_fields))
+def _consumers(request: ApiRequest) -> object:
+    queues = [queue for vhost in request.vhosts() for queue in list(vhost.queues.values())]
+    found = [consumer for queue in queues for consumer in queue.consumers.all]
+    return listed(request, found, consumer_fields(request.node))
 
 
 RESOURCES = (
     Resource("/connections", {"GET": _connections}),
     Resource("/vhosts/{vhost}/connections", {"GET": _connections}),
-    Resource(
-        "/connections/username/{user}",
-        {"GET": _users_connections, "DELETE": lambda asked: _close_all(asked, _of_user(asked))},
-    ),
+    Resource("/connections/username/{user}", {"GET": _connections_of_user, "DELETE": _close}),
     Resource("/connections/{connection}", {"GET": _connection, "DELETE": _close}),
     Resource("/connections/{connection}/channels", {"GET": _channels}),
     Resource("/connections/{connection}/sessions", {"GET": _sessions}),

@@ -1,76 +1,63 @@
-"""Definitions over HTTP: `/api/definitions`, and those of one virtual host."""
+"""`/api/definitions`: exporting and importing them, for the broker or one virtual host."""
 
 from __future__ import annotations
 
 from dataclasses import asdict
 from email import message_from_bytes
-from typing import TYPE_CHECKING, Any
 
 from starlette.responses import JSONResponse
 
 from ..asked import bad_request
-from ..definitions.exporting import export_definitions
-from ..definitions.importing import import_definitions
-from ..definitions.reading import read_definitions
-from ..resource import Resource
-
-if TYPE_CHECKING:
-    from ..asked import Asked
+from ..definitions import export_definitions, import_definitions, read_definitions
+from ..request import ApiRequest, Resource
 
 
-def _vhost(asked: Asked) -> str | None:
-    return asked.vhost.name if "vhost" in asked.names else None
+def _vhost(request: ApiRequest) -> str | None:
+    return request.vhost().name if "vhost" in request.names else None
 
 
-def _export(asked: Asked) -> object:
-    found = export_definitions(asked.broker, _vhost(asked))
-    name = asked.query.get("download")
+def _export(request: ApiRequest) -> object:
+    found = export_definitions(request.broker, _vhost(request))
+    name = request.query.get("download")
     if name is None:
         return found
     plain = "".join(each for each in name if each.isalnum() or each in " ._-")
     return JSONResponse(found, headers={"content-disposition": f'attachment; filename="{plain}"'})
 
 
-def _bring(asked: Asked, dry_run: bool) -> dict[str, Any]:
-    """Who imports over HTTP as `guest` can still do so afterwards."""
+def _import(request: ApiRequest, dry_run: bool = False) -> object:
+    """As in RabbitMQ, nothing is answered; with `changes=true`, what has changed."""
+    definitions = read_definitions(_file(request))
+    # A client that imports as `guest` can still log in afterwards.
     changes = import_definitions(
-        asked.broker, _sent(asked), _vhost(asked), dry_run=dry_run, guest_stays=True
+        request.broker, definitions, _vhost(request), dry_run=dry_run, guest_stays=True
     )
-    return asdict(changes)
+    return asdict(changes) if dry_run or request.asks_for("changes") else None
 
 
-def _import(asked: Asked) -> object:
-    """As RabbitMQ, nothing is answered; with `changes=true`, what has changed."""
-    changes = _bring(asked, dry_run=False)
-    return changes if asked.asks_for("changes") else None
-
-
-def _preview(asked: Asked) -> object:
+def _preview(request: ApiRequest) -> object:
     """What an import would change. RabbitMQ has no such path, and so imports nothing there."""
-    return _bring(asked, dry_run=True)
+    return _import(request, dry_run=True)
 
 
-def _sent(asked: Asked) -> dict[str, Any]:
+def _file(request: ApiRequest) -> bytes:
     """The file in the body: as it is, or as a web page sends it from a form."""
-    kind = asked.headers.get("content-type", "")
+    kind = request.headers.get("content-type", "")
     if not kind.startswith("multipart/form-data"):
-        return read_definitions(asked.content or b"{}")
-    form = message_from_bytes(f"content-type: {kind}\r\n\r\n".encode() + asked.content)
+        return request.content or b"{}"
+    form = message_from_bytes(f"content-type: {kind}\r\n\r\n".encode() + request.content)
     for part in form.walk():
         content = part.get_payload(decode=True)
         name = part.get_param("name", header="content-disposition")
         if name == "file" and isinstance(content, bytes):
-            return read_definitions(content)
+            return content
     raise bad_request("the form has no field `file`")
 
 
-RESOURCES = tuple(
-    Resource(path, methods, needs="administrator")
-    for path, methods in (
-        ("/definitions", {"GET": _export, "POST": _import}),
-        ("/all-configuration", {"GET": _export, "POST": _import}),
-        ("/definitions/{vhost}", {"GET": _export, "POST": _import}),
-        ("/definitions-preview", {"POST": _preview}),
-        ("/definitions-preview/{vhost}", {"POST": _preview}),
-    )
+RESOURCES = (
+    Resource("/definitions", {"GET": _export, "POST": _import}, "administrator"),
+    Resource("/all-configuration", {"GET": _export, "POST": _import}, "administrator"),
+    Resource("/definitions/{vhost}", {"GET": _export, "POST": _import}, "administrator"),
+    Resource("/definitions-preview", {"POST": _preview}, "administrator"),
+    Resource("/definitions-preview/{vhost}", {"POST": _preview}, "administrator"),
 )

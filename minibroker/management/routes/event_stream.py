@@ -1,4 +1,4 @@
-"""Tells a page what has changed: any GET of the API, answered again and again (server-sent events).
+"""`/api/live`: any GET of the API, answered again whenever it changes (server-sent events).
 
 So a page shows what the API says, with the same rights, and a change comes within a second. Looking
 takes a tenth of the time at the most, however much there is to look at.
@@ -8,93 +8,72 @@ from __future__ import annotations
 
 import asyncio
 import json
-from typing import TYPE_CHECKING
+from collections.abc import AsyncIterator, Callable
 
 from starlette.concurrency import run_in_threadpool
 from starlette.requests import Request
-from starlette.responses import StreamingResponse
+from starlette.responses import Response, StreamingResponse
 
 from ..asked import bad_request
-
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable
-
-    from starlette.responses import Response
 
 PERIOD = 0.5
 """Seconds between two looks, at least."""
 STEP = 0.25
-"""Seconds after which somebody who closes this is heard, at the latest."""
-SHARE = 10
-"""So many times as long as a look took, it rests."""
-MOST = 20
-"""Paths of one page."""
-SIGN = 15
-"""Seconds after which something is sent in any case: whoever is gone is noticed."""
+"""Seconds after which it notices that the server closes, at the latest."""
+REST = 10
+"""It rests so many times as long as a look took."""
+MAX_PATHS = 20
+KEEP_ALIVE = 15
+"""Seconds after which something is sent in any case, to notice a client that is gone."""
 
 
-class LiveAnswers:
-    """Answers to several paths, as they change."""
+async def event_stream(
+    request: Request, get: Callable[[Request], Response], is_closing: Callable[[], bool]
+) -> Response:
+    """The answers to the paths of a query, as they change; `get` gives one, in a thread.
 
-    def __init__(self, get: Callable[[Request], Response], is_closing: Callable[[], bool]) -> None:
-        """`get` answers a GET of the API; it is called in a thread."""
-        self._get = get
-        self._is_closing = is_closing
+    Raises Refused where there is no path, or too many.
+    """
+    paths = request.query_params.getlist("path")
+    if not 0 < len(paths) <= MAX_PATHS:
+        raise bad_request(f"path: 1 to {MAX_PATHS} paths of this API are wanted")
+    # A wrong login is refused at once, not in each event.
+    whoami = await run_in_threadpool(get, _for_path(request, "whoami"))
+    if whoami.status_code != 200:
+        return whoami
+    events = _events({path: _for_path(request, path) for path in paths}, get, is_closing)
+    headers = {"cache-control": "no-store", "x-accel-buffering": "no"}
+    return StreamingResponse(events, headers=headers, media_type="text/event-stream")
 
-    async def answer(self, request: Request) -> Response:
-        """The stream. Raises Refused where there is no path, or too many, or no login."""
-        paths = request.query_params.getlist("path")
-        if not 0 < len(paths) <= MOST:
-            raise bad_request(f"path: 1 to {MOST} paths of this API are wanted")
-        # Refused at once, not in each event, for who may not log in.
-        whoami = await run_in_threadpool(self._get, _request(request, "whoami"))
-        if whoami.status_code != 200:
-            return whoami
-        headers = {"cache-control": "no-store", "x-accel-buffering": "no"}
-        wanted = {path: _request(request, path) for path in paths}
-        return StreamingResponse(
-            self._events(wanted), headers=headers, media_type="text/event-stream"
-        )
 
-    async def _events(self, wanted: dict[str, Request]) -> AsyncIterator[bytes]:
-        loop = asyncio.get_running_loop()
-        said: dict[str, tuple[int, bytes]] = {}
-        told = loop.time()
-        while not self._is_closing():
-            begun = loop.time()
-            for path, request in wanted.items():
-                found = await run_in_threadpool(self._get, request)
-                answer = found.status_code, bytes(found.body) or b"null"
-                if said.get(path) != answer:
-                    said[path] = answer
-                    told = loop.time()
-                    yield b'data: {"path":%s,"status":%d,"body":%s}\n\n' % (
-                        json.dumps(path).encode(),
-                        *answer,
-                    )
-            now = loop.time()
-            if now - told > SIGN:
-                told = now
-                yield b": still here\n\n"
-            await self._rest(max(PERIOD, SHARE * (now - begun)))
-
-    async def _rest(self, seconds: float) -> None:
-        """Wait, but for no long time when it is closing."""
-        for _ in range(round(seconds / STEP)):
-            if self._is_closing():
+async def _events(
+    wanted: dict[str, Request], get: Callable[[Request], Response], is_closing: Callable[[], bool]
+) -> AsyncIterator[bytes]:
+    loop = asyncio.get_running_loop()
+    sent: dict[str, tuple[int, bytes]] = {}
+    sent_at = loop.time()
+    while not is_closing():
+        begun = loop.time()
+        for path, request in wanted.items():
+            found = await run_in_threadpool(get, request)
+            answer = found.status_code, bytes(found.body) or b"null"
+            if sent.get(path) != answer:
+                sent[path], sent_at = answer, loop.time()
+                name = json.dumps(path).encode()
+                yield b'data: {"path":%s,"status":%d,"body":%s}\n\n' % (name, *answer)
+        now = loop.time()
+        if now - sent_at > KEEP_ALIVE:
+            sent_at = now
+            yield b": still here\n\n"
+        for _ in range(round(max(PERIOD, REST * (now - begun)) / STEP)):
+            if is_closing():
                 return
             await asyncio.sleep(STEP)
 
 
-def _request(request: Request, path: str) -> Request:
-    """The same one for another path of the API."""
+def _for_path(request: Request, path: str) -> Request:
+    """The same request for another path of the API."""
     where, _, query = path.partition("?")
-    before, _, _ = request.scope["path"].rpartition("/")
-    return Request(
-        {
-            **request.scope,
-            "method": "GET",
-            "path": f"{before}/{where}",
-            "query_string": query.encode(),
-        }
-    )
+    api, _, _ = request.scope["path"].rpartition("/")
+    changed = {"method": "GET", "path": f"{api}/{where}", "query_string": query.encode()}
+    return Request({**request.scope, **changed})

@@ -1,32 +1,24 @@
-"""The clock and the faults of a broker under test, for the page: the test kit does the work."""
+"""`/api/test`: the clock and the faults of a broker under test. The test kit does the work."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, TypeAlias
+from functools import partial
+from typing import TypeAlias
 
-from ..resource import Answer, Resource
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from ..asked import Asked
+from ..request import ApiRequest, Resource
 
 Control: TypeAlias = Callable[[str, str, dict[str, object]], object]
 """Called with a method, a path and fields, as the test kit's endpoint; raises Refused."""
 
 
-def test_resources(control: Control) -> Sequence[Resource]:
-    """The routes of the test kit, below `/api/test`."""
+def control_resources(control: Control) -> list[Resource]:
+    """The paths that are passed on to the test kit."""
 
-    def passed_on(method: str) -> Answer:
-        def answer(asked: Asked) -> object:
-            path = "/".join(["", *asked.names.values()])
-            return control(method, path, {**asked.query, **asked.body})
+    def pass_on(method: str, request: ApiRequest) -> object:
+        path = "/".join(["", *request.names.values()])
+        return control(method, path, {**request.query, **request.body.fields})
 
-        return answer
-
-    methods = {method: passed_on(method) for method in ("GET", "POST", "DELETE")}
-    return [
-        Resource(path, methods, "administrator") for path in ("/test/{part}", "/test/{part}/{more}")
-    ]
+    methods = {method: partial(pass_on, method) for method in ("GET", "POST", "DELETE")}
+    paths = "/test/{part}", "/test/{part}/{more}"
+    return [Resource(path, methods, "administrator") for path in paths]

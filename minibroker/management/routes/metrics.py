@@ -1,4 +1,4 @@
-"""Metrics for Prometheus, with the names of RabbitMQ's: its dashboards and alerts work here, too.
+"""`/metrics` for Prometheus, with RabbitMQ's names: its dashboards and alerts work here, too.
 
 What an object is measured by is a field of the HTTP API; the tables here say which. Source:
 RabbitMQ documentation, "Monitoring with Prometheus and Grafana"; a running RabbitMQ 3.10 for names,
@@ -7,8 +7,10 @@ types and labels, `prometheus_rabbitmq_core_metrics_collector` for those of 4.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from itertools import chain, islice
+from functools import partial
+from itertools import accumulate, chain, islice
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 
 from starlette.applications import Starlette
@@ -17,33 +19,30 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from ...model.counts import SIZES, add_up, queue_counts, vhost_counts
-from ...model.queues import KINDS
-from ..node import Shown
-from ..resource import Resource
+from ...model.channel import Channel
+from ...model.counts import SIZES, Counts, add_up, queue_counts, vhost_counts
+from ...model.queues import KINDS, BaseQueue
+from ...model.vhost import VHost
+from ..node import Node
+from ..request import ApiRequest, Resource
 from ..stats.rates import History
-from .connections import channel_fields, connection_fields
-from .nodes import attempts, node_fields
+from ..to_json import Fields
+from .connections import channel_fields, channel_name, channels_of, connection_fields
+from .nodes import login_attempts, node_fields
 from .queues import queue_fields
 
 if TYPE_CHECKING:
     from ...broker.broker import Broker
-    from ...model.channel import Channel
-    from ...model.counts import Counts
-    from ...model.queues import BaseQueue
-    from ...model.vhost import VHost
-    from ..asked import Asked
-    from ..lists import Fields
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 SIZE = "message_size_bytes"
 """The one histogram."""
-PROTOCOL = "amqp091"
-"""What all clients speak, as far as RabbitMQ has a word for it."""
+PROTOCOL = {"protocol": "amqp091"}
+"""The label for what all clients speak, as far as RabbitMQ has a word for it."""
 
-SOME = 4096
-"""Numbers that are looked up in one go: some 10 ms."""
-SOME_OBJECTS = 256
+SAMPLES_PER_TURN = 4096
+"""Numbers that are looked up without leaving the broker's lock: some 10 ms."""
+OBJECTS_PER_TURN = 256
 
 Labels: TypeAlias = dict[str, str]
 
@@ -170,158 +169,102 @@ class Sample(NamedTuple):
     labels: Labels
 
 
-class MonotonicSums:
-    """Sums of counters, of which some go away: what they had counted stays in the sum.
+class Group(NamedTuple):
+    """Objects of one kind, with their metrics and labels."""
 
-    Prometheus takes a counter that falls for one that began anew, and adds all of it once more.
-    """
-
-    def __init__(self) -> None:
-        self._last: dict[tuple[str, str], int] = {}
-        self._gone: dict[tuple[str, str], int] = {}
-
-    def __call__(self, sample: Sample) -> Sample:
-        """The same, or as much more as has gone away."""
-        if not sample.name.endswith("_total"):
-            return sample
-        series = sample.name, str(sample.labels)
-        last = self._last.get(series, 0)
-        self._last[series] = sample.value
-        if sample.value < last:
-            self._gone[series] = self._gone.get(series, 0) + last - sample.value
-        return sample._replace(value=sample.value + self._gone.get(series, 0))
+    objects: Sequence[Any]
+    metrics: Fields[Any]
+    labels: Callable[[Any], Labels]
 
 
 class Metrics:
     """What Prometheus is told of one broker."""
 
-    def __init__(self, broker: Broker, shown: Shown | None = None) -> None:
-        self._broker = broker
-        self._shown = Shown(broker, History(broker)) if shown is None else shown
-        self._growing = MonotonicSums()
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._broker = node.broker
+        self._last: Counter[tuple[str, str]] = Counter()
+        """The last value of each counter of `aggregated`, by name and labels."""
+        self._gone: Counter[tuple[str, str]] = Counter()
+        """By how much each has fallen."""
 
     def aggregated(self) -> str:
         """`/metrics`: the broker as a whole."""
-        hosts = self._hosts()
+        vhosts, counts = self._vhosts_and_counts()
+        about_all = self._in_turns(self._about_all(vhosts, counts), _totals(vhosts, counts))
+        found = [*about_all, *self._sums(vhosts)]
         with self._broker.host.guard:
-            counts = add_up(map(vhost_counts, hosts))
-        about_all = self._in_turns(chain(self._about_all(hosts, counts), _totals(hosts, counts)))
-        found = [*about_all, *self._sums(hosts)]
-        with self._broker.host.guard:
-            return _written(map(self._growing, found), "rabbitmq_")
+            return _as_text(map(self._never_falling, found), "rabbitmq_")
 
     def per_object(self) -> str:
         """`/metrics/per-object`: each queue, channel and connection by itself."""
-        hosts = self._hosts()
-        objects = _of_groups(self._groups(hosts, _queues(hosts)))
-        with self._broker.host.guard:
-            counts = add_up(map(vhost_counts, hosts))
-        found = chain(self._about_all(hosts, counts), _shares(hosts), objects)
-        return _written(self._in_turns(found), "rabbitmq_")
+        vhosts, counts = self._vhosts_and_counts()
+        objects = _samples_of(self._groups(vhosts, _queues(vhosts)))
+        found = self._in_turns(self._about_all(vhosts, counts), _shares(vhosts), objects)
+        return _as_text(found, "rabbitmq_")
 
     def detailed(
-        self, families: Collection[str], vhosts: Collection[str], queues: Collection[str]
+        self, families: Collection[str], vhost_names: Collection[str], queue_names: Collection[str]
     ) -> str:
-        """`/metrics/detailed`: these families, of all virtual hosts and queues if none is said."""
-        hosts = [each for each in self._hosts() if not vhosts or each.name in vhosts]
-        found = [each for each in _queues(hosts) if not queues or each.name in queues]
+        """`/metrics/detailed`: these families, of all virtual hosts and queues if none is named."""
+        vhosts = list(self._broker.vhosts.values())
+        vhosts = [each for each in vhosts if not vhost_names or each.name in vhost_names]
+        queues = [each for each in _queues(vhosts) if not queue_names or each.name in queue_names]
         objects = self._in_turns(
-            chain(
-                _of_groups(self._groups(hosts, found, families)),
-                _deliveries(found if "queue_delivery_metrics" in families else ()),
-            )
+            _samples_of(self._groups(vhosts, queues, families)),
+            _deliveries(queues if "queue_delivery_metrics" in families else (), "queue_"),
         )
-        cluster = self._in_turns(_cluster(hosts, families))
-        return _written(objects, "rabbitmq_detailed_") + _written(cluster, "rabbitmq_cluster_")
+        cluster = self._in_turns(_cluster(vhosts, families))
+        return _as_text(objects, "rabbitmq_detailed_") + _as_text(cluster, "rabbitmq_cluster_")
 
-    def _hosts(self) -> list[VHost]:
+    def _vhosts_and_counts(self) -> tuple[list[VHost], Counts]:
         with self._broker.host.guard:
-            return list(self._broker.vhosts.values())
+            vhosts = list(self._broker.vhosts.values())
+            return vhosts, add_up(map(vhost_counts, vhosts))
 
-    def _in_turns(self, samples: Iterator[Sample]) -> Iterator[Sample]:
-        """The samples. After some of them others may have the broker's lock."""
+    def _in_turns(self, *sources: Iterator[Sample]) -> Iterator[Sample]:
+        """The samples, looked up under the broker's lock, which others may have in between."""
+        samples = chain(*sources)
         while True:
             with self._broker.host.guard:
-                some = list(islice(samples, SOME))
+                some = list(islice(samples, SAMPLES_PER_TURN))
             if not some:
                 return
             yield from some
 
-    # -- the broker
+    def _never_falling(self, sample: Sample) -> Sample:
+        """A sum of counters, with what those had counted that have gone away.
 
-    def _about_all(self, hosts: list[VHost], counts: Counts) -> Iterator[Sample]:
-        connections = self._broker.connections()
-        channels = [channel for each in connections for channel in each.channels]
+        Prometheus takes a counter that falls for one that began anew, and adds all of it once more.
+        """
+        if not sample.name.endswith("_total"):
+            return sample
+        series = sample.name, str(sample.labels)
+        self._gone[series] += max(self._last[series] - sample.value, 0)
+        self._last[series] = sample.value
+        return sample._replace(value=sample.value + self._gone[series])
+
+    def _about_all(self, vhosts: list[VHost], counts: Counts) -> Iterator[Sample]:
+        broker, connections = self._broker, self._broker.connections()
+        channels = channels_of(connections)
         yield Sample("connections", len(connections), {})
         yield Sample("channels", len(channels), {})
         yield Sample("consumers", sum(len(each.consumers) for each in channels), {})
-        yield Sample("queues", sum(len(each.queues) for each in hosts), {})
-        yield Sample("erlang_uptime_seconds", self._shown.uptime() / 1000, {})
-        fields = self._shown.fields(node_fields)
-        for name, field in NODE.items():
-            value: Any = fields[field](self._broker)
-            yield Sample(name, int(value), {})
-        for name, field in CHURN.items():
-            yield Sample(name, getattr(self._broker.host.churn, field), {})
-        yield from self._who()
-        yield from self._attempts()
-        yield from _by_protocol(hosts, channels, counts)
-        yield from self._deaths()
-        yield from _sizes(self._broker.host.sizes)
-
-    def _who(self) -> Iterator[Sample]:
-        version, node = self._shown.profile.version, self._shown.node
-        yield Sample(
-            "build_info",
-            1,
-            {
-                "rabbitmq_version": version,
-                "prometheus_plugin_version": version,
-                "prometheus_client_version": version,
-                "erlang_version": self._shown.python,
-            },
-        )
-        yield Sample(
-            "identity_info",
-            1,
-            {
-                "rabbitmq_node": node,
-                "rabbitmq_cluster": self._shown.cluster_name,
-                "rabbitmq_cluster_permanent_id": self._shown.cluster_id,
-                "rabbitmq_endpoint": "aggregated",
-            },
-        )
-
-    def _attempts(self) -> Iterator[Sample]:
-        """Attempts to log in."""
-        for protocol, (failed, succeeded) in attempts(self._broker).items():
-            labels = {"protocol": protocol}
-            yield Sample("auth_attempts_total", failed + succeeded, labels)
-            yield Sample("auth_attempts_succeeded_total", succeeded, labels)
-            yield Sample("auth_attempts_failed_total", failed, labels)
-
-    def _deaths(self) -> Iterator[Sample]:
-        """Messages that queues gave up."""
-        deaths = self._broker.host.deaths
-        for kind, (reasons, strategies) in DEATHS.items():
-            for reason in reasons:
-                for strategy in strategies:
-                    labels = {
-                        "queue_type": f"rabbit_{kind}_queue",
-                        "dead_letter_strategy": strategy,
-                    }
-                    count = deaths[kind, reason, STRATEGIES[strategy]]
-                    yield Sample(f"global_messages_dead_lettered_{reason}_total", count, labels)
-        # A letter is in its queues at once: each of them is confirmed.
-        kind, strategy = "quorum", "at_least_once"
-        confirmed = sum(deaths[kind, reason, STRATEGIES[strategy]] for reason in DEATHS[kind][0])
-        labels = {"queue_type": f"rabbit_{kind}_queue", "dead_letter_strategy": strategy}
-        yield Sample("global_messages_dead_lettered_confirmed_total", confirmed, labels)
-
-    # -- objects
+        yield Sample("queues", sum(len(each.queues) for each in vhosts), {})
+        yield Sample("erlang_uptime_seconds", self._node.uptime() / 1000, {})
+        fields: Mapping[str, Any] = node_fields(self._node)
+        for name, field in (NODE | CHURN).items():
+            yield Sample(name, int(fields[field](broker)), {})
+        yield from _identity(self._node)
+        for row in login_attempts(broker):
+            for name in ("auth_attempts", "auth_attempts_succeeded", "auth_attempts_failed"):
+                yield Sample(f"{name}_total", row[name], {"protocol": row["protocol"]})
+        yield from _by_protocol(vhosts, channels, counts)
+        yield from _deaths(broker)
+        yield from _sizes(broker.host.sizes)
 
     def _groups(
-        self, hosts: list[VHost], queues: list[BaseQueue], families: Collection[str] | None = None
+        self, vhosts: list[VHost], queues: list[BaseQueue], families: Collection[str] | None = None
     ) -> Iterator[Group]:
         """These queues, with all channels and connections, and the families of each, or all."""
 
@@ -331,29 +274,25 @@ class Metrics:
                 metric: fields[field] for name in names for metric, field in tables[name].items()
             }
 
-        shown = self._shown
-        yield Group(queues, chosen(QUEUES, shown.fields(queue_fields)), _queue_labels)
-        connections = [each for host in hosts for each in self._broker.connections(host.name)]
-        channels = [channel for each in connections for channel in each.channels]
-        fields = shown.fields(channel_fields)
-        name = fields["name"]
-        yield Group(channels, chosen(CHANNELS, fields), lambda each: {"channel": str(name(each))})
-        fields = shown.fields(connection_fields)
-        yield Group(
-            connections, chosen(CONNECTIONS, fields), lambda each: {"connection": each.address}
-        )
+        yield Group(queues, chosen(QUEUES, queue_fields(self._node)), _queue_labels)
+        connections = [each for vhost in vhosts for each in self._broker.connections(vhost.name)]
+        metrics = chosen(CHANNELS, channel_fields(self._node))
+        yield Group(channels_of(connections), metrics, lambda each: {"channel": channel_name(each)})
+        metrics = chosen(CONNECTIONS, connection_fields(self._node))
+        yield Group(connections, metrics, lambda each: {"connection": each.address})
 
-    def _sums(self, hosts: list[VHost]) -> Iterator[Sample]:
+    def _sums(self, vhosts: list[VHost]) -> Iterator[Sample]:
         """Over all objects, also where there is none."""
         with self._broker.host.guard:
-            used = [each for each in _queues(hosts) if _adds_something(each)]
-            groups = list(self._groups(hosts, used))
+            # Most of thousands of queues are idle, and add nothing.
+            used = [it for it in _queues(vhosts) if it.message_count or it.unacked or it.consumers]
+            groups = list(self._groups(vhosts, used))
         for objects, metrics, _ in groups:
             added = [(name, get) for name, get in metrics.items() if name not in NOT_ADDED]
             sums: dict[str, Any] = {name: 0 for name, _ in added}
-            for begin in range(0, len(objects), SOME_OBJECTS):
+            for begin in range(0, len(objects), OBJECTS_PER_TURN):
                 with self._broker.host.guard:
-                    for each in objects[begin : begin + SOME_OBJECTS]:
+                    for each in objects[begin : begin + OBJECTS_PER_TURN]:
                         for name, get in added:
                             value = get(each)
                             if isinstance(value, int | float):  # and not one that it does not have
@@ -361,15 +300,7 @@ class Metrics:
             yield from (Sample(name, value, {}) for name, value in sums.items())
 
 
-class Group(NamedTuple):
-    """Objects of one kind, and what is told of them."""
-
-    objects: Sequence[Any]
-    metrics: Fields[Any]
-    labels: Callable[[Any], Labels]
-
-
-def _of_groups(groups: Iterable[Group]) -> Iterator[Sample]:
+def _samples_of(groups: Iterable[Group]) -> Iterator[Sample]:
     for objects, metrics, labels in groups:
         for each in objects if metrics else ():
             place = labels(each)
@@ -379,20 +310,48 @@ def _of_groups(groups: Iterable[Group]) -> Iterator[Sample]:
                     yield Sample(name, value, place)
 
 
-def _queues(hosts: Iterable[VHost]) -> list[BaseQueue]:
-    return [queue for host in hosts for queue in host.queues.values()]
+def _identity(node: Node) -> Iterator[Sample]:
+    version = node.broker.profile.version
+    build = {
+        "rabbitmq_version": version,
+        "prometheus_plugin_version": version,
+        "prometheus_client_version": version,
+        "erlang_version": node.python,
+    }
+    yield Sample("build_info", 1, build)
+    names = {
+        "rabbitmq_node": node.name,
+        "rabbitmq_cluster": node.cluster_name,
+        "rabbitmq_cluster_permanent_id": node.cluster_id,
+        "rabbitmq_endpoint": "aggregated",
+    }
+    yield Sample("identity_info", 1, names)
 
 
-def _adds_something(queue: BaseQueue) -> bool:
-    """Whether any sum is another one without this queue: most of thousands are idle."""
-    return bool(queue.message_count or queue.unacked or len(queue.consumers))
+def _deaths(broker: Broker) -> Iterator[Sample]:
+    """Messages that queues gave up."""
+    for kind, (reasons, strategies) in DEATHS.items():
+        for reason in reasons:
+            for strategy in strategies:
+                labels = {"queue_type": f"rabbit_{kind}_queue", "dead_letter_strategy": strategy}
+                count = broker.host.deaths[kind, reason, STRATEGIES[strategy]]
+                yield Sample(f"global_messages_dead_lettered_{reason}_total", count, labels)
+    # A letter is in its queues at once: each of them is confirmed.
+    reasons, _ = DEATHS["quorum"]
+    confirmed = sum(broker.host.deaths["quorum", reason, "at-least-once"] for reason in reasons)
+    labels = {"queue_type": "rabbit_quorum_queue", "dead_letter_strategy": "at_least_once"}
+    yield Sample("global_messages_dead_lettered_confirmed_total", confirmed, labels)
 
 
-def _deliveries(queues: Iterable[BaseQueue]) -> Iterator[Sample]:
+def _queues(vhosts: Iterable[VHost]) -> list[BaseQueue]:
+    return [queue for vhost in vhosts for queue in list(vhost.queues.values())]
+
+
+def _deliveries(queues: Iterable[BaseQueue], prefix: str) -> Iterator[Sample]:
     for queue in queues:
-        counts = queue_counts((queue,))
+        counts, labels = queue_counts((queue,)), _queue_labels(queue)
         for name, count in DELIVERED.items():
-            yield Sample(f"queue_{name}", counts[count], _queue_labels(queue))
+            yield Sample(prefix + name, counts[count], labels)
 
 
 def _queue_labels(queue: BaseQueue) -> Labels:
@@ -402,67 +361,61 @@ def _queue_labels(queue: BaseQueue) -> Labels:
 # -- what happened to messages since the broker began
 
 
-def _routed(hosts: Iterable[VHost]) -> int:
-    exchanges = [each for host in hosts for each in host.exchanges.values()]
+def _routed(vhosts: Iterable[VHost]) -> int:
+    exchanges = [each for vhost in vhosts for each in vhost.exchanges.values()]
     return sum(each.published + each.spread for each in exchanges)
 
 
-def _totals(hosts: list[VHost], counts: Counts) -> Iterator[Sample]:
-    yield Sample("queue_messages_published_total", _routed(hosts), {})
+def _totals(vhosts: list[VHost], counts: Counts) -> Iterator[Sample]:
+    yield Sample("queue_messages_published_total", _routed(vhosts), {})
     for name, count in (PUBLISHED | DELIVERED).items():
         yield Sample(f"channel_{name}", counts.get(count, 0), {})
 
 
-def _shares(hosts: list[VHost]) -> Iterator[Sample]:
+def _shares(vhosts: list[VHost]) -> Iterator[Sample]:
     """The same by exchange and by queue; RabbitMQ has them by channel, too."""
-    for host in hosts:
-        for exchange in list(host.exchanges.values()):
-            labels = {"vhost": host.name, "exchange": exchange.name}
+    for vhost in vhosts:
+        for exchange in list(vhost.exchanges.values()):
+            labels = {"vhost": vhost.name, "exchange": exchange.name}
             yield Sample("channel_messages_published_total", exchange.published, labels)
-        for queue in list(host.queues.values()):
-            counts, labels = queue_counts((queue,)), _queue_labels(queue)
-            for name, count in DELIVERED.items():
-                yield Sample(f"channel_{name}", counts[count], labels)
+        yield from _deliveries(_queues([vhost]), "channel_")
 
 
-def _by_protocol(hosts: list[VHost], channels: list[Channel], counts: Counts) -> Iterator[Sample]:
-    protocol = {"protocol": PROTOCOL}
-    yield Sample("global_consumers", sum(len(each.consumers) for each in channels), protocol)
-    yield Sample("global_publishers", sum(each.publishes for each in channels), protocol)
-    yield Sample("global_messages_routed_total", _routed(hosts), protocol)
+def _by_protocol(vhosts: list[VHost], channels: list[Channel], counts: Counts) -> Iterator[Sample]:
+    yield Sample("global_consumers", sum(len(each.consumers) for each in channels), PROTOCOL)
+    yield Sample("global_publishers", sum(each.publishes for each in channels), PROTOCOL)
+    yield Sample("global_messages_routed_total", _routed(vhosts), PROTOCOL)
     for name, count in GLOBAL_PUBLISHED.items():
-        yield Sample(f"global_{name}", counts.get(count, 0), protocol)
+        yield Sample(f"global_{name}", counts.get(count, 0), PROTOCOL)
     for kind in KINDS:
-        queues = [each for host in hosts for each in host.queues.values() if each.kind == kind]
-        of_kind = queue_counts(queues)
-        labels = {**protocol, "queue_type": f"rabbit_{kind}_queue"}
+        of_kind = queue_counts(each for each in _queues(vhosts) if each.kind == kind)
+        labels = {**PROTOCOL, "queue_type": f"rabbit_{kind}_queue"}
         for name, count in GLOBAL_DELIVERED.items():
             yield Sample(f"global_{name}", of_kind[count], labels)
 
 
 def _sizes(sizes: list[int]) -> Iterator[Sample]:
     """How large published messages are; Prometheus wants to know how many are up to a size."""
-    protocol, count = {"protocol": PROTOCOL}, 0
-    for end, found in zip((*map(str, SIZES), "+Inf"), sizes, strict=False):
-        count += found
-        yield Sample(f"{SIZE}_bucket", count, {**protocol, "le": end})
-    yield Sample(f"{SIZE}_sum", sizes[-1], protocol)
-    yield Sample(f"{SIZE}_count", count, protocol)
+    counts = list(accumulate(sizes[:-1]))  # the last one is the sum of their bytes
+    for end, count in zip((*map(str, SIZES), "+Inf"), counts, strict=True):
+        yield Sample(f"{SIZE}_bucket", count, {**PROTOCOL, "le": end})
+    yield Sample(f"{SIZE}_sum", sizes[-1], PROTOCOL)
+    yield Sample(f"{SIZE}_count", counts[-1], PROTOCOL)
 
 
-def _cluster(hosts: Iterable[VHost], families: Collection[str]) -> Iterator[Sample]:
-    for host in hosts:
+def _cluster(vhosts: Iterable[VHost], families: Collection[str]) -> Iterator[Sample]:
+    for vhost in vhosts:
         if "vhost_status" in families:
-            yield Sample("vhost_status", 1, {"vhost": host.name})
-        for exchange in list(host.exchanges.values()) if "exchange_bindings" in families else ():
-            labels = {"vhost": host.name, "exchange": exchange.name, "type": exchange.type}
+            yield Sample("vhost_status", 1, {"vhost": vhost.name})
+        for exchange in list(vhost.exchanges.values()) if "exchange_bindings" in families else ():
+            labels = {"vhost": vhost.name, "exchange": exchange.name, "type": exchange.type}
             yield Sample("exchange_bindings", len(exchange.bindings), labels)
 
 
 # -- the text
 
 
-def _written(samples: Iterable[Sample], prefix: str) -> str:
+def _as_text(samples: Iterable[Sample], prefix: str) -> str:
     """The samples in Prometheus' text format, those of one name together."""
     by_name: dict[str, list[str]] = {}
     for name, value, labels in samples:
@@ -485,39 +438,31 @@ def _escaped(text: str) -> str:
 # -- over HTTP
 
 
-def _detailed(metrics: Metrics, query: QueryParams) -> str:
-    return metrics.detailed(*(query.getlist(name) for name in ("family", "vhost", "queue")))
-
-
 PATHS: dict[str, Callable[[Metrics, QueryParams], str]] = {
     "/metrics": lambda metrics, _: metrics.aggregated(),
     "/metrics/per-object": lambda metrics, _: metrics.per_object(),
-    "/metrics/detailed": _detailed,
+    "/metrics/detailed": lambda metrics, query: metrics.detailed(
+        query.getlist("family"), query.getlist("vhost"), query.getlist("queue")
+    ),
 }
 
 
 def app(broker: Broker) -> Starlette:
     """An application for a port of its own, where nobody logs in."""
-    metrics = Metrics(broker)
+    metrics = Metrics(Node(broker, History(broker)))
 
-    def route(path: str) -> Route:
-        # No coroutine: Starlette calls it in a thread, as it waits for the broker.
-        def answer(request: Request) -> Response:
-            return Response(PATHS[path](metrics, request.query_params), media_type=CONTENT_TYPE)
+    # No coroutine: Starlette calls it in a thread, as it waits for the broker.
+    def answer(path: str, request: Request) -> Response:
+        return Response(PATHS[path](metrics, request.query_params), media_type=CONTENT_TYPE)
 
-        return Route(path, answer)
-
-    return Starlette(routes=[route(path) for path in PATHS])
+    return Starlette(routes=[Route(path, partial(answer, path)) for path in PATHS])
 
 
-def beside_the_api(metrics: Metrics) -> list[Resource]:
-    """The same beside the HTTP API, for who may look at the whole broker."""
+def resources(node: Node) -> list[Resource]:
+    """The same paths beside the HTTP API, for users who may look at the whole broker."""
+    metrics = Metrics(node)
 
-    def resource(path: str) -> Resource:
-        def answer(asked: Asked) -> Response:
-            query = QueryParams(asked.query)
-            return Response(PATHS[path](metrics, query), media_type=CONTENT_TYPE)
+    def answer(path: str, request: ApiRequest) -> Response:
+        return Response(PATHS[path](metrics, request.query), media_type=CONTENT_TYPE)
 
-        return Resource(path, {"GET": answer}, needs="monitoring")
-
-    return [resource(path) for path in PATHS]
+    return [Resource(path, {"GET": partial(answer, path)}, "monitoring") for path in PATHS]

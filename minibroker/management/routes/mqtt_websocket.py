@@ -1,4 +1,4 @@
-"""A client that speaks MQTT over a WebSocket: its messages are the bytes that others send by TCP.
+"""`/ws`: MQTT over a WebSocket, whose messages are the bytes that other clients send by TCP.
 
 Source: MQTT 3.1.1 and MQTT 5, chapter 6; RabbitMQ's plugin Web MQTT for the path.
 """
@@ -9,21 +9,19 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from starlette.websockets import WebSocketDisconnect
+from starlette.websockets import WebSocket, WebSocketDisconnect
 
 from ...errors import FrameInvalid, InternalError
 from ...server.events import log_event
 from ...server.mqtt import MQTTConnection
 from ...server.sasl import Peer
 from ...server.settings import ServerSettings
+from ..access import is_from_here
 from ..asked import bad_request
 
 if TYPE_CHECKING:
-    from starlette.websockets import WebSocket
-
     from ...broker.broker import Broker
 
-PATH = "/ws"
 SUBPROTOCOLS = ("mqtt", "mqttv3.1")
 
 
@@ -35,17 +33,16 @@ def subprotocol_of(socket: WebSocket) -> str:
     raise bad_request("the subprotocol `mqtt` is spoken here, and no other")
 
 
-class MQTTClient:
-    """One of them, in the event loop of its socket. The `Outlet` of its connection."""
+class MQTTWebSocket:
+    """Carries the bytes between a WebSocket and its `MQTTConnection`, whose `Outlet` it is."""
 
-    def __init__(self, broker: Broker, socket: WebSocket, from_here: bool) -> None:
-        """`from_here` is whether it is on this machine."""
+    def __init__(self, broker: Broker, socket: WebSocket) -> None:
         self._host = broker.host
         self._socket = socket
         self._loop = asyncio.get_running_loop()
         client, own = socket.client, socket.scope.get("server")
         self._peer = Peer(
-            from_here,
+            is_from_here(socket),
             address=None if client is None else (client.host, client.port),
             own_address=None if own is None or own[1] is None else (own[0], own[1]),
         )
@@ -128,7 +125,7 @@ class MQTTClient:
     # -- what the connection calls
 
     def woken(self) -> None:
-        """See `Outlet`."""
+        """The connection has something to write, or has ended. Called in any thread."""
         with suppress(RuntimeError):  # the loop is closed, and with it the socket
             self._loop.call_soon_threadsafe(self._look)
 
@@ -141,5 +138,5 @@ class MQTTClient:
             self._loop.call_later(self._settings.close_timeout, self._over.set)
 
     def told(self, event: str, **fields: object) -> None:
-        """See `Outlet`."""
+        """Log an event of the connection."""
         log_event(self._name, event, fields)

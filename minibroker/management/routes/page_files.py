@@ -1,26 +1,23 @@
-"""The page that a browser gets, which is the files of the folder `page`, and a list of the API."""
+"""`/` and `/page`, the files of the folder `page`; `/api`, a list of all paths for a browser."""
 
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Callable, Iterable
 from html import escape
 from importlib.resources import files
 from typing import TYPE_CHECKING
 
+from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
-from ...server.sockets import is_loopback
 from ...version import __version__
-from ..pages_elsewhere import is_own_name
+from ..access import is_from_here
+from ..request import Resource
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-
-    from starlette.requests import Request
-
     from ...broker.broker import Broker
-    from ..resource import Resource
 
 TYPES = {
     "css": "text/css; charset=utf-8",
@@ -41,25 +38,18 @@ HEADERS = {
 
 
 def page_routes(is_open: Callable[[], bool], is_tested: bool = False) -> list[Route]:
-    """Where the page is: `/`, and its parts below `/page`.
-
-    `is_open` is whether who sits at this machine needs no login.
-    """
+    """The page and its parts. `is_open` is whether it needs no login on this machine."""
 
     def about(request: Request) -> Response:
-        from_here = is_loopback(request.client) and is_own_name(request.headers.get("host"))
-        answer = {"version": __version__, "open": from_here and is_open(), "test": is_tested}
+        needs_no_login = is_from_here(request) and is_open()
+        answer = {"version": __version__, "open": needs_no_login, "test": is_tested}
         return JSONResponse(answer, headers=HEADERS)
 
-    found = [
-        each
-        for each in files("minibroker.management").joinpath("page").iterdir()
-        if "." in each.name
-    ]
     routes = [Route("/page/about.json", about)]
-    for each in found:
-        path = "/" if each.name == "index.html" else f"/page/{each.name}"
-        routes.append(_file(path, each.read_bytes(), TYPES[each.name.rpartition(".")[2]]))
+    for each in files("minibroker.management").joinpath("page").iterdir():
+        if "." in each.name:
+            path = "/" if each.name == "index.html" else f"/page/{each.name}"
+            routes.append(_file(path, each.read_bytes(), TYPES[each.name.rpartition(".")[2]]))
     return routes
 
 
@@ -83,7 +73,7 @@ def is_open(broker: Broker) -> bool:
         )
 
 
-PAGE = """<!doctype html>
+REFERENCE = """<!doctype html>
 <html lang="en"><meta charset="utf-8"><title>HTTP API</title>
 <h1>HTTP API</h1>
 <p>All paths are below <code>/api</code>. What they take and answer is in
@@ -94,16 +84,12 @@ PAGE = """<!doctype html>
 """
 
 
-def reference(resources: Iterable[Resource]) -> Callable[[Request], Response]:
-    """Answers with the page, to whoever asks."""
+def reference(resources: Iterable[Resource]) -> Route:
+    """The list of all paths, which needs no login."""
     rows = [
         f"<tr><td><code>{escape(each.path)}</code><td>{', '.join(each.methods)}"
         f"<td>{each.needs or 'no login'}"
         for each in resources
     ]
-    content = PAGE.format(rows="\n".join(rows))
-
-    def answer(_: Request) -> Response:
-        return Response(content, headers=HEADERS, media_type="text/html")
-
-    return answer
+    content = REFERENCE.format(rows="\n".join(rows))
+    return Route("/api", lambda _: Response(content, headers=HEADERS, media_type="text/html"))

@@ -1,50 +1,46 @@
-"""Queues: what they hold, declaring, purging and deleting them."""
+"""`/api/queues`: what they hold; declaring, purging and deleting them."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from datetime import UTC, datetime, timedelta
+from functools import lru_cache
 from operator import attrgetter
-from typing import TYPE_CHECKING
 
 from ...model.alarm import ENTRY_BYTES
 from ...model.counts import queue_counts
-from ...model.queues import Queue
+from ...model.queues import BaseQueue, Queue
+from ...model.queues.consumers import Consumer
 from ...model.queues.paged import Page
-from ..asked import not_found
-from ..lists import LEFT_OUT, Fields, detailed, listed, paged
-from ..node import as_json
-from ..resource import Resource, put
+from ..lists import detailed, listed, paged
+from ..node import Node
+from ..request import ApiRequest, Resource, put_response
+from ..stats.body_sizes import body_sizes
+from ..to_json import LEFT_OUT, Fields, as_json
 from .connections import connection_details, consumer_fields
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from ...model.policy import Policy
-    from ...model.queues import BaseQueue
-    from ...model.queues.consumers import Consumer
-    from ...model.vhost import VHost
-    from ..asked import Asked
-    from ..node import BodyBytes, Shown
-
-
-DECLARED = (
+WITHOUT_STATS = (
     "name", "vhost", "type", "durable", "auto_delete", "exclusive", "arguments", "node", "state",
     "policy", "operator_policy", "effective_policy_definition",
 )  # fmt: skip
-"""What a queue is, whatever happens in it."""
-TOTALS = ("messages", "messages_ready", "messages_unacknowledged")
+"""The fields that do not depend on what happens in a queue."""
 
 
-def queue_fields(shown: Shown) -> Fields[BaseQueue]:
-    """How a queue is shown in a list."""
+def queue_fields(node: Node) -> Fields[BaseQueue]:
+    """How a queue is shown in a list, for one request."""
+    sizes = lru_cache(maxsize=1)(body_sizes)  # several fields in turn need those of one queue
 
-    def of_vhost(get: Callable[[VHost, BaseQueue], object]) -> Callable[[BaseQueue], object]:
-        return lambda queue: get(shown.broker.vhosts[queue.declaration.vhost], queue)
-
-    def policy_name(policy: Policy | None) -> str | None:
+    def policy_name(queue: BaseQueue, operator: bool = False) -> str | None:
+        policies = node.broker.vhosts[queue.declaration.vhost].policies
+        policy = policies.match_queue(queue.name, queue.kind, operator)
         return None if policy is None else policy.name
 
-    def weighed(get: Callable[[BodyBytes], int]) -> Callable[[BaseQueue], object]:
-        return lambda queue: get(shown.weight(queue))
+    def policy_definition(queue: BaseQueue) -> object:
+        policies = node.broker.vhosts[queue.declaration.vhost].policies
+        return as_json(policies.definition(queue.name, queue.kind))
+
+    def of_replicas(value: object) -> Callable[[BaseQueue], object]:
+        return lambda queue: LEFT_OUT if queue.kind == "classic" else value
 
     return {
         "name": lambda queue: queue.name,
@@ -54,20 +50,17 @@ def queue_fields(shown: Shown) -> Fields[BaseQueue]:
         "auto_delete": lambda queue: queue.declaration.auto_delete,
         "exclusive": lambda queue: queue.declaration.exclusive,
         "arguments": lambda queue: as_json(queue.declaration.arguments),
-        "node": lambda _: shown.node,
+        "node": lambda _: node.name,
         "state": lambda _: "running",
-        "policy": of_vhost(
-            lambda vhost, queue: policy_name(vhost.policies.match_queue(queue.name, queue.kind))
+        "policy": policy_name,
+        "operator_policy": lambda queue: policy_name(queue, operator=True),
+        "effective_policy_definition": policy_definition,
+        "leader": of_replicas(node.name),
+        "members": of_replicas([node.name]),
+        "online": of_replicas([node.name]),
+        "delivery_limit": lambda queue: (
+            queue.settings.delivery_limit if queue.kind == "quorum" else LEFT_OUT
         ),
-        "operator_policy": of_vhost(
-            lambda vhost, queue: policy_name(
-                vhost.policies.match_queue(queue.name, queue.kind, operator=True)
-            )
-        ),
-        "effective_policy_definition": of_vhost(
-            lambda vhost, queue: as_json(vhost.policies.definition(queue.name, queue.kind))
-        ),
-        **_replicas(shown),
         "consumers": lambda queue: len(queue.consumers),
         "consumer_capacity": _capacity,
         "consumer_utilisation": _capacity,
@@ -75,48 +68,31 @@ def queue_fields(shown: Shown) -> Fields[BaseQueue]:
         "single_active_consumer_tag": lambda queue: (
             _tag_of(queue, attrgetter("active")) if queue.settings.single_active_consumer else None
         ),
-        **shown.counted("queue", _place_of, "messages", _messages),
-        **shown.counted("queue", _place_of, "messages_ready", attrgetter("message_count")),
-        **shown.counted("queue", _place_of, "messages_unacknowledged", attrgetter("unacked")),
-        "messages_ram": lambda queue: _messages(queue) - shown.weight(queue).paged_out,
-        "messages_ready_ram": lambda queue: queue.message_count - shown.weight(queue).paged_out,
-        "messages_unacknowledged_ram": attrgetter("unacked"),
-        "messages_paged_out": weighed(attrgetter("paged_out")),
-        "messages_persistent": weighed(attrgetter("count_persistent")),
-        "message_bytes": weighed(attrgetter("total")),
-        "message_bytes_ready": weighed(attrgetter("ready")),
-        "message_bytes_unacknowledged": weighed(attrgetter("unacked")),
-        "message_bytes_ram": weighed(attrgetter("total")),
-        "message_bytes_paged_out": lambda queue: _share(queue, shown.weight(queue)),
-        "message_bytes_persistent": weighed(attrgetter("persistent")),
-        "memory": lambda queue: ENTRY_BYTES * _messages(queue) + shown.weight(queue).total,
+        **node.with_rates(_identity, TOTALS),
+        "messages_ram": lambda queue: _messages(queue) - sizes(queue).paged_out_count,
+        "messages_ready_ram": lambda queue: queue.message_count - sizes(queue).paged_out_count,
+        "messages_unacknowledged_ram": lambda queue: queue.unacked,
+        "messages_paged_out": lambda queue: sizes(queue).paged_out_count,
+        "messages_persistent": lambda queue: sizes(queue).persistent_count,
+        "message_bytes": lambda queue: sizes(queue).total,
+        "message_bytes_ready": lambda queue: sizes(queue).ready,
+        "message_bytes_unacknowledged": lambda queue: sizes(queue).unacked,
+        "message_bytes_ram": lambda queue: sizes(queue).total,
+        "message_bytes_paged_out": lambda queue: (
+            sizes(queue).ready * sizes(queue).paged_out_count // max(queue.message_count, 1)
+        ),
+        "message_bytes_persistent": lambda queue: sizes(queue).persistent,
+        "memory": lambda queue: ENTRY_BYTES * _messages(queue) + sizes(queue).total,
         "head_message_timestamp": _head_timestamp,
-        "idle_since": lambda queue: shown.idle_since(_place_of(queue), _events(queue)),
-        "message_stats": lambda queue: (
-            shown.stats(_place_of(queue), {"publish": queue.entered, **queue_counts((queue,))})
-            or LEFT_OUT
+        "idle_since": lambda queue: _idle_since(node, queue),
+        "message_stats": lambda queue: node.message_stats(
+            _identity(queue), {"publish": queue.entered, **queue_counts((queue,))}
         ),
     }
 
 
-def _replicas(shown: Shown) -> Fields[BaseQueue]:
-    """What queues have that could lie on several nodes."""
-
-    def here(value: object) -> Callable[[BaseQueue], object]:
-        return lambda queue: LEFT_OUT if queue.kind == "classic" else value
-
-    return {
-        "leader": here(shown.node),
-        "members": here([shown.node]),
-        "online": here([shown.node]),
-        "delivery_limit": lambda queue: (
-            queue.settings.delivery_limit if queue.kind == "quorum" else LEFT_OUT
-        ),
-    }
-
-
-def _place_of(queue: BaseQueue) -> tuple[str, str]:
-    return queue.declaration.vhost, queue.name
+def _identity(queue: BaseQueue) -> tuple[str, str, str]:
+    return "queue", queue.declaration.vhost, queue.name
 
 
 def _messages(queue: BaseQueue) -> int:
@@ -125,6 +101,13 @@ def _messages(queue: BaseQueue) -> int:
     if not queue.seq and queue.kind != "stream":
         return 0
     return queue.message_count + queue.handed - queue.acked - queue.came_back
+
+
+TOTALS: dict[str, Callable[[BaseQueue], int]] = {
+    "messages": _messages,
+    "messages_ready": attrgetter("message_count"),
+    "messages_unacknowledged": attrgetter("unacked"),
+}
 
 
 def _capacity(queue: BaseQueue) -> float:
@@ -136,84 +119,69 @@ def _tag_of(queue: BaseQueue, is_meant: Callable[[Consumer], object]) -> str | N
     return next((each.tag for each in queue.consumers.all if is_meant(each)), None)
 
 
-def _share(queue: BaseQueue, weight: BodyBytes) -> int:
-    """Bytes of the ready messages that are on the disk alone."""
-    return weight.ready * weight.paged_out // max(queue.message_count, 1)
-
-
 def _head_timestamp(queue: BaseQueue) -> object:
     """The property `timestamp` of the next message, where it is in memory."""
     if not isinstance(queue, Queue):
         return None
     _, _, head = next(queue.ready.pieces(), (0, False, None))
-    return (
-        None
-        if head is None or isinstance(head, Page)
-        else as_json(head.message.properties.timestamp)
-    )
+    if head is None or isinstance(head, Page):
+        return None
+    return as_json(head.message.properties.timestamp)
 
 
-def _events(queue: BaseQueue) -> int:
-    """A number that changes whenever something happens in a queue."""
-    return sum((queue.seq, queue.entered, queue.handed, queue.acked, queue.gets, queue.discarded))
+def _idle_since(node: Node, queue: BaseQueue) -> str:
+    """Since when nothing has happened in a queue, as far as anybody looked."""
+    events = queue.seq + queue.entered + queue.handed + queue.acked + queue.gets + queue.discarded
+    since = timedelta(milliseconds=node.rates.unchanged_since(_identity(queue), events))
+    return (datetime.fromtimestamp(0, UTC) + since).isoformat(timespec="milliseconds")
 
 
-def _queues(asked: Asked) -> object:
+def _queues(request: ApiRequest) -> object:
     found: list[BaseQueue] = []
-    for vhost in asked.vhosts():
+    for vhost in request.vhosts():
         with vhost.guard:  # names are sorted four times as fast as queues by a key
             found += [vhost.queues[name] for name in sorted(vhost.queues)]
-    fields = asked.shown.fields(queue_fields)
-    if asked.asks_for("disable_stats"):
-        totals = TOTALS if asked.asks_for("enable_queue_totals") else ()
-        fields = {name: fields[name] for name in (*DECLARED, *totals)}
-    return paged(asked, found, fields)
+    fields = queue_fields(request.node)
+    if request.asks_for("disable_stats"):
+        totals = TOTALS if request.asks_for("enable_queue_totals") else ()
+        fields = {name: fields[name] for name in (*WITHOUT_STATS, *totals)}
+    return paged(request, found, fields)
 
 
-def find_queue(asked: Asked) -> BaseQueue:
-    """The queue of the path. Raises Refused."""
-    found = asked.vhost.queues.get(asked.names["queue"])
-    if found is None:
-        raise not_found()
-    return found
-
-
-def _queue(asked: Asked) -> object:
-    queue = find_queue(asked)
-    shown = detailed(asked, queue, asked.shown.fields(queue_fields))
-    if "columns" in asked.query:
-        return shown
-    consumers = listed(asked, list(queue.consumers.all), asked.shown.fields(consumer_fields))
+def _queue(request: ApiRequest) -> object:
+    queue = request.queue()
+    row = detailed(request, queue, queue_fields(request.node))
+    if "columns" in request.query:
+        return row
+    consumers = listed(request, list(queue.consumers.all), consumer_fields(request.node))
     if queue.owner is not None:
-        shown["owner_pid_details"] = connection_details(queue.owner)
-    return {**shown, "consumer_details": consumers, "incoming": [], "deliveries": []}
+        row["owner_pid_details"] = connection_details(queue.owner)
+    return {**row, "consumer_details": consumers, "incoming": [], "deliveries": []}
 
 
-def _put(asked: Asked) -> object:
-    name = asked.names["queue"]
-    with asked.channel() as channel:
-        was_there = name in asked.vhost.queues
+def _put(request: ApiRequest) -> object:
+    with request.channel() as channel:
+        name, body = request.names["queue"], request.body
+        was_there = name in channel.vhost.queues
         channel.declare_queue(
             name,
-            durable=asked.flag("durable", False),
-            auto_delete=asked.flag("auto_delete", False),
-            arguments=asked.table("arguments"),
+            durable=body.flag("durable"),
+            auto_delete=body.flag("auto_delete"),
+            arguments=body.table("arguments"),
         )
-    return put(was_there)
+    return put_response(was_there)
 
 
-def _delete(asked: Asked) -> None:
-    find_queue(asked)
-    with asked.channel() as channel:
-        channel.delete_queue(
-            asked.names["queue"], asked.asks_for("if-unused"), asked.asks_for("if-empty")
-        )
+def _delete(request: ApiRequest) -> None:
+    name = request.queue().name
+    with request.channel() as channel:
+        channel.delete_queue(name, request.asks_for("if-unused"), request.asks_for("if-empty"))
 
 
-def _purge(asked: Asked) -> None:
-    find_queue(asked)
-    with asked.channel() as channel:
-        channel.purge_queue(asked.names["queue"])
+def _purge(request: ApiRequest) -> None:
+    name = request.queue().name
+    with request.channel() as channel:
+        channel.purge_queue(name)
 
 
 LISTS = (

@@ -1,145 +1,113 @@
-"""Virtual hosts, and how much there may be in them."""
+"""`/api/vhosts` and `/api/vhost-limits`."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable
+from dataclasses import asdict
+from functools import partial
 
 from ...errors import PreconditionFailed
 from ...model.counts import vhost_counts
 from ...model.parameters import PROTECTED
-from ..asked import Refused, bad_request, not_found
-from ..lists import LEFT_OUT, Fields, detailed, paged
-from ..resource import Resource, put
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from ...model.vhost import VHost
-    from ...server.sasl import Peer
-    from ..asked import Asked
-    from ..node import Shown
-
-DESCRIPTION = {"/": "Default virtual host"}
-"""What is said of a virtual host that nobody has described."""
-LIMITS = {"max-queues": "queues", "max-connections": "connections"}
+from ...model.vhost import VHost
+from ...server.sasl import Peer
+from ..asked import Refused, bad_request
+from ..lists import detailed, paged
+from ..node import Node
+from ..request import ApiRequest, Resource, put_response
+from ..stats.rates import message_totals
+from ..to_json import VHOST_LIMITS, Fields, Row, vhost_limits
 
 
-def vhost_fields(shown: Shown) -> Fields[VHost]:
-    """How a virtual host is shown."""
-
-    def metadata(vhost: VHost) -> dict[str, Any]:
-        return {"description": DESCRIPTION.get(vhost.name, ""), "tags": [], **vhost.metadata}
-
-    def octets(get: Callable[[Peer], int]) -> Callable[[VHost], int]:
-        return lambda vhost: sum(get(each.served.peer) for each in vhost.connections if each.served)
-
-    def stats(vhost: VHost) -> object:
-        return shown.stats(("vhost", vhost.name), vhost_counts(vhost)) or LEFT_OUT
-
-    def place(vhost: VHost) -> str:
-        return vhost.name
-
-    def ready(vhost: VHost) -> int:
-        return sum([queue.message_count for queue in vhost.queues.values()])
-
-    def unacked(vhost: VHost) -> int:
-        return sum([queue.unacked for queue in vhost.queues.values()])
-
-    def messages(vhost: VHost) -> int:
-        return ready(vhost) + unacked(vhost)
-
+def _fields(node: Node) -> Fields[VHost]:
+    numbers: dict[str, Callable[[VHost], int]] = {
+        "messages": lambda vhost: message_totals([vhost])["messages"],
+        "messages_ready": lambda vhost: message_totals([vhost])["messages_ready"],
+        "messages_unacknowledged": lambda vhost: message_totals([vhost])["messages_unacknowledged"],
+        "recv_oct": lambda vhost: sum(peer.received for peer in _peers(vhost)),
+        "send_oct": lambda vhost: sum(peer.sent for peer in _peers(vhost)),
+    }
     return {
         "name": lambda vhost: vhost.name,
-        "description": lambda vhost: metadata(vhost)["description"],
-        "tags": lambda vhost: metadata(vhost)["tags"],
-        "default_queue_type": lambda vhost: metadata(vhost).get("default_queue_type", "undefined"),
-        "metadata": metadata,
-        "protected_from_deletion": lambda vhost: metadata(vhost).get(PROTECTED, False),
+        "description": lambda vhost: _metadata(vhost)["description"],
+        "tags": lambda vhost: _metadata(vhost)["tags"],
+        "default_queue_type": lambda vhost: vhost.metadata.get("default_queue_type", "undefined"),
+        "metadata": _metadata,
+        "protected_from_deletion": lambda vhost: vhost.metadata.get(PROTECTED, False),
         "tracing": lambda _: False,
-        "cluster_state": lambda _: {shown.node: "running"},
-        **shown.counted("vhost", place, "messages", messages),
-        **shown.counted("vhost", place, "messages_ready", ready),
-        **shown.counted("vhost", place, "messages_unacknowledged", unacked),
-        **shown.counted("vhost", place, "recv_oct", octets(lambda peer: peer.received)),
-        **shown.counted("vhost", place, "send_oct", octets(lambda peer: peer.sent)),
-        "message_stats": stats,
+        "cluster_state": lambda _: {node.name: "running"},
+        **node.with_rates(lambda vhost: ("vhost", vhost.name), numbers),
+        "message_stats": lambda vhost: node.message_stats(
+            ("vhost", vhost.name), vhost_counts(vhost)
+        ),
     }
 
 
-def _vhosts(asked: Asked) -> object:
-    return paged(asked, asked.vhosts(), asked.shown.fields(vhost_fields))
+def _metadata(vhost: VHost) -> Row:
+    description = "Default virtual host" if vhost.name == "/" else ""
+    return {"description": description, "tags": [], **vhost.metadata}
 
 
-def _vhost(asked: Asked) -> object:
-    return detailed(asked, asked.vhost, asked.shown.fields(vhost_fields))
+def _peers(vhost: VHost) -> list[Peer]:
+    return [each.served.peer for each in vhost.connections if each.served]
 
 
-def _put(asked: Asked) -> object:
-    asked.login.ensure("administrator")
-    name, body, broker = asked.names["vhost"], asked.body, asked.broker
-    if asked.flag("tracing", False):
+def _vhosts(request: ApiRequest) -> object:
+    return paged(request, request.vhosts(), _fields(request.node))
+
+
+def _vhost(request: ApiRequest) -> object:
+    return detailed(request, request.vhost(), _fields(request.node))
+
+
+def _put(request: ApiRequest) -> object:
+    request.login.ensure("administrator")
+    name, body, broker = request.names["vhost"], request.body, request.broker
+    if body.flag("tracing"):
         raise bad_request("tracing: there is none here; `minibroker record` tells what goes on")
     was_there = name in broker.vhosts
     broker.add_vhost(name)
-    said = {key: body[key] for key in ("description", "tags", "default_queue_type") if key in body}
-    if said:
-        broker.describe_vhost(name, **said)
-    if not was_there and asked.login.name in broker.users.by_name:
-        broker.set_permissions(asked.login.name, name)  # as RabbitMQ does
-    return put(was_there)
+    keys = body.fields.keys() & {"description", "tags", "default_queue_type"}
+    if keys:
+        broker.describe_vhost(name, **{key: body.fields[key] for key in keys})
+    if not was_there and request.login.name in broker.users.by_name:
+        broker.set_permissions(request.login.name, name)  # as RabbitMQ does
+    return put_response(was_there)
 
 
-def _delete(asked: Asked) -> None:
-    asked.login.ensure("administrator")
-    if asked.names["vhost"] not in asked.broker.vhosts:
-        raise not_found()
+def _delete(request: ApiRequest) -> None:
+    request.login.ensure("administrator")
     try:
-        asked.broker.delete_vhost(asked.names["vhost"])
+        request.broker.delete_vhost(request.vhost().name)
     except PreconditionFailed as error:
         raise Refused(412, "precondition_failed", str(error)) from None
 
 
-def _protect(asked: Asked, protected: bool) -> None:
-    asked.broker.describe_vhost(asked.vhost.name, protected=protected)
+def _protect(request: ApiRequest, protected: bool) -> None:
+    request.broker.describe_vhost(request.vhost().name, protected=protected)
 
 
-def _start(asked: Asked) -> None:
-    """Every virtual host runs."""
-    if asked.names["vhost"] not in asked.broker.vhosts:
-        raise not_found()
+def _start(request: ApiRequest) -> None:
+    request.vhost()  # each that is there runs
 
 
-# -- limits
+def _limits(request: ApiRequest) -> object:
+    found = {vhost.name: vhost_limits(vhost) for vhost in request.vhosts()}
+    return [{"vhost": name, "value": limits} for name, limits in found.items() if limits]
 
 
-def vhost_limits(vhost: VHost) -> dict[str, int]:
-    """How much there may be in a virtual host, by RabbitMQ's names."""
-    found = {name: getattr(vhost.limits, ours) for name, ours in LIMITS.items()}
-    return {name: limit for name, limit in found.items() if limit is not None}
+def _put_limit(request: ApiRequest) -> None:
+    _set_limit(request, request.body.number("value"))
 
 
-def _limits(asked: Asked) -> object:
-    found = [(vhost.name, vhost_limits(vhost)) for vhost in asked.vhosts()]
-    return [{"vhost": name, "value": limits} for name, limits in found if limits]
-
-
-def _set_limit(asked: Asked, value: int | None) -> None:
-    asked.login.ensure("administrator")
-    name, limits = asked.names["limit"], asked.vhost.limits
-    if name not in LIMITS:
+def _set_limit(request: ApiRequest, value: int = -1) -> None:
+    """A negative value is no limit."""
+    request.login.ensure("administrator")
+    name, vhost = request.names["limit"], request.vhost()
+    if name not in VHOST_LIMITS:
         raise bad_request(f"there is no limit {name!r} of a virtual host")
-    wanted: dict[str, Any] = {
-        "queues": limits.queues,
-        "exchanges": limits.exchanges,
-        "connections": limits.connections,
-        LIMITS[name]: value,
-    }
-    asked.broker.set_limits(asked.vhost.name, **wanted)
-
-
-def _put_limit(asked: Asked) -> None:
-    value = asked.number("value")
-    _set_limit(asked, None if value < 0 else value)
+    limits = {**asdict(vhost.limits), VHOST_LIMITS[name]: None if value < 0 else value}
+    request.broker.set_limits(vhost.name, **limits)
 
 
 RESOURCES = (
@@ -148,16 +116,10 @@ RESOURCES = (
     Resource("/vhosts/{vhost}/start/{node}", {"POST": _start}, "administrator"),
     Resource(
         "/vhosts/{vhost}/deletion/protection",
-        {
-            "POST": lambda asked: _protect(asked, True),
-            "DELETE": lambda asked: _protect(asked, False),
-        },
+        {"POST": partial(_protect, protected=True), "DELETE": partial(_protect, protected=False)},
         "administrator",
     ),
     Resource("/vhost-limits", {"GET": _limits}),
     Resource("/vhost-limits/{vhost}", {"GET": _limits}),
-    Resource(
-        "/vhost-limits/{vhost}/{limit}",
-        {"PUT": _put_limit, "DELETE": lambda asked: _set_limit(asked, None)},
-    ),
+    Resource("/vhost-limits/{vhost}/{limit}", {"PUT": _put_limit, "DELETE": _set_limit}),
 )

@@ -25,7 +25,7 @@ def memory_used() -> int:
     return int(pages) * os.sysconf("SC_PAGE_SIZE")
 
 
-def memory_there_is() -> int:
+def machine_memory() -> int:
     """Bytes of memory of the machine; 0 where that is not known."""
     try:
         return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
@@ -41,7 +41,7 @@ def open_files() -> int:
         return 0
 
 
-def most_files() -> int:
+def max_open_files() -> int:
     """How many may be open; 0 for any number."""
     if resource is None:  # pragma: no cover -- not a POSIX system
         return 0

@@ -4,36 +4,53 @@ from __future__ import annotations
 
 import time
 from collections import deque
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Hashable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from ...model.counts import add_up, vhost_counts
+from ...model.vhost import VHost
 
 if TYPE_CHECKING:
     from ...broker.broker import Broker
 
 INTERVAL = 5_000
-"""Milliseconds that a rate is taken over, at least, as long as there are looks that far apart."""
+"""Milliseconds between two samples, as in RabbitMQ. A rate is taken over at least as long, if there
+are looks that far apart."""
 KEPT = 600_000
-"""Milliseconds after which what nobody looked at is forgotten."""
+"""Milliseconds for which samples are kept, and looks at a number that nobody asks for again."""
 
 Look = tuple[int, int]
 """When it was, and the number."""
 
 
+def _now() -> int:
+    """Milliseconds since 1970, in real time: the clock of a broker under test may stand still."""
+    return time.time_ns() // 1_000_000
+
+
+def message_totals(vhosts: Iterable[VHost]) -> dict[str, int]:
+    """How many messages there are in virtual hosts."""
+    queues = [queue for vhost in vhosts for queue in vhost.queues.values()]
+    ready = sum([queue.message_count for queue in queues])
+    unacked = sum([queue.unacked for queue in queues])
+    return {
+        "messages": ready + unacked,
+        "messages_ready": ready,
+        "messages_unacknowledged": unacked,
+    }
+
+
 class Rates:
     """Remembers two looks at each number. Not thread-safe: called under the broker's lock."""
 
-    def __init__(self, now: Callable[[], int]) -> None:
-        """`now` gives milliseconds."""
-        self._now = now
+    def __init__(self) -> None:
         self._looks: dict[Hashable, tuple[Look, Look]] = {}
         self._since: dict[Hashable, Look] = {}
-        self._cleared = now()
+        self._cleared = _now()
 
     def details(self, thing: Hashable, number: int) -> dict[str, float]:
         """How much a number changes in a second; `thing` says which one it is."""
-        now = self._now()
+        now = _now()
         if now - self._cleared > KEPT:
             self._forget(now)
         here = now, number
@@ -54,7 +71,7 @@ class Rates:
 
     def unchanged_since(self, thing: Hashable, number: int) -> int:
         """When a number was first seen as it is."""
-        now = self._now()
+        now = _now()
         since, before = self._since.get(thing, (now, number))
         if before != number:
             since = now
@@ -74,46 +91,29 @@ class Rates:
         }
 
 
-PERIOD = 5.0
-"""Seconds between two looks, as in RabbitMQ."""
-MEMORY = 600
-"""Seconds."""
 GROUPS = {"message_stats": "msg_rates", "queue_totals": "lengths"}
 """Parts of the overview, with how RabbitMQ calls the samples of their numbers in a query."""
 
 
 class History:
-    """Looks at the numbers of a broker again and again. Thread-safe."""
+    """Looks at the numbers of a broker again and again, for charts."""
 
-    def __init__(self, broker: Broker, now: Callable[[], float] = time.time) -> None:
-        """`now` gives seconds since 1970: the clock of a broker under test may stand still."""
+    def __init__(self, broker: Broker) -> None:
         self._broker = broker
-        self._now = now
-        self._looks: deque[tuple[int, dict[str, int]]] = deque(maxlen=int(MEMORY / PERIOD) + 1)
+        self._looks: deque[tuple[int, dict[str, int]]] = deque(maxlen=KEPT // INTERVAL + 1)
 
     def look(self) -> None:
         """Take the numbers down, unless that was done a moment ago."""
-        broker, now = self._broker, int(self._now() * 1000)
-        with broker.host.guard:
-            if self._looks and now - self._looks[-1][0] < PERIOD * 900:
-                return
-            vhosts = list(broker.vhosts.values())
-            ready = sum(q.message_count for vhost in vhosts for q in vhost.queues.values())
-            unacked = sum(q.unacked for vhost in vhosts for q in vhost.queues.values())
-            self._looks.append((
-                now,
-                {
-                    **add_up(map(vhost_counts, vhosts)),
-                    "messages": ready + unacked,
-                    "messages_ready": ready,
-                    "messages_unacknowledged": unacked,
-                },
-            ))  # fmt: skip
+        now = _now()
+        with self._broker.host.guard:
+            if not self._looks or now - self._looks[-1][0] >= INTERVAL * 0.9:
+                vhosts = self._broker.vhosts.values()
+                counts = add_up(map(vhost_counts, vhosts))
+                self._looks.append((now, {**counts, **message_totals(vhosts)}))
 
     def clear(self) -> None:
-        """Forget all looks."""
-        with self._broker.host.guard:
-            self._looks.clear()
+        """Forget all looks. Called under the broker's lock."""
+        self._looks.clear()
 
     def add_samples(self, overview: dict[str, Any], query: Mapping[str, str]) -> None:
         """Put into the details of an overview's numbers what they were, if a query asks for it."""
@@ -139,11 +139,10 @@ class History:
 
 
 def _samples(looks: list[tuple[int, dict[str, int]]], name: str) -> dict[str, object]:
-    samples = [{"sample": numbers.get(name, 0), "timestamp": time} for time, numbers in looks]
     values = [numbers.get(name, 0) for _, numbers in looks]
     passed = looks[0][0] - looks[-1][0]
     return {
-        "samples": samples,
+        "samples": [{"sample": numbers.get(name, 0), "timestamp": at} for at, numbers in looks],
         "avg": sum(values) / len(values),
         "avg_rate": (values[0] - values[-1]) * 1000 / passed if passed else 0.0,
     }

@@ -1,0 +1,59 @@
+"""`/api/policies` and `/api/operator-policies`."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from ..asked import not_found, or_not_found
+from ..lists import detailed, listed
+from ..request import ApiRequest, Resource, put_response
+from ..to_json import Row, policy_rows
+
+
+def _find(operator: bool, request: ApiRequest) -> Row | None:
+    rows = policy_rows(request.vhosts(), operator)
+    return next((row for row in rows if row["name"] == request.names["policy"]), None)
+
+
+def _policies(operator: bool, request: ApiRequest) -> object:
+    return listed(request, policy_rows(request.vhosts(), operator))
+
+
+def _policy(operator: bool, request: ApiRequest) -> object:
+    return detailed(request, or_not_found(_find(operator, request)))
+
+
+def _put(operator: bool, request: ApiRequest) -> object:
+    request.login.ensure("administrator" if operator else "policymaker")
+    was_there, body = _find(operator, request) is not None, request.body
+    body.ensure_keys("pattern", "definition")
+    request.broker.set_policy(
+        request.names["policy"],
+        body.text("pattern"),
+        body.table("definition"),
+        vhost=request.names["vhost"],
+        priority=body.number("priority", 0),
+        apply_to=body.text("apply-to", "all"),
+        operator=operator,
+    )
+    return put_response(was_there)
+
+
+def _delete(operator: bool, request: ApiRequest) -> None:
+    request.login.ensure("administrator" if operator else "policymaker")
+    vhost, name = request.vhost().name, request.names["policy"]
+    if not request.broker.delete_policy(name, vhost=vhost, operator=operator):
+        raise not_found()
+
+
+def _resources(path: str, operator: bool) -> list[Resource]:
+    of_one = {"GET": _policy, "PUT": _put, "DELETE": _delete}
+    methods = {method: partial(handler, operator) for method, handler in of_one.items()}
+    return [
+        Resource(path, {"GET": partial(_policies, operator)}),
+        Resource(path + "/{vhost}", {"GET": partial(_policies, operator)}),
+        Resource(path + "/{vhost}/{policy}", methods),
+    ]
+
+
+RESOURCES = (*_resources("/policies", False), *_resources("/operator-policies", True))

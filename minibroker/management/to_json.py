@@ -1,0 +1,114 @@
+"""What a broker has, as RabbitMQ writes it in JSON, for both the API and files of definitions."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+
+from ..model.passwords import algorithm_of
+from ..model.policy import Policy
+from ..model.users import User
+from ..model.vhost import VHost
+from ..wire.as_json import bytes_to_json, for_people
+
+if TYPE_CHECKING:
+    from ..broker.broker import Broker
+
+T = TypeVar("T")
+Row: TypeAlias = dict[str, Any]
+"""One thing as an object of JSON."""
+Fields: TypeAlias = Mapping[str, Callable[[T], object]]
+"""The same for things with many or costly fields: a function for each field, by its name."""
+LEFT_OUT: Any = object()
+"""What such a function gives for a field that a thing does not have."""
+
+VERBS = ("configure", "write", "read")
+VHOST_LIMITS = {"max-connections": "connections", "max-queues": "queues"}
+"""RabbitMQ's names for the limits of a virtual host, and ours."""
+
+
+def as_json(value: object) -> object:
+    """A value of a table: times in seconds since 1970, bytes as text or else in base64."""
+    return for_people(value, _text_or_base64, lambda time: int(time.timestamp()))
+
+
+def _text_or_base64(value: bytes) -> str:
+    try:
+        return value.decode()
+    except UnicodeDecodeError:
+        return bytes_to_json(value)
+
+
+def user_row(broker: Broker, user: User) -> Row:
+    """A user, with the hash of its password."""
+    algorithm = "sha256" if user.password is None else algorithm_of(user.password)
+    return {
+        "name": user.name,
+        "password_hash": user.password or "",
+        "hashing_algorithm": f"rabbit_password_hashing_{algorithm}",
+        "tags": sorted(user.tags),
+        "limits": broker.user_limits(user.name),
+    }
+
+
+def permission_rows(users: Iterable[User]) -> list[Row]:
+    """What users may do, a row for each user and virtual host."""
+    return [
+        {"user": user.name, "vhost": vhost, **{verb: getattr(may, verb) for verb in VERBS}}
+        for user in users
+        for vhost, may in user.permissions.items()
+    ]
+
+
+def topic_permission_rows(users: Iterable[User]) -> list[Row]:
+    """What users may do with topic exchanges, a row for each user and exchange."""
+    return [
+        {
+            "user": user.name,
+            "vhost": vhost,
+            "exchange": may.exchange,
+            "write": may.write,
+            "read": may.read,
+        }
+        for user in users
+        for vhost, topics in user.topics.items()
+        for may in topics
+    ]
+
+
+def policy_rows(vhosts: Iterable[VHost], operator: bool = False) -> list[Row]:
+    """The policies of virtual hosts, or their operator policies."""
+    return [
+        {"vhost": vhost.name, "name": policy.name, **_policy_settings(policy)}
+        for vhost in vhosts
+        for policy in vhost.policies.list(operator)
+    ]
+
+
+def _policy_settings(policy: Policy) -> Row:
+    return {
+        "pattern": policy.pattern,
+        "apply-to": policy.apply_to,
+        "definition": as_json(policy.definition),
+        "priority": policy.priority,
+    }
+
+
+def vhost_limits(vhost: VHost) -> dict[str, int]:
+    """The limits that a virtual host has, by RabbitMQ's names."""
+    found = {name: getattr(vhost.limits, ours) for name, ours in VHOST_LIMITS.items()}
+    return {name: limit for name, limit in found.items() if limit is not None}
+
+
+def parameter_rows(broker: Broker, vhost: VHost) -> list[Row]:
+    """The parameters of a virtual host. For RabbitMQ limits and operator policies are some, too."""
+    values: dict[tuple[str, str], object] = {}
+    if limits := vhost_limits(vhost):
+        values["vhost-limits", "limits"] = limits
+    for policy in vhost.policies.list(operator=True):
+        values["operator_policy", policy.name] = _policy_settings(policy)
+    values |= broker.parameters(vhost=vhost.name)
+    return [
+        {"vhost": vhost.name, "component": component, "name": name, "value": value}
+        for (component, name), value in values.items()
+    ]
