@@ -58,6 +58,7 @@ FIELD = 1
 """The extension type: one field in AMQP's encoding (0-9-1 section 4.2.5.5), its letter first."""
 NAME = b"\x01v"
 """A field's name, as it stands in a table."""
+_TABLE_OR_NONE = dict, type(None)
 _FIELDS = (datetime, Decimal, FarTimestamp, OddText, Float, *LETTERED.values())
 
 
@@ -113,6 +114,12 @@ def unpack(data: bytes | memoryview) -> Any:
         raise SyntaxInvalid(f"not msgpack: {text[:100]}") from None
 
 
+def _check(properties: Properties) -> None:
+    """Raise what AMQP cannot carry. Most properties pass by a look, in a quarter of the time."""
+    if not (properties.is_plain() and type(properties.headers) in _TABLE_OR_NONE):
+        refuse(properties)
+
+
 def pack_properties(properties: Properties) -> bytes:
     """The properties as the native protocol carries them, made once for all who get them.
 
@@ -120,8 +127,7 @@ def pack_properties(properties: Properties) -> bytes:
     """
     data = properties.packed
     if data is None:
-        if not properties.is_plain():
-            refuse(properties)
+        _check(properties)
         values = properties.as_dict()
         data = properties.packed = pack(values) if values else b""
     return data
@@ -136,8 +142,7 @@ def unpack_properties(data: bytes) -> Properties:
         raise SyntaxInvalid(f"properties are not a map: {short.repr(values)}")
     try:
         properties = Properties(**values)
-        if not properties.is_plain():
-            refuse(properties)
+        _check(properties)
     except (TypeError, ValueError) as error:
         unknown = [name for name in values if name not in FIELDS]
         text = f"property {short.repr(unknown[0])} is not known" if unknown else str(error)
