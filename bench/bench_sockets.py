@@ -70,13 +70,22 @@ class Way:
     """As `socket_child` knows it."""
     name: str
     theirs: str
-    target: Target
+    target: Target | None
 
 
 WAYS = [
     Way("minibroker://", "minibroker", "ours", "pika on RabbitMQ", "pika", at_least(10)),
     Way("the same, in a window", "minibroker", "window", "pika on RabbitMQ", "pika", at_least(10)),
     Way("amqp://", "amqp", "ours", "pika on RabbitMQ", "pika", at_least(3)),
+    Way(
+        "minibroker://, requests",
+        "minibroker",
+        "requests",
+        "pika on RabbitMQ",
+        "pika-requests",
+        None,
+    ),
+    Way("amqp://, requests", "amqp", "requests", "pika on RabbitMQ", "pika-requests", None),
     Way("minibroker://", "minibroker", "ours", "Kombu on RabbitMQ", "kombu", at_least(10)),
     Way("minibroker://", "minibroker", "ours", "redis-py streams", "redis", at_least(1.5)),
     Way("minibroker://", "minibroker", "ours", "nats-py JetStream", "nats", at_least(3)),

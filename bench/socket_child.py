@@ -12,6 +12,7 @@ import asyncio
 import sys
 import time
 from collections.abc import Callable
+from functools import partial
 from importlib import import_module
 from typing import Any, TypeAlias
 
@@ -19,6 +20,7 @@ Side: TypeAlias = Callable[[int, int], None]
 """Does so many messages of so many bytes."""
 PREFETCH = 1000
 PIPELINE = 100
+HEADERS = {"id": "0b4c", "task": "orders.send", "retries": 0}
 
 
 def ours(role: str, url: str, queue: str) -> Side:
@@ -34,6 +36,24 @@ def window(role: str, url: str, queue: str) -> Side:
 
     options = {"confirm_publish": True, "confirm_window": 1000}
     return _kombu_like(minibroker_client, role, url, queue, transport_options=options)
+
+
+def ours_requests(role: str, url: str, queue: str) -> Side:
+    """The same, where each message has three headers, a reply-to and a correlation id of its own."""
+    import minibroker_client  # noqa: PLC0415 -- as above
+
+    if role != "publish":
+        return ours(role, url, queue)
+    channel = minibroker_client.Connection(url).channel()
+    publish = channel.Producer().publish
+
+    def send(number: int, size: int) -> None:
+        body = b"x" * size
+        for each in range(number):
+            publish(body, queue, 1, headers=HEADERS, correlation_id=str(each), reply_to="answers")
+        channel.declare_queue(queue, passive=True)
+
+    return send
 
 
 def kombu(role: str, url: str, queue: str) -> Side:
@@ -82,8 +102,8 @@ def _kombu_like(library: Any, role: str, url: str, queue: str, **options: Any) -
     return receive
 
 
-def pika(role: str, url: str, queue: str) -> Side:
-    """Pika's BlockingConnection."""
+def pika(role: str, url: str, queue: str, requests: bool = False) -> Side:
+    """Pika's BlockingConnection; with `requests` it publishes as `ours_requests` does."""
     library: Any = import_module("pika")  # it has no types
 
     connection = library.BlockingConnection(library.URLParameters(url))
@@ -91,10 +111,14 @@ def pika(role: str, url: str, queue: str) -> Side:
     channel.queue_declare(queue)
     if role == "publish":
 
+        def request(number: int) -> Any:
+            own = {"correlation_id": str(number), "reply_to": "answers"}
+            return library.BasicProperties(headers=HEADERS, **own)
+
         def send(number: int, size: int) -> None:
             body = b"x" * size
-            for _ in range(number):
-                channel.basic_publish("", queue, body)
+            for each in range(number):
+                channel.basic_publish("", queue, body, request(each) if requests else None)
             channel.queue_declare(queue, passive=True)
 
         return send
@@ -260,7 +284,8 @@ def aio_pika(role: str, url: str, queue: str) -> Side:
 
 LIBRARIES = {
     "aio": aio, "aio-pika": aio_pika, "kombu": kombu, "nats": nats, "ours": ours, "pika": pika,
-    "redis": redis, "window": window,
+    "redis": redis, "window": window, "requests": ours_requests,
+    "pika-requests": partial(pika, requests=True),
 }  # fmt: skip
 
 
