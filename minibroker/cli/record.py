@@ -21,6 +21,8 @@ from .processes import on_signal
 
 LOOPBACK = "127.0.0.1:0"
 """Where it listens unless it is told: any free port."""
+STOPPED, FAILED, WRONG = 0, 1, 2
+logger = logging.getLogger("minibroker.record")
 _DESCRIPTION = (
     "A proxy in front of a broker that writes down what its clients do: what they declare, bind, "
     "publish and settle, and what the broker answers. Bytes pass through it unchanged. When it "
@@ -62,10 +64,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.set_defaults(run=run_record)
 
 
-STOPPED, FAILED, WRONG = 0, 1, 2
-logger = logging.getLogger("minibroker.record")
-
-
 def run_record(options: argparse.Namespace) -> int:
     """Record until a signal comes, and give the exit status."""
     try:
@@ -81,9 +79,9 @@ async def _record(options: argparse.Namespace) -> int:
     recording = Recording()
     settings = ProxySettings(
         host, port, "none" if options.no_bodies else "published", _tls(options.upstream_ca),
-        turn_ended=recording.turn_ended,
+        turn_ended=recording.flush,
     )  # fmt: skip
-    proxy = RecordingProxy(options.upstream, recording.told, settings)
+    proxy = RecordingProxy(options.upstream, recording.write, settings)
     await proxy.check()
     try:
         await proxy.start()
@@ -158,14 +156,14 @@ class Recording:
         """How many were written."""
         self.failed = False
 
-    def told(self, event: Event) -> None:
-        """An event of the proxy."""
+    def write(self, event: Event) -> None:
+        """Take an event of the proxy."""
         if self.writer is not None:
             self.writer.write(event)
             self.events += 1
 
-    def turn_ended(self) -> None:
-        """Write what was told."""
+    def flush(self) -> None:
+        """Hand what was taken to the operating system."""
         writer = self.writer
         if writer is None:
             return
@@ -181,6 +179,6 @@ class Recording:
 
     def close(self) -> None:
         """Write the rest."""
-        self.turn_ended()
+        self.flush()
         if self.writer is not None:
             self.writer.close()

@@ -15,11 +15,12 @@ from dataclasses import dataclass, field
 from minibroker_client.exceptions import MiniBrokerClientError
 
 from ..common.userfiles import expanded
-from ..recording import Event, Selection, Topology, Trace, TraceError, paced, publishes, read_trace
-from ..recording.events import Bound, ExchangeDeclared, NotRecorded, Published, QueueDeclared
+from ..recording import Event, Selection, Topology, Trace, paced, publishes, read_trace
+from ..recording.events import ExchangeDeclared, NotRecorded, Published, QueueDeclared
 from .processes import stopped_by_signals
-from .replay_target import Counts, DeclarationFailed, Targets, ready_made
+from .replay_target import Counts, DeclarationFailed, Targets, is_built_in
 
+DONE, FAILED, WRONG = 0, 1, 2
 _DESCRIPTION = (
     "Publishes what `minibroker record` has recorded, with its timing, after it has declared and "
     "bound what was declared and bound. Only messages are published again: nothing is consumed, "
@@ -37,10 +38,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     """The arguments of the command."""
     parser.description, parser.epilog = _DESCRIPTION, _EPILOG
     add = parser.add_argument
-    add(
-        "trace", type=expanded, metavar="TRACE",
-        help="a file that `minibroker record` has written",
-    )  # fmt: skip
+    add("trace", type=expanded, metavar="TRACE", help="a file that `minibroker record` has written")
     add("--to", metavar="URL", help="the broker: amqp://user:password@host/, or any transport's")
     add(
         "--speed", type=_speed, default=1.0, metavar="N",
@@ -78,13 +76,6 @@ def _count(text: str) -> int:
     return count
 
 
-DONE, FAILED, WRONG = 0, 1, 2
-
-
-class _Stop(Exception):
-    """It cannot begin: one line for standard error."""
-
-
 @dataclass(slots=True)
 class Survey:
     """What is in a trace, read once before anything is done."""
@@ -103,7 +94,7 @@ class Survey:
     def of(cls, events: Iterable[Event], selection: Selection) -> Survey:
         """Read all of it. Raises what `events` raises."""
         survey = cls()
-        left = survey._watched(events)
+        left = survey._noting(events)
         for message in publishes(left, selection):
             survey.messages += 1
             survey.vhosts.add(message.vhost)
@@ -112,7 +103,7 @@ class Survey:
             pass  # behind the last message, too, something may be declared
         return survey
 
-    def _watched(self, events: Iterable[Event]) -> Iterator[Event]:
+    def _noting(self, events: Iterable[Event]) -> Iterator[Event]:
         for event in events:
             self.topology.take(event)
             if isinstance(event, NotRecorded):
@@ -126,45 +117,44 @@ def run_replay(options: argparse.Namespace) -> int:
     try:
         trace = read_trace(options.trace)
         survey = Survey.of(trace, selection)
-        _tell(trace, survey)
+        for oddity in _oddities(trace, survey):
+            print(f"{trace.path}: {oddity}", file=sys.stderr)
         _check(options, survey)
         if options.dry_run:
-            _show(survey.topology, publishes(trace, selection), options.declare)
+            if options.declare:
+                _show_topology(survey.topology)
+            _show_messages(publishes(trace, selection))
             return DONE
         with Targets(options.to) as targets:
             return _replay(options, targets, survey, publishes(trace, selection))
-    except (TraceError, _Stop, OSError, ValueError, MiniBrokerClientError) as error:
+    except (OSError, ValueError, MiniBrokerClientError) as error:
         print(f"minibroker: {error}", file=sys.stderr)
         return WRONG
 
 
-def _tell(trace: Trace, survey: Survey) -> None:
+def _oddities(trace: Trace, survey: Survey) -> Iterator[str]:
     """What is not as one would expect."""
     if trace.torn is not None:
-        print(
-            f"{trace.path}: line {trace.torn} was not written whole: the recording was cut off "
-            "there, and is published up to there",
-            file=sys.stderr,
+        yield (
+            f"line {trace.torn} was not written whole: the recording was cut off there, and is "
+            "published up to there"
         )
     for gap in survey.gaps:
-        print(
-            f"{trace.path}: connection {gap.connection} is not in it from {gap.at:.0f} ms on: "
-            f"{gap.reason}",
-            file=sys.stderr,
-        )
+        yield f"connection {gap.connection} is not in it from {gap.at:.0f} ms on: {gap.reason}"
     for event in survey.topology.changed:
-        print(
-            f"{trace.path}: {called(event)} was declared again with other settings at "
-            f"{event.at:.0f} ms: the first ones count",
-            file=sys.stderr,
+        yield (
+            f"{_in_words(event)} was declared again with other settings at {event.at:.0f} ms: the "
+            "first ones count"
         )
 
 
 def _check(options: argparse.Namespace, survey: Survey) -> None:
     if options.to is None and not options.dry_run:
-        raise _Stop("--to is missing: the URL of a broker, or --dry-run to see what would be done")
+        raise ValueError(
+            "--to is missing: the URL of a broker, or --dry-run to see what would be done"
+        )
     if survey.without_body and not options.fill:
-        raise _Stop(
+        raise ValueError(
             f"{options.trace}: {survey.without_body} of {survey.messages} messages have no body, "
             "it was recorded with --no-bodies; --fill publishes zeros of the same size"
         )
@@ -213,16 +203,22 @@ def replay(
 # -- what would be done
 
 
-def _show(topology: Topology, messages: Iterable[Published], declare: bool) -> None:
-    if declare:
-        for vhost, declared in topology.vhosts.items():
-            exchanges = (each for each in declared.exchanges.values() if not ready_made(each))
-            for exchange in exchanges:
-                print(f"declare {called(exchange)} in virtual host {vhost!r}")
-            for queue in declared.queues.values():
-                print(f"declare {called(queue)} in virtual host {vhost!r}")
-            for binding in declared.bindings.values():
-                print(f"bind {_bound(binding)} in virtual host {vhost!r}")
+def _show_topology(topology: Topology) -> None:
+    for vhost, declared in topology.vhosts.items():
+        for exchange in declared.exchanges.values():
+            if not is_built_in(exchange):
+                print(f"declare {_in_words(exchange)} in virtual host {vhost!r}")
+        for queue in declared.queues.values():
+            print(f"declare {_in_words(queue)} in virtual host {vhost!r}")
+        for bound in declared.bindings.values():
+            print(
+                f"bind {'queue' if bound.to_queue else 'exchange'} {bound.destination!r} to "
+                f"exchange {bound.source!r} with routing key {bound.routing_key!r} "
+                f"in virtual host {vhost!r}"
+            )
+
+
+def _show_messages(messages: Iterable[Published]) -> None:
     for message in messages:
         print(
             f"{message.at:.3f} ms: publish {message.size} bytes to exchange {message.exchange!r} "
@@ -230,13 +226,7 @@ def _show(topology: Topology, messages: Iterable[Published], declare: bool) -> N
         )
 
 
-def called(event: ExchangeDeclared | QueueDeclared) -> str:
-    """What was declared, in words."""
+def _in_words(event: ExchangeDeclared | QueueDeclared) -> str:
     if isinstance(event, ExchangeDeclared):
         return f"exchange {event.exchange!r} of type {event.type}"
     return f"queue {event.queue!r}"
-
-
-def _bound(event: Bound) -> str:
-    to = f"{'queue' if event.to_queue else 'exchange'} {event.destination!r}"
-    return f"{to} to exchange {event.source!r} with routing key {event.routing_key!r}"

@@ -10,20 +10,17 @@ from __future__ import annotations
 import sys
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Self
+from typing import Any, Self
 
 from minibroker_client import Connection
 from minibroker_client.exceptions import ChannelException, MiniBrokerClientError
-from minibroker_client.transport.base import Listener
+from minibroker_client.transport.base import Listener, TransportChannel
 
 from ..recording import Topology
 from ..recording.events import Bound, ExchangeDeclared, Published, QueueDeclared
-from ..recording.playing import Declared
-from ..wire.amqp.spec import ConfirmSelect, ExchangeBind, ExchangeDeclare, QueueBind, QueueDeclare
+from ..recording.playback import VHostTopology
+from ..wire.amqp import spec
 from ..wire.properties import PSEUDO_QUEUE
-
-if TYPE_CHECKING:
-    from minibroker_client.transport.base import TransportChannel
 
 OUTSTANDING = 1000
 """Publishes that may wait for their confirm."""
@@ -64,7 +61,7 @@ class Counts:
         )
 
 
-def ready_made(event: ExchangeDeclared) -> bool:
+def is_built_in(event: ExchangeDeclared) -> bool:
     """Whether a broker has an exchange by itself, or keeps its name for itself."""
     return not event.exchange or event.exchange.startswith("amq.")
 
@@ -82,12 +79,12 @@ class Target:
         self.names: dict[str, str] = {}
         """What the broker calls queues that it named itself, by their names in the trace."""
         self._capable = connection.capabilities
-        self._channel = self._opened()
+        self._channel = self._open_channel()
 
-    def _opened(self) -> TransportChannel:
+    def _open_channel(self) -> TransportChannel:
         channel = self.connection.link.channel(Listener(self._returned, lambda _: None))
         if self._capable.confirms:
-            channel.call(ConfirmSelect())
+            channel.call(spec.ConfirmSelect())
         return channel
 
     def _returned(self, _: object) -> None:
@@ -98,18 +95,16 @@ class Target:
 
         Raises MiniBrokerClientError when the connection is lost.
         """
-        alone = event.exchange not in self._proven or _risky(event)
+        alone = event.exchange not in self._proven or _may_be_refused(event)
         if alone:
             self.settle(0)
         try:
             self._send(event)
-        except ChannelException as error:
+        except (ChannelException, UnfitMessage) as error:
+            # What closes the channel takes with it all that was not confirmed.
+            with_it = self._channel.unconfirmed if isinstance(error, ChannelException) else 0
             self._counts.published += 1
-            self._refused(1 + self._channel.unconfirmed, event, error)
-            return
-        except UnfitMessage as error:
-            self._counts.published += 1
-            self._refused(1, event, error)
+            self._refused(1 + with_it, event, error)
             return
         self._counts.published += 1
         if alone:
@@ -155,7 +150,7 @@ class Target:
     def _refused(self, count: int, event: Published | None, why: Exception | str) -> None:
         self._counts.refused += count
         if self._channel.closed:
-            self._channel = self._opened()
+            self._channel = self._open_channel()
         about = "messages"
         if event is not None:
             about = f"exchange {event.exchange!r}, routing key {event.routing_key!r}"
@@ -169,10 +164,10 @@ class Target:
 
     # -- declaring
 
-    def declare(self, declared: Declared) -> None:
+    def declare(self, declared: VHostTopology) -> None:
         """Declare and bind what was declared and bound. Raises DeclarationFailed."""
         for exchange in declared.exchanges.values():
-            if not ready_made(exchange):
+            if not is_built_in(exchange):
                 self._declare_exchange(exchange)
         for queue in declared.queues.values():
             self._declare_queue(queue)
@@ -180,42 +175,38 @@ class Target:
             self._bind(binding)
 
     def _declare_exchange(self, event: ExchangeDeclared) -> None:
-        try:
-            self._channel.call(ExchangeDeclare(
-                event.exchange, event.type, False, event.durable, event.auto_delete, event.internal,
-                arguments=event.arguments,
-            ))  # fmt: skip
-        except MiniBrokerClientError as error:
-            raise DeclarationFailed(f"exchange {event.exchange!r}: {error}") from error
+        flags = event.durable, event.auto_delete, event.internal
+        method = spec.ExchangeDeclare(
+            event.exchange, event.type, False, *flags, arguments=event.arguments
+        )
+        self._call(f"exchange {event.exchange!r}", method)
 
     def _declare_queue(self, event: QueueDeclared) -> None:
-        try:
-            answer = self._channel.call(QueueDeclare(
-                "" if event.server_named else event.queue, False, event.durable, event.exclusive,
-                event.auto_delete, arguments=event.arguments,
-            ))  # fmt: skip
-        except MiniBrokerClientError as error:
-            raise DeclarationFailed(f"queue {event.queue!r}: {error}") from error
+        name = "" if event.server_named else event.queue
+        flags = event.durable, event.exclusive, event.auto_delete
+        method = spec.QueueDeclare(name, False, *flags, arguments=event.arguments)
+        answer = self._call(f"queue {event.queue!r}", method)
         if event.server_named:
             self.names[event.queue] = answer.queue
 
     def _bind(self, event: Bound) -> None:
-        method: QueueBind | ExchangeBind
+        method: spec.QueueBind | spec.ExchangeBind
         if event.to_queue:
             queue, key = self._named(event.destination), self._named(event.routing_key)
-            method = QueueBind(queue, event.source, key, arguments=event.arguments)
+            method = spec.QueueBind(queue, event.source, key, arguments=event.arguments)
         else:
             ends = event.destination, event.source
-            method = ExchangeBind(*ends, event.routing_key, arguments=event.arguments)
+            method = spec.ExchangeBind(*ends, event.routing_key, arguments=event.arguments)
+        self._call(f"binding of {event.destination!r} to exchange {event.source!r}", method)
+
+    def _call(self, what: str, method: spec.MethodRecord) -> Any:
         try:
-            self._channel.call(method)
+            return self._channel.call(method)
         except MiniBrokerClientError as error:
-            raise DeclarationFailed(
-                f"binding of {event.destination!r} to exchange {event.source!r}: {error}"
-            ) from error
+            raise DeclarationFailed(f"{what}: {error}") from error
 
 
-def _risky(event: Published) -> bool:
+def _may_be_refused(event: Published) -> bool:
     """Whether a broker looks at more than the exchange before it takes a message.
 
     RabbitMQ closes the channel for a user id that is not the connection's, an expiration that is no
@@ -246,15 +237,13 @@ class Targets:
 
         Raises MiniBrokerClientError, OSError and ValueError.
         """
-        target = self._by_vhost.get(vhost)
-        if target is None:
+        if vhost not in self._by_vhost:
             connection = Connection(self._url, virtual_host=vhost)
             there = connection.parameters.virtual_host
-            target = self._by_place.get(there)
-            if target is None:
-                target = self._by_place[there] = Target(connection, self.counts)
-            self._by_vhost[vhost] = target
-        return target
+            if there not in self._by_place:
+                self._by_place[there] = Target(connection, self.counts)
+            self._by_vhost[vhost] = self._by_place[there]
+        return self._by_vhost[vhost]
 
     def declare(self, topology: Topology) -> None:
         """Declare and bind everything. Raises DeclarationFailed."""

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from . import events
 from .events import Event
-from .playing import Selection, Topology, paced, publishes
+from .playback import Selection, Topology, paced, publishes
 from .proxy import HostedProxy, ProxySettings, RecordingProxy
 from .trace import Header, Trace, TraceError, TraceWriter, read_trace
 

@@ -7,67 +7,50 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any
 
 from ..wire.amqp import spec
 from ..wire.amqp.reading import Command
 from ..wire.amqp.spec import MethodRecord, method_name
-from .events import (
-    Bound,
-    Cancelled,
-    Closed,
-    Confirmed,
-    Consuming,
-    Delivered,
-    Event,
-    ExchangeDeclared,
-    ExchangeDeleted,
-    Opened,
-    Origin,
-    Published,
-    QueueDeclared,
-    QueueDeleted,
-    QueuePurged,
-    Recovered,
-    Returned,
-    Selected,
-    Sender,
-    Settled,
-    Transacted,
-    Unbound,
-)
+from ..wire.properties import Properties
+from . import events
+from .events import Event, Origin, Sender
 
-if TYPE_CHECKING:
-    from .connection import ConnectionRecorder
-
-Told: TypeAlias = "Callable[[ChannelRecorder, Any, Command], Event | None]"
-"""What a method that needs no answer amounts to."""
-Answered: TypeAlias = "Callable[[ChannelRecorder, Any, Command | None], Event | None]"
-"""What a request amounts to with its answer; None for a request without."""
+ANSWERS: dict[type, type | tuple[type, ...]] = {
+    spec.ChannelOpen: spec.ChannelOpenOk,
+    spec.ExchangeDeclare: spec.ExchangeDeclareOk,
+    spec.ExchangeDelete: spec.ExchangeDeleteOk,
+    spec.ExchangeBind: spec.ExchangeBindOk,
+    spec.ExchangeUnbind: spec.ExchangeUnbindOk,
+    spec.QueueDeclare: spec.QueueDeclareOk,
+    spec.QueueDelete: spec.QueueDeleteOk,
+    spec.QueuePurge: spec.QueuePurgeOk,
+    spec.QueueBind: spec.QueueBindOk,
+    spec.QueueUnbind: spec.QueueUnbindOk,
+    spec.BasicConsume: spec.BasicConsumeOk,
+    spec.BasicCancel: spec.BasicCancelOk,
+    spec.BasicGet: (spec.BasicGetOk, spec.BasicGetEmpty),
+}
+"""The requests that become events when they are answered. All other methods do so at once."""
 
 
 class ChannelRecorder:
-    """Makes events of one channel."""
+    """Makes events of one channel. `origin` gives the fields that an event of now begins with."""
 
-    __slots__ = (
-        "_closing", "_connection", "_number", "_waiting", "closed", "confirming", "consumers",
-        "published", "queue",
-    )  # fmt: skip
-
-    def __init__(self, connection: ConnectionRecorder, number: int) -> None:
-        self._connection = connection
-        self._number = number
+    def __init__(self, origin: Callable[[Sender], Origin], emit: Callable[[Event], object]) -> None:
+        self.closed = False
+        self._origin = origin
+        self._listener = emit
         self._waiting: deque[MethodRecord] = deque()
         """Requests that are not answered, or stand behind such."""
         self._closing: Sender | None = None
         """Who closes it, until the other side agrees."""
-        self.closed = False
-        self.queue = ""
+        self._queue = ""
         """The queue that was declared last, which an empty name means."""
-        self.consumers: dict[str, tuple[str, bool]] = {}
+        self._consumers: dict[str, tuple[str, bool]] = {}
         """Queues by the tags of their consumers, and whether these do not ack."""
-        self.confirming = False
-        self.published = 0
+        self._confirming = False
+        self._published = 0
         """How many publishes are counted for confirms."""
 
     def take(self, sender: Sender, command: Command) -> None:
@@ -76,251 +59,140 @@ class ChannelRecorder:
         if isinstance(method, spec.ChannelCloseOk):
             self.closed = True
         elif isinstance(method, spec.ChannelClose):
-            self._close(sender, method)
-        elif self._closing is not None and sender != self._closing:
+            if self._closing is None:
+                self._closing = sender
+                self._emit(closed_event(self._origin(sender), method))
+        elif self._closing not in (None, sender):
             # Who closes a channel reads nothing more on it but the answer to that.
             return
-        elif sender == "client" and type(method) in REQUESTS:
-            self._requested(method)
-        elif (tell := TOLD.get((sender, type(method)))) is not None:
-            self._emit(tell(self, method, command))
         elif sender == "server":
-            self._answered(command)
-
-    def origin(self, sender: Sender) -> Origin:
-        """What an event of now begins with."""
-        return self._connection.origin(self._number, sender)
-
-    def named(self, queue: str) -> str:
-        """The queue that a name means."""
-        return queue or self.queue
+            self._emit(self._from_server(command))
+        elif type(method) in ANSWERS:
+            self._waiting.append(method)
+        else:
+            self._emit(self._from_client(command))
+        # A request that gets no answer counts when those before it have had theirs.
+        while self._waiting and getattr(self._waiting[0], "nowait", False):
+            self._emit(self._granted(self._waiting.popleft(), None))
 
     def _emit(self, event: Event | None) -> None:
         if event is not None:
-            self._connection.emit(event)
+            self._listener(event)
 
-    def _close(self, sender: Sender, method: spec.ChannelClose) -> None:
-        if self._closing is None:
-            self._closing = sender
-            about = method_name(method.class_id, method.method_id) if method.class_id else ""
-            self._emit(Closed(*self.origin(sender), method.reply_code, method.reply_text, about))
-
-    def _requested(self, method: MethodRecord) -> None:
-        self._waiting.append(method)
-        self._tell_unasked()
-
-    def _answered(self, command: Command) -> None:
-        waiting = self._waiting
-        if not any(isinstance(command.method, REQUESTS[type(each)][0]) for each in waiting):
-            return
-        while True:
-            request = waiting.popleft()
-            answers, tell = REQUESTS[type(request)]
-            if isinstance(command.method, answers):
-                break
-        self._emit(tell(self, request, command))
-        self._tell_unasked()
-
-    def _tell_unasked(self) -> None:
-        """Tell of the requests that get no answer, when those before them had theirs."""
-        waiting = self._waiting
-        while waiting and getattr(waiting[0], "nowait", False):
-            request = waiting.popleft()
-            self._emit(REQUESTS[type(request)][1](self, request, None))
-
-
-# -- requests
-
-
-def _opened(channel: ChannelRecorder, _: MethodRecord, __: object) -> Event:
-    return Opened(*channel.origin("client"))
-
-
-def _exchange_declared(channel: ChannelRecorder, method: spec.ExchangeDeclare, _: object) -> Event:
-    return ExchangeDeclared(
-        *channel.origin("client"), method.exchange, method.type, method.durable,
-        method.auto_delete, method.internal, method.arguments, method.passive,
-    )  # fmt: skip
-
-
-def _queue_declared(
-    channel: ChannelRecorder, method: spec.QueueDeclare, command: Command | None
-) -> Event:
-    answer: Any = spec.QueueDeclareOk(method.queue) if command is None else command.method
-    server_named = not method.queue and not method.passive
-    channel.queue = answer.queue
-    return QueueDeclared(
-        *channel.origin("client"), answer.queue, method.durable, method.exclusive,
-        method.auto_delete, method.arguments, method.passive, server_named,
-        answer.message_count, answer.consumer_count,
-    )  # fmt: skip
-
-
-def _queue_bound(
-    channel: ChannelRecorder, method: spec.QueueBind | spec.QueueUnbind, _: object
-) -> Event:
-    # AMQP 0-9-1, queue.bind: without both names the current queue is meant by the key, too.
-    key = method.routing_key if method.queue or method.routing_key else channel.queue
-    kind = Bound if isinstance(method, spec.QueueBind) else Unbound
-    queue = channel.named(method.queue)
-    return kind(*channel.origin("client"), method.exchange, queue, True, key, method.arguments)
-
-
-def _exchange_bound(
-    channel: ChannelRecorder, method: spec.ExchangeBind | spec.ExchangeUnbind, _: object
-) -> Event:
-    kind = Bound if isinstance(method, spec.ExchangeBind) else Unbound
-    return kind(
-        *channel.origin("client"), method.source, method.destination, False,
-        method.routing_key, method.arguments,
-    )  # fmt: skip
-
-
-def _exchange_deleted(channel: ChannelRecorder, method: spec.ExchangeDelete, _: object) -> Event:
-    return ExchangeDeleted(*channel.origin("client"), method.exchange)
-
-
-def _queue_emptied(
-    channel: ChannelRecorder, method: spec.QueueDelete | spec.QueuePurge, command: Command | None
-) -> Event:
-    answer: Any = spec.QueueDeleteOk() if command is None else command.method
-    kind = QueueDeleted if isinstance(method, spec.QueueDelete) else QueuePurged
-    return kind(*channel.origin("client"), channel.named(method.queue), answer.message_count)
-
-
-def _consuming(
-    channel: ChannelRecorder, method: spec.BasicConsume, command: Command | None
-) -> Event:
-    answer: Any = spec.BasicConsumeOk(method.consumer_tag) if command is None else command.method
-    queue = channel.named(method.queue)
-    channel.consumers[answer.consumer_tag] = queue, method.no_ack
-    return Consuming(
-        *channel.origin("client"), queue, answer.consumer_tag, method.no_ack, method.exclusive,
-        method.arguments,
-    )  # fmt: skip
-
-
-def _stopped(channel: ChannelRecorder, method: spec.BasicCancel, _: object) -> Event:
-    return Cancelled(*channel.origin("client"), method.consumer_tag)
-
-
-def _fetched(
-    channel: ChannelRecorder, method: spec.BasicGet, command: Command | None
-) -> Event | None:
-    if command is None or not isinstance(command.method, spec.BasicGetOk):
+    def _from_client(self, command: Command) -> Event | None:
+        """The event of a method that has no answer, or that counts from when it was sent."""
+        origin = self._origin("client")
+        match command.method:
+            case spec.BasicPublish(exchange, routing_key, mandatory):
+                self._published += self._confirming
+                assert command.properties is not None
+                return events.Published(
+                    *origin, exchange, routing_key, mandatory, self._published, command.size,
+                    command.properties, command.body,
+                )  # fmt: skip
+            case spec.BasicAck(tag, multiple):
+                return events.Settled(*origin, tag, multiple, "ack", False)
+            case spec.BasicNack(tag, multiple, requeue):
+                return events.Settled(*origin, tag, multiple, "nack", requeue)
+            case spec.BasicReject(tag, requeue):
+                return events.Settled(*origin, tag, False, "reject", requeue)
+            case spec.BasicRecover(requeue) | spec.BasicRecoverAsync(requeue):
+                return events.Recovered(*origin, requeue)
+            case spec.ConfirmSelect():
+                self._confirming = True
+                return events.Selected(*origin, "confirm")
+            case spec.TxSelect():
+                return events.Selected(*origin, "tx")
+            case spec.TxCommit():
+                return events.Transacted(*origin, "commit")
+            case spec.TxRollback():
+                return events.Transacted(*origin, "rollback")
         return None
-    return _delivery(channel, channel.named(method.queue), method.no_ack, command)
+
+    def _from_server(self, command: Command) -> Event | None:
+        match command.method:
+            case spec.BasicDeliver(consumer_tag):
+                return self._delivery(command, *self._consumers.get(consumer_tag, ("", False)))
+            case spec.BasicAck(number, multiple) | spec.BasicNack(number, multiple):
+                accepted = isinstance(command.method, spec.BasicAck)
+                return events.Confirmed(*self._origin("server"), number, multiple, accepted)
+            case spec.BasicReturn(code, text, exchange, routing_key):
+                return events.Returned(
+                    *self._origin("server"), exchange, routing_key, code, text, *_content(command)
+                )
+            case spec.BasicCancel(consumer_tag):
+                return events.Cancelled(*self._origin("server"), consumer_tag)
+        return self._answered(command)
+
+    def _answered(self, command: Command) -> Event | None:
+        """The event of the first request that this answers; those before it get no answer."""
+        for skipped, request in enumerate(self._waiting):
+            if isinstance(command.method, ANSWERS[type(request)]):
+                for _ in range(skipped + 1):
+                    self._waiting.popleft()
+                if isinstance(request, spec.BasicGet) and command.header is not None:
+                    return self._delivery(command, request.queue or self._queue, request.no_ack)
+                return self._granted(request, command.method)
+        return None
+
+    def _granted(self, request: MethodRecord, answer: Any) -> Event | None:  # noqa: C901 -- a table
+        """The event of a request with its answer, which is None for one with `nowait`."""
+        origin = self._origin("client")
+        match request:
+            case spec.ChannelOpen():
+                return events.Opened(*origin)
+            case spec.ExchangeDeclare():
+                return events.ExchangeDeclared(
+                    *origin, request.exchange, request.type, request.durable, request.auto_delete,
+                    request.internal, request.arguments, request.passive,
+                )  # fmt: skip
+            case spec.ExchangeDelete(exchange):
+                return events.ExchangeDeleted(*origin, exchange)
+            case spec.QueueDeclare(queue, passive):
+                server_named = not queue and not passive
+                self._queue, messages, consumers = answer or (queue, 0, 0)
+                return events.QueueDeclared(
+                    *origin, self._queue, request.durable, request.exclusive, request.auto_delete,
+                    request.arguments, passive, server_named, messages, consumers,
+                )  # fmt: skip
+            case spec.QueueDelete(queue):
+                return events.QueueDeleted(*origin, queue or self._queue, *(answer or ()))
+            case spec.QueuePurge(queue):
+                return events.QueuePurged(*origin, queue or self._queue, *(answer or ()))
+            case spec.QueueBind(queue, exchange, key) | spec.QueueUnbind(queue, exchange, key):
+                kind = events.Bound if isinstance(request, spec.QueueBind) else events.Unbound
+                # AMQP 0-9-1, queue.bind: without both names the key means the current queue, too.
+                key = key if queue or key else self._queue
+                return kind(*origin, exchange, queue or self._queue, True, key, request.arguments)
+            case spec.ExchangeBind(to, source, key) | spec.ExchangeUnbind(to, source, key):
+                kind = events.Bound if isinstance(request, spec.ExchangeBind) else events.Unbound
+                return kind(*origin, source, to, False, key, request.arguments)
+            case spec.BasicConsume():
+                queue, tag = request.queue or self._queue, (answer or request).consumer_tag
+                self._consumers[tag] = queue, request.no_ack
+                return events.Consuming(
+                    *origin, queue, tag, request.no_ack, request.exclusive, request.arguments
+                )
+            case spec.BasicCancel(consumer_tag):
+                return events.Cancelled(*origin, consumer_tag)
+        return None
+
+    def _delivery(self, command: Command, queue: str, no_ack: bool) -> Event:
+        method: Any = command.method  # basic.deliver or basic.get-ok
+        return events.Delivered(
+            *self._origin("server"), queue, getattr(method, "consumer_tag", ""),
+            method.delivery_tag, method.redelivered, method.exchange, method.routing_key,
+            *_content(command), no_ack,
+        )  # fmt: skip
 
 
-REQUESTS: dict[type, tuple[tuple[type, ...], Answered]] = {
-    spec.ChannelOpen: ((spec.ChannelOpenOk,), _opened),
-    spec.ExchangeDeclare: ((spec.ExchangeDeclareOk,), _exchange_declared),
-    spec.ExchangeDelete: ((spec.ExchangeDeleteOk,), _exchange_deleted),
-    spec.ExchangeBind: ((spec.ExchangeBindOk,), _exchange_bound),
-    spec.ExchangeUnbind: ((spec.ExchangeUnbindOk,), _exchange_bound),
-    spec.QueueDeclare: ((spec.QueueDeclareOk,), _queue_declared),
-    spec.QueueDelete: ((spec.QueueDeleteOk,), _queue_emptied),
-    spec.QueuePurge: ((spec.QueuePurgeOk,), _queue_emptied),
-    spec.QueueBind: ((spec.QueueBindOk,), _queue_bound),
-    spec.QueueUnbind: ((spec.QueueUnbindOk,), _queue_bound),
-    spec.BasicConsume: ((spec.BasicConsumeOk,), _consuming),
-    spec.BasicCancel: ((spec.BasicCancelOk,), _stopped),
-    spec.BasicGet: ((spec.BasicGetOk, spec.BasicGetEmpty), _fetched),
-}
-"""Requests: their answers, and what they amount to."""
-
-# -- methods without an answer, or that count from when they were sent
+def _content(command: Command) -> tuple[int, str, Properties | None, bytes | None]:
+    """Size, message id, properties and body of what the broker sends."""
+    properties = command.properties
+    return command.size, (properties and properties.message_id) or "", properties, command.body
 
 
-def _published(channel: ChannelRecorder, method: spec.BasicPublish, command: Command) -> Event:
-    channel.published += channel.confirming
-    assert command.properties is not None
-    return Published(
-        *channel.origin("client"), method.exchange, method.routing_key, method.mandatory,
-        channel.published, command.size, command.properties, command.body,
-    )  # fmt: skip
-
-
-def _settled(channel: ChannelRecorder, method: spec.BasicAck | spec.BasicNack, _: Command) -> Event:
-    origin, tag = channel.origin("client"), method.delivery_tag
-    if isinstance(method, spec.BasicNack):
-        return Settled(*origin, tag, method.multiple, "nack", method.requeue)
-    return Settled(*origin, tag, method.multiple, "ack", False)
-
-
-def _rejected(channel: ChannelRecorder, method: spec.BasicReject, _: Command) -> Event:
-    return Settled(*channel.origin("client"), method.delivery_tag, False, "reject", method.requeue)
-
-
-def _recovered(
-    channel: ChannelRecorder, method: spec.BasicRecover | spec.BasicRecoverAsync, _: Command
-) -> Event:
-    return Recovered(*channel.origin("client"), method.requeue)
-
-
-def _confirms(channel: ChannelRecorder, _: MethodRecord, __: Command) -> Event:
-    channel.confirming = True
-    return Selected(*channel.origin("client"), "confirm")
-
-
-def _transacts(channel: ChannelRecorder, method: MethodRecord, _: Command) -> Event:
-    origin = channel.origin("client")
-    if isinstance(method, spec.TxSelect):
-        return Selected(*origin, "tx")
-    return Transacted(*origin, "commit" if isinstance(method, spec.TxCommit) else "rollback")
-
-
-def _confirmed(
-    channel: ChannelRecorder, method: spec.BasicAck | spec.BasicNack, _: Command
-) -> Event:
-    accepted = isinstance(method, spec.BasicAck)
-    return Confirmed(*channel.origin("server"), method.delivery_tag, method.multiple, accepted)
-
-
-def _returned(channel: ChannelRecorder, method: spec.BasicReturn, command: Command) -> Event:
-    return Returned(
-        *channel.origin("server"), method.exchange, method.routing_key, method.reply_code,
-        method.reply_text, command.size, _message_id(command), command.properties, command.body,
-    )  # fmt: skip
-
-
-def _delivered(channel: ChannelRecorder, method: spec.BasicDeliver, command: Command) -> Event:
-    return _delivery(channel, *channel.consumers.get(method.consumer_tag, ("", False)), command)
-
-
-def _delivery(channel: ChannelRecorder, queue: str, no_ack: bool, command: Command) -> Event:
-    method: Any = command.method
-    tag = getattr(method, "consumer_tag", "")
-    return Delivered(
-        *channel.origin("server"), queue, tag, method.delivery_tag, method.redelivered,
-        method.exchange, method.routing_key, command.size, _message_id(command),
-        command.properties, command.body, no_ack,
-    )  # fmt: skip
-
-
-def _message_id(command: Command) -> str:
-    return (command.properties and command.properties.message_id) or ""
-
-
-def _cancelled(channel: ChannelRecorder, method: spec.BasicCancel, _: Command) -> Event:
-    return Cancelled(*channel.origin("server"), method.consumer_tag)
-
-
-TOLD: dict[tuple[Sender, type], Told] = {
-    ("client", spec.BasicPublish): _published,
-    ("client", spec.BasicAck): _settled,
-    ("client", spec.BasicNack): _settled,
-    ("client", spec.BasicReject): _rejected,
-    ("client", spec.BasicRecover): _recovered,
-    ("client", spec.BasicRecoverAsync): _recovered,
-    ("client", spec.ConfirmSelect): _confirms,
-    ("client", spec.TxSelect): _transacts,
-    ("client", spec.TxCommit): _transacts,
-    ("client", spec.TxRollback): _transacts,
-    ("server", spec.BasicAck): _confirmed,
-    ("server", spec.BasicNack): _confirmed,
-    ("server", spec.BasicReturn): _returned,
-    ("server", spec.BasicDeliver): _delivered,
-    ("server", spec.BasicCancel): _cancelled,
-}
-"""Methods that are told at once, by who sends them."""
+def closed_event(origin: Origin, method: spec.ChannelClose | spec.ConnectionClose) -> Event:
+    """The event of a method that closes a channel or a connection."""
+    about = method_name(method.class_id, method.method_id) if method.class_id else ""
+    return events.Closed(*origin, method.reply_code, method.reply_text, about)

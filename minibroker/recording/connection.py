@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 import struct
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Literal, TypeAlias
 
 from ..errors import AMQPError, FrameInvalid
@@ -15,7 +16,7 @@ from ..wire.amqp import decode_method, decode_table, spec
 from ..wire.amqp.constants import PROTOCOL_HEADER
 from ..wire.amqp.reading import UNLIMITED, Command, Contents, FrameReader, MalformedFrame
 from ..wire.amqp.spec import MethodRecord, method_name
-from .channel import ChannelRecorder
+from .channel import ChannelRecorder, closed_event
 from .events import Blocked, Closed, Event, NotRecorded, Opened, Origin, Sender, Unblocked
 
 SECRET = {
@@ -26,6 +27,9 @@ SECRET = {
 START_OK = (10, 11)
 FIRST_LIMIT = 1 << 20
 """Bytes of a frame that are taken as long as nothing was negotiated."""
+Bodies: TypeAlias = Literal["all", "published", "none"]
+"""Which bodies are kept: also those of deliveries and returns, only those of publishes, or none."""
+logger = logging.getLogger("minibroker.recording")
 _read_ids = struct.Struct(">HH").unpack_from
 
 
@@ -36,14 +40,12 @@ class Unreadable(Exception):
 class Stream:
     """Reads one direction. Not thread-safe."""
 
-    __slots__ = ("_came", "_contents", "_greeting", "_reader")
-
     def __init__(self, *, from_client: bool, keep_bodies: bool = True) -> None:
         """The bytes of a client begin with the protocol header. Bodies may be only measured."""
         self._greeting = b"" if from_client else PROTOCOL_HEADER
-        self._contents = Contents(_method, keep_bodies=keep_bodies)
+        self._contents = Contents(_decode_without_secrets, keep_bodies=keep_bodies)
         self._reader = FrameReader(self._take, limit=FIRST_LIMIT)
-        self._came: list[Command] = []
+        self._commands: list[Command] = []
 
     def limit(self, frame_max: int) -> None:
         """Take what was negotiated: bytes of a frame, or 0 for any number."""
@@ -66,8 +68,8 @@ class Stream:
             failure = error.why
         except AMQPError as error:
             failure = str(error)
-        came, self._came = self._came, []
-        yield from came
+        commands, self._commands = self._commands, []
+        yield from commands
         if failure is not None:
             raise Unreadable(failure)
 
@@ -79,14 +81,13 @@ class Stream:
             _ = command.properties
         except AMQPError as error:
             raise _unreadable(f"properties on channel {channel}", error) from None
-        self._came.append(command)
+        self._commands.append(command)
 
 
-def _method(payload: bytes) -> MethodRecord:
+def _decode_without_secrets(payload: bytes) -> MethodRecord:
     ids = _read_ids(payload)
-    blank = SECRET.get(ids)
-    if blank is not None:
-        return blank
+    if ids in SECRET:
+        return SECRET[ids]
     try:
         if ids == START_OK:
             return spec.ConnectionStartOk(decode_table(payload, 4)[0])
@@ -99,18 +100,8 @@ def _unreadable(what: str, error: AMQPError) -> AMQPError:
     return FrameInvalid(f"{what}: {type(error).__name__}")  # not its text: that may show bytes
 
 
-Bodies: TypeAlias = Literal["all", "published", "none"]
-"""Which bodies are kept: also those of deliveries and returns, only those of publishes, or none."""
-logger = logging.getLogger("minibroker.recording")
-
-
 class ConnectionRecorder:
     """Makes events of one connection. Not thread-safe."""
-
-    __slots__ = (
-        "_channels", "_client", "_closed", "_emit", "_now", "_recording", "_streams", "number",
-        "vhost",
-    )  # fmt: skip
 
     def __init__(
         self,
@@ -133,14 +124,6 @@ class ConnectionRecorder:
         self._recording = True
         self._closed = False
 
-    def origin(self, channel: int, sender: Sender) -> Origin:
-        """What an event of now begins with."""
-        return self.number, channel, sender, self._now(), self.vhost
-
-    def emit(self, event: Event) -> None:
-        """Tell the listener."""
-        self._emit(event)
-
     def received(self, sender: Sender, data: bytes) -> None:
         """Take bytes as they came; events are told before this returns. Raises what they raise.
 
@@ -154,7 +137,7 @@ class ConnectionRecorder:
         except Unreadable as error:
             self.stop()
             logger.warning("connection %d: it is not recorded any more: %s", self.number, error)
-            self.emit(NotRecorded(*self.origin(0, sender), str(error)))
+            self._emit(NotRecorded(*self._origin(0, sender), str(error)))
 
     def stop(self) -> None:
         """Record nothing more of this connection, not even its end."""
@@ -166,44 +149,45 @@ class ConnectionRecorder:
         if self._closed or not self._recording:
             return
         self.stop()
-        self.emit(Closed(*self.origin(0, sender), 0, text))
+        self._emit(Closed(*self._origin(0, sender), 0, text))
+
+    def _origin(self, channel: int, sender: Sender) -> Origin:
+        return self.number, channel, sender, self._now(), self.vhost
 
     def _take(self, sender: Sender, command: Command) -> None:
         if not command.channel:
-            self._connection_method(sender, command)
+            self._connection_method(sender, command.method)
             return
         channel = self._channels.get(command.channel)
         if channel is None:
             if sender == "server" or self._closed:
                 return
-            channel = self._channels[command.channel] = ChannelRecorder(self, command.channel)
+            origin = partial(self._origin, command.channel)
+            channel = self._channels[command.channel] = ChannelRecorder(origin, self._emit)
         channel.take(sender, command)
         if channel.closed:
             del self._channels[command.channel]
 
-    def _connection_method(self, sender: Sender, command: Command) -> None:
-        method = command.method
+    def _connection_method(self, sender: Sender, method: MethodRecord) -> None:
         if isinstance(method, spec.ConnectionStartOk):
-            self._client = _called(method)
+            self._client = _client_name(method)
         elif isinstance(method, spec.ConnectionTuneOk):
             for stream in self._streams.values():
                 stream.limit(method.frame_max)
         elif isinstance(method, spec.ConnectionOpen):
             self.vhost = method.virtual_host
         elif isinstance(method, spec.ConnectionOpenOk):
-            self.emit(Opened(*self.origin(0, "client"), self._client))
+            self._emit(Opened(*self._origin(0, "client"), self._client))
         elif isinstance(method, spec.ConnectionBlocked):
-            self.emit(Blocked(*self.origin(0, sender), method.reason))
+            self._emit(Blocked(*self._origin(0, sender), method.reason))
         elif isinstance(method, spec.ConnectionUnblocked):
-            self.emit(Unblocked(*self.origin(0, sender)))
+            self._emit(Unblocked(*self._origin(0, sender)))
         elif isinstance(method, spec.ConnectionClose) and not self._closed:
             self._closed = True
-            about = method_name(method.class_id, method.method_id) if method.class_id else ""
-            code, text = method.reply_code, method.reply_text
-            self.emit(Closed(*self.origin(0, sender), code, text, about))
+            self._emit(closed_event(self._origin(0, sender), method))
 
 
-def _called(method: spec.ConnectionStartOk) -> str:
+def _client_name(method: spec.ConnectionStartOk) -> str:
     """The name that a client gave its connection, or its own."""
     for name in ("connection_name", "product"):
         value = method.client_properties.get(name)

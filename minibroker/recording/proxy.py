@@ -1,4 +1,4 @@
-"""The URL of a broker that is recorded. Opens nothing."""
+"""A proxy that passes bytes between clients and a broker unchanged, and tells what they mean."""
 
 from __future__ import annotations
 
@@ -8,8 +8,9 @@ import logging
 import ssl
 import threading
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from contextlib import AsyncExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Self, TypeAlias
 from urllib.parse import quote
@@ -22,6 +23,20 @@ from .connection import Bodies, ConnectionRecorder
 from .events import Event, Sender
 
 PORTS = {"amqp": 5672, "amqps": 5671}
+Listener: TypeAlias = Callable[[Event], object]
+"""Is called with each event in the proxy's loop, before the client sees what the broker answered.
+It must not block. What it raises ends the recording of the connection, and is logged."""
+Side: TypeAlias = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+"""The socket to a client, or that to the broker."""
+PIECE = 1 << 16
+"""Bytes that are read in one go."""
+GRACE = 5.0
+"""Seconds that one side has to close its socket when the other has closed its own."""
+CLOSING = 1.0
+"""Seconds that a side has to take what it was sent last."""
+CONNECTING = 10.0
+"""Seconds after which a broker that does not answer cannot be reached."""
+logger = logging.getLogger("minibroker.recording")
 
 
 @dataclass(slots=True)
@@ -59,29 +74,15 @@ class Upstream:
     def url(self) -> str:
         """Without user and password."""
         scheme = "amqps" if self.tls else "amqp"
-        return f"{scheme}://{bracketed(self.host)}:{self.port}{self.path}"
+        return f"{scheme}://{_bracketed(self.host)}:{self.port}{self.path}"
 
 
-def bracketed(host: str) -> str:
+def _bracketed(host: str) -> str:
     """A host as it stands in a URL."""
     return f"[{host}]" if ":" in host else host
 
 
-Listener: TypeAlias = Callable[[Event], object]
-"""Is called with each event in the proxy's loop, before the client sees what the broker answered.
-It must not block. What it raises ends the recording of the connection, and is logged."""
-PIECE = 1 << 16
-"""Bytes that are read in one go."""
-GRACE = 5.0
-"""Seconds that one side has to close its socket when the other has closed its own."""
-CLOSING = 1.0
-"""Seconds that a side has to take what it was sent last."""
-CONNECTING = 10.0
-"""Seconds after which a broker that does not answer cannot be reached."""
-logger = logging.getLogger("minibroker.recording")
-
-
-def since_now() -> Callable[[], float]:
+def _stopwatch() -> Callable[[], float]:
     """A clock of milliseconds since it was made."""
     began = time.monotonic_ns()
     return lambda: (time.monotonic_ns() - began) / 1e6
@@ -102,7 +103,7 @@ class ProxySettings:
     """Which bodies events have."""
     tls: ssl.SSLContext | None = None
     """For `amqps://`; None: the system's certificates."""
-    now: Callable[[], float] = field(default_factory=since_now)
+    now: Callable[[], float] = field(default_factory=_stopwatch)
     """Milliseconds since the recording began."""
     turn_ended: Callable[[], object] = _nothing
     """Is called when all events of what was read in one go were told."""
@@ -119,6 +120,7 @@ class RecordingProxy:
     ) -> None:
         """Raises ValueError for an address that is neither `amqp://` nor `amqps://`."""
         self.upstream = Upstream.parse(upstream_url)
+        self._port = 0
         self._settings = settings or ProxySettings()
         self._listener = listener
         self._tls = self._settings.tls
@@ -126,7 +128,6 @@ class RecordingProxy:
             self._tls = ssl.create_default_context()
         self._numbers = itertools.count(1)
         self._server: asyncio.Server | None = None
-        self._port = 0
         self._tasks: set[asyncio.Task[None]] = set()
 
     @property
@@ -145,12 +146,12 @@ class RecordingProxy:
         return self._url(self.upstream.login)
 
     def _url(self, login: str) -> str:
-        return f"amqp://{login}{bracketed(self._settings.host)}:{self._port}{self.upstream.path}"
+        return f"amqp://{login}{_bracketed(self._settings.host)}:{self._port}{self.upstream.path}"
 
     async def check(self) -> None:
         """Connect to the broker and close the socket again. Raises OSError that names it."""
         _, writer = await self._connect()
-        await _closed(writer)
+        await _close_socket(writer)
 
     async def start(self) -> None:
         """Listen. Raises OSError."""
@@ -179,13 +180,13 @@ class RecordingProxy:
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
-    async def _connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    async def _connect(self) -> Side:
         upstream = self.upstream
         try:
             async with asyncio.timeout(CONNECTING):
                 return await asyncio.open_connection(
-                    upstream.host, upstream.port, limit=PIECE, ssl=self._tls,
-                )  # fmt: skip
+                    upstream.host, upstream.port, limit=PIECE, ssl=self._tls
+                )
         except TimeoutError:
             raise OSError(f"{upstream.url} does not answer in {CONNECTING:g} s") from None
         except OSError as error:
@@ -200,86 +201,62 @@ class RecordingProxy:
     async def _serve(
         self, number: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        try:
-            await self._between(number, reader, writer)
-        finally:
-            await _closed(writer)
+        async with AsyncExitStack() as stack:
+            stack.push_async_callback(_close_socket, writer)
+            try:
+                server = await self._connect()
+            except OSError as error:
+                logger.error("connection %d: %s", number, error)  # noqa: TRY400 -- it says all
+                return
+            stack.push_async_callback(_close_socket, server[1])
+            settings = self._settings
+            recorder = ConnectionRecorder(number, self._listener, settings.now, settings.bodies)
+            await self._relay(recorder, (reader, writer), server)
 
-    async def _between(
-        self, number: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
-    ) -> None:
-        try:
-            there, to_there = await self._connect()
-        except OSError as error:
-            logger.error("connection %d: %s", number, error)  # noqa: TRY400 -- it says all
-            return
-        recorder = ConnectionRecorder(
-            number, self._listener, self._settings.now, self._settings.bodies
-        )
-        passing = _Relay(recorder, self._settings.turn_ended)
-        try:
-            await passing.both_ways((reader, writer), (there, to_there))
-        finally:
-            passing.ended("server", "the proxy was closed")
-            await _closed(to_there)
-
-
-Side: TypeAlias = tuple[asyncio.StreamReader, asyncio.StreamWriter]
-
-
-class _Relay:
-    """Passes on what comes on one connection, and has it recorded."""
-
-    def __init__(self, recorder: ConnectionRecorder, turn_ended: Callable[[], object]) -> None:
-        self._recorder = recorder
-        self._turn_ended = turn_ended
-
-    async def both_ways(self, client: Side, server: Side) -> None:
+    async def _relay(self, recorder: ConnectionRecorder, client: Side, server: Side) -> None:
         """Until both sides have ended, or one has and the other takes too long over it."""
-        up = asyncio.create_task(self._pass("client", client[0], server[1]))
-        down = asyncio.create_task(self._pass("server", server[0], client[1]))
+        up = asyncio.create_task(self._pass_on(recorder, "client", client, server))
+        down = asyncio.create_task(self._pass_on(recorder, "server", server, client))
         try:
             _, left = await asyncio.wait((up, down), return_when=asyncio.FIRST_COMPLETED)
             if left:
                 await asyncio.wait(left, timeout=GRACE)
         finally:
-            for task in (up, down):
-                task.cancel()
+            up.cancel()
+            down.cancel()
+            with self._recording(recorder):
+                recorder.ended("server", "the proxy was closed")
             await asyncio.gather(up, down, return_exceptions=True)
 
-    async def _pass(
-        self, sender: Sender, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    async def _pass_on(
+        self, recorder: ConnectionRecorder, sender: Sender, source: Side, destination: Side
     ) -> None:
+        reader, writer = source[0], destination[1]
         # A reset is an end, too: of the side that is read, or of the one that is written to.
         with suppress(OSError):
             while data := await reader.read(PIECE):
-                self._record(sender, data)
+                with self._recording(recorder):
+                    recorder.received(sender, data)
                 writer.write(data)
                 await writer.drain()
-        self.ended(sender, f"the {sender} closed its socket without closing the connection")
+        with self._recording(recorder):
+            recorder.ended(sender, f"the {sender} closed its socket without closing the connection")
         with suppress(OSError):
             if writer.can_write_eof():
                 writer.write_eof()
 
-    def ended(self, sender: Sender, text: str) -> None:
-        """One side has ended; the first word about it counts."""
-        self._told(lambda: self._recorder.ended(sender, text))
-
-    def _record(self, sender: Sender, data: bytes) -> None:
-        self._told(lambda: self._recorder.received(sender, data))
-
-    def _told(self, tell: Callable[[], None]) -> None:
+    @contextmanager
+    def _recording(self, recorder: ConnectionRecorder) -> Iterator[None]:
+        """One turn of recording. Whatever goes wrong in it, the connection must not suffer."""
         try:
-            tell()
-            self._turn_ended()
+            yield
+            self._settings.turn_ended()
         except Exception:
-            # Whatever it is: what is under way between the two is not to suffer from it.
-            number = self._recorder.number
-            logger.exception("connection %d: it is not recorded any more", number)
-            self._recorder.stop()
+            logger.exception("connection %d: it is not recorded any more", recorder.number)
+            recorder.stop()
 
 
-async def _closed(writer: asyncio.StreamWriter) -> None:
+async def _close_socket(writer: asyncio.StreamWriter) -> None:
     """Close a socket; how it ended does not matter any more."""
     writer.close()
     try:
@@ -304,14 +281,16 @@ class HostedProxy:
         self._proxy = RecordingProxy(upstream_url, listener, settings)
         self._loop = new_event_loop()
         self._stop = asyncio.Event()
-        self._ready = threading.Event()
-        self._error: BaseException | None = None
-        self._thread = threading.Thread(target=self._run, name="minibroker-recording", daemon=True)
+        started: Future[None] = Future()
+        self._thread = threading.Thread(
+            target=lambda: run_to_end(self._loop, self._main(started), Failures().tell),
+            name="minibroker-recording",
+            daemon=True,
+        )
         self._thread.start()
-        self._ready.wait()
-        if self._error is not None:
+        if error := started.exception():
             self._thread.join()
-            raise self._error
+            raise error
 
     @property
     def url(self) -> str:
@@ -334,20 +313,14 @@ class HostedProxy:
             self._loop.call_soon_threadsafe(self._stop.set)
             self._thread.join()
 
-    def _run(self) -> None:
-        try:
-            run_to_end(self._loop, self._main(), Failures().tell)
-        finally:
-            self._ready.set()
-
-    async def _main(self) -> None:
+    async def _main(self, started: Future[None]) -> None:
         try:
             await self._proxy.check()
             await self._proxy.start()
         except BaseException as error:  # noqa: BLE001 -- it is raised in the thread that waits
-            self._error = error
+            started.set_exception(error)
             return
-        self._ready.set()
+        started.set_result(None)
         await self._stop.wait()
         await self._proxy.close()
 

@@ -9,11 +9,14 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import MISSING, Field, dataclass, fields, replace
 from datetime import datetime
+from functools import partial
+from io import FileIO
 from pathlib import Path
-from typing import Any, BinaryIO, Self
+from typing import Any, Self
 
 from ..wire.as_json import (
     Json,
@@ -24,7 +27,6 @@ from ..wire.as_json import (
     table_from_json,
     table_to_json,
 )
-from ..wire.fields import FieldValue, Table
 from .events import KINDS, Delivered, Event, Published, Returned
 
 FORMAT = "minibroker-trace"
@@ -91,10 +93,9 @@ def line_of(event: Event, *, bodies: bool = True) -> bytes:
     """One line with its end; without bodies there is only their size."""
     found: dict[str, Json] = {"at": round(event.at, 3), "event": NAMES[type(event)]}
     for each in fields(event):
-        write = WRITERS.get(each.name)
-        if write is not None:
-            found[each.name] = write(getattr(event, each.name))
-        elif each.name not in UNWRITTEN:
+        if each.name == "arguments":
+            found[each.name] = table_to_json(getattr(event, each.name))
+        elif each.name not in {"at", "properties", "body"}:
             found[each.name] = getattr(event, each.name)
     if isinstance(event, Published):
         found["properties"] = properties_to_json(event.properties)
@@ -103,23 +104,12 @@ def line_of(event: Event, *, bodies: bool = True) -> bytes:
     return _line(found)
 
 
-UNWRITTEN = frozenset({"at", "properties", "body"})
-"""Fields that are not written as they are, or not for each event."""
-WRITERS: dict[str, Callable[[Any], Json]] = {"arguments": table_to_json}
-
-
 def _body(body: bytes, content_type: str | None) -> dict[str, Json]:
-    if _is_text(content_type):
-        try:
-            return {"body": body.decode()}
-        except UnicodeDecodeError:
-            pass
-    return {"body64": bytes_to_json(body)}
-
-
-def _is_text(content_type: str | None) -> bool:
     kind = (content_type or "").partition(";")[0].strip().lower()
-    return kind.startswith("text/") or kind == "application/json" or kind.endswith("+json")
+    if kind.startswith("text/") or kind == "application/json" or kind.endswith("+json"):
+        with suppress(UnicodeDecodeError):
+            return {"body": body.decode()}
+    return {"body64": bytes_to_json(body)}
 
 
 def redacted(event: Event, names: frozenset[str]) -> Event:
@@ -133,18 +123,14 @@ def redacted(event: Event, names: frozenset[str]) -> Event:
     return replace(event, properties=properties)
 
 
-def _without(table: Table, names: frozenset[str]) -> dict[str, FieldValue]:
-    return {
-        name: REDACTED if name.lower() in names else _cleaned(value, names)
-        for name, value in table.items()
-    }
-
-
-def _cleaned(value: FieldValue, names: frozenset[str]) -> FieldValue:
+def _without(value: Any, names: frozenset[str]) -> Any:
     if isinstance(value, Mapping):
-        return _without(value, names)
+        return {
+            name: REDACTED if name.lower() in names else _without(each, names)
+            for name, each in value.items()
+        }
     if isinstance(value, list):
-        return [_cleaned(each, names) for each in value]
+        return [_without(each, names) for each in value]
     return value
 
 
@@ -201,7 +187,7 @@ def _read_body(found: dict[str, Json]) -> bytes | None:
     return body.encode()
 
 
-_WRITING = os.O_WRONLY | os.O_CREAT | getattr(os, "O_BINARY", 0)
+# -- files
 
 
 class TraceError(ValueError):
@@ -224,13 +210,9 @@ class TraceWriter:
         self._bodies = bodies
         self._redact = frozenset(name.lower() for name in redact)
         self._lines = [header.line()]
-        flags = _WRITING | (os.O_TRUNC if overwrite else os.O_EXCL)
-        self._file: BinaryIO = os.fdopen(os.open(self.path, flags, 0o600), "wb", buffering=0)
-        try:
-            self.flush()
-        except BaseException:
-            self._file.close()
-            raise
+        for_owner = partial(os.open, mode=0o600)
+        self._file = FileIO(os.fspath(path), "w" if overwrite else "x", opener=for_owner)
+        self.flush()
 
     def write(self, event: Event) -> None:
         """Take an event; `flush` writes it."""

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from minibroker import Broker
-from minibroker.cli.replay_target import Counts, DeclarationFailed, Targets, ready_made
+from minibroker.cli.replay_target import Counts, DeclarationFailed, Targets, is_built_in
 from minibroker.recording import Topology
 from minibroker.recording.events import Event
 from minibroker.wire.amqp.spec import QueueDeclare, QueueDelete
@@ -60,7 +60,7 @@ def test_counts_say_what_became_of_the_messages() -> None:
 
 
 def test_what_a_broker_has_by_itself_is_not_declared() -> None:
-    assert [ready_made(exchange(name)) for name in ("", "amq.topic", "topic")] == [
+    assert [is_built_in(exchange(name)) for name in ("", "amq.topic", "topic")] == [
         True, True, False,
     ]  # fmt: skip
 

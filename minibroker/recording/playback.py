@@ -1,4 +1,4 @@
-"""What a recording amounts to, and what is published of it again, and when."""
+"""What it takes to play a recording back: its topology, its messages, and their timing."""
 
 from __future__ import annotations
 
@@ -23,24 +23,32 @@ from .events import (
     Unbound,
 )
 
-Key: TypeAlias = tuple[bool, str, str, str, bytes]
+BindingKey: TypeAlias = tuple[bool, str, str, str, bytes]
 
 
 @dataclass(slots=True)
-class Declared:
+class VHostTopology:
     """What was declared in one virtual host, by name, in the order of the declarations."""
 
     exchanges: dict[str, ExchangeDeclared] = field(default_factory=dict)
     queues: dict[str, QueueDeclared] = field(default_factory=dict)
-    bindings: dict[Key, Bound] = field(default_factory=dict)
+    bindings: dict[BindingKey, Bound] = field(default_factory=dict)
+
+    def delete(self, name: str, *, is_queue: bool) -> None:
+        """Forget a queue or an exchange with its bindings."""
+        (self.queues if is_queue else self.exchanges).pop(name, None)
+        for key, bound in list(self.bindings.items()):
+            leads_there = (bound.to_queue, bound.destination) == (is_queue, name)
+            if leads_there or (not is_queue and bound.source == name):
+                del self.bindings[key]
 
 
 class Topology:
-    """Takes events. Not thread-safe."""
+    """Exchanges, queues and bindings, as the events that it takes leave them. Not thread-safe."""
 
     def __init__(self, *, forget: bool = True) -> None:
         """What was deleted is forgotten; or else, it is all that ever was there."""
-        self.vhosts: dict[str, Declared] = {}
+        self.vhosts: dict[str, VHostTopology] = {}
         self.changed: list[ExchangeDeclared | QueueDeclared] = []
         """What was declared again with other settings, and is not in `vhosts` for that."""
         self._forget = forget
@@ -48,16 +56,16 @@ class Topology:
     def take(self, event: Event) -> None:
         """Take one event; those that change nothing are ignored."""
         if isinstance(event, ExchangeDeclared | QueueDeclared):
-            self._declared(event)
+            self._declare(event)
         elif isinstance(event, Bound):
             self._of(event).bindings.setdefault(_key(event), event)
         elif self._forget:
-            self._forgotten(event)
+            self._remove(event)
 
-    def _of(self, event: Event) -> Declared:
-        return self.vhosts.setdefault(event.vhost, Declared())
+    def _of(self, event: Event) -> VHostTopology:
+        return self.vhosts.setdefault(event.vhost, VHostTopology())
 
-    def _declared(self, event: ExchangeDeclared | QueueDeclared) -> None:
+    def _declare(self, event: ExchangeDeclared | QueueDeclared) -> None:
         if event.passive:
             return
         declared = self._of(event)
@@ -69,34 +77,21 @@ class Topology:
         if _settings(before) != _settings(event):
             self.changed.append(event)
 
-    def _forgotten(self, event: Event) -> None:
+    def _remove(self, event: Event) -> None:
         declared = self._of(event)
         if isinstance(event, Unbound):
             declared.bindings.pop(_key(event), None)
         elif isinstance(event, ExchangeDeleted):
-            declared.exchanges.pop(event.exchange, None)
-            _drop(declared, False, event.exchange)
+            declared.delete(event.exchange, is_queue=False)
         elif isinstance(event, QueueDeleted):
-            self._drop_queue(declared, event.queue)
+            declared.delete(event.queue, is_queue=True)
         elif isinstance(event, Closed) and event.channel == 0:
             for name, queue in list(declared.queues.items()):
                 if queue.exclusive and queue.connection == event.connection:
-                    self._drop_queue(declared, name)
-
-    def _drop_queue(self, declared: Declared, name: str) -> None:
-        declared.queues.pop(name, None)
-        _drop(declared, True, name)
+                    declared.delete(name, is_queue=True)
 
 
-def _drop(declared: Declared, is_queue: bool, name: str) -> None:
-    """Forget the bindings of what was deleted."""
-    for key in list(declared.bindings):
-        to_queue, destination, source, _, _ = key
-        if (to_queue, destination) == (is_queue, name) or (not is_queue and source == name):
-            del declared.bindings[key]
-
-
-def _key(event: Bound | Unbound) -> Key:
+def _key(event: Bound | Unbound) -> BindingKey:
     arguments = encode_table(event.arguments)
     return event.to_queue, event.destination, event.source, event.routing_key, arguments
 
@@ -129,10 +124,10 @@ def publishes(events: Iterable[Event], selection: Selection | None = None) -> It
     Those of a transaction come when it was committed, with that time, and not at all if it was not.
     """
     selection = selection or Selection()
-    return islice(filter(selection.takes, _taken(events)), selection.count)
+    return islice(filter(selection.takes, _committed(events)), selection.count)
 
 
-def _taken(events: Iterable[Event]) -> Iterator[Published]:
+def _committed(events: Iterable[Event]) -> Iterator[Published]:
     held: dict[tuple[int, int], list[Published]] = {}
     for event in events:
         channel = event.connection, event.channel
@@ -148,13 +143,9 @@ def _taken(events: Iterable[Event]) -> Iterator[Published]:
             if event.outcome == "commit":
                 yield from (replace(message, at=event.at) for message in messages)
         elif isinstance(event, Closed):
-            _forget(held, event)
-
-
-def _forget(held: dict[tuple[int, int], list[Published]], event: Closed) -> None:
-    for connection, channel in list(held):
-        if connection == event.connection and event.channel in (0, channel):
-            del held[connection, channel]
+            for connection, number in list(held):
+                if connection == event.connection and event.channel in (0, number):
+                    del held[connection, number]
 
 
 def paced(
