@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 
 from ..wire.properties import FIELDS
 from .matching import ANYTHING, difference, differs, matches
-from .seen import DeadMessage, PublishedMessage, QueuedMessage, SeenMessage
+from .seen import DeadMessage, MessageView, PublishedMessage, QueuedMessage
 from .texts import listed
 from .waiting.deadline import Deadline
 from .watching.watcher import WAYS
@@ -342,12 +342,12 @@ def description(
     return asked
 
 
-def _missed(asked: Mapping[str, object], message: SeenMessage) -> list[str]:
+def _missed(asked: Mapping[str, object], message: MessageView) -> list[str]:
     """In what a message is not as asked for."""
     return [name for name, value in asked.items() if not _field_matches(name, value, message)]
 
 
-def _field_matches(name: str, value: object, message: SeenMessage) -> bool:
+def _field_matches(name: str, value: object, message: MessageView) -> bool:
     if name == "body":
         return _body_matches(value, message)
     if name == "headers":
@@ -356,13 +356,13 @@ def _field_matches(name: str, value: object, message: SeenMessage) -> bool:
     return matches(value, _field(name, message))
 
 
-def _field(name: str, message: SeenMessage) -> object:
+def _field(name: str, message: MessageView) -> object:
     if name in {"exchange", "routing_key", "mandatory", "body", "headers"}:
         return getattr(message, name)
     return getattr(message.properties, name)
 
 
-def _body_matches(expected: object, message: SeenMessage) -> bool:
+def _body_matches(expected: object, message: MessageView) -> bool:
     if isinstance(expected, bytes) and message.raw == expected:
         return True
     if isinstance(expected, str) and message.raw == expected.encode():
@@ -389,7 +389,7 @@ def _bodies_difference(expected: object, there: Sequence[QueuedMessage]) -> list
     return difference(shown, bodies)
 
 
-def _published_instead(asked: Mapping[str, object], everything: Sequence[SeenMessage]) -> list[str]:
+def _published_instead(asked: Mapping[str, object], everything: Sequence[MessageView]) -> list[str]:
     """What was published instead, and where the most similar messages differ."""
     if not everything:
         return ["none was published"]
@@ -411,7 +411,7 @@ def _published_instead(asked: Mapping[str, object], everything: Sequence[SeenMes
     return lines + _left_out_content_type([asked["body"]], nearest)
 
 
-def _left_out_content_type(expected: Sequence[object], there: Sequence[SeenMessage]) -> list[str]:
+def _left_out_content_type(expected: Sequence[object], there: Sequence[MessageView]) -> list[str]:
     """That bodies are bytes because nothing says what they are, where values are expected."""
     wants_values = any(
         each is not ANYTHING and not callable(each) and not isinstance(each, str | bytes)

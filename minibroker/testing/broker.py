@@ -2,26 +2,35 @@
 
 from __future__ import annotations
 
+import os
+import socket
 import threading
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from itertools import count
+from types import TracebackType
 from typing import TYPE_CHECKING
 
 from ..broker.broker import Broker
+from ..broker.local import LocalConnection
 from ..clock import Clock, ManualClock
 from ..common.urls import read_url
 from ..errors import AccessRefused, ConnectionForced
+from ..model.access import Access
+from ..model.connection import Connection
 from ..model.profile import DEFAULT, Profile
 from ..model.users import GUEST
+from ..model.vhost import VHost
+from ..server import HostedServer, Server
 from ..server.settings import ServerSettings
+from ..storage.segments import FileSystem
 from .faults import Faults
 from .faults.case import TEXT
 from .faults.channel import FaultyChannel, FaultyOutbox
 from .faults.faults import RefusingUsers
-from .faults.killing import kill, let_go_of_ports, restart
+from .faults.kill import kill, let_go_of_ports, restart
 from .faults.sockets import FaultySocket
-from .faults.trigger import UnusedFault, told
+from .faults.trigger import UnusedFault, describe_unused
 from .hearing import hear_all, keep_beating
 from .lint.rabbitmq_plugins import missing_plugin
 from .matching import a_list
@@ -35,18 +44,7 @@ from .watching import Recorder, RecordingWatcher
 from .watching.recorder import set_back
 
 if TYPE_CHECKING:
-    import os
-    import socket
     import ssl
-    from collections.abc import Mapping
-    from types import TracebackType
-
-    from ..broker.local import LocalConnection
-    from ..model.access import Access
-    from ..model.connection import Connection
-    from ..model.vhost import VHost
-    from ..server import HostedServer, Server
-    from ..storage.segments import FileSystem
 
 AMQP_PORT = 5672
 """Where a URL without a port leads."""
@@ -343,7 +341,7 @@ class TestBroker(Broker, Questions):
         """
         if self.killed:
             self.restart()
-        silent = self.faults.take_silent()
+        unused = self.faults.take_silent()
         with self._lock, self.recorder.aside():
             self.faults.clear()
             self.faults.forget()
@@ -353,7 +351,7 @@ class TestBroker(Broker, Questions):
                 if vhost != "/":
                     self.delete_vhost(vhost)
             self.recorder.clear()
-        self.tell_of(silent)
+        self.tell_of(unused)
 
     def _clear(self, vhost: VHost) -> None:
         gone = ConnectionForced("the broker was reset by its test")
@@ -379,16 +377,16 @@ class TestBroker(Broker, Questions):
             server.close(PATIENCE)
         close_loops(PATIENCE)
         let_go_of_ports(self)
-        silent = self.faults.take_silent()
+        unused = self.faults.take_silent()
         super().close()
-        self.tell_of(silent)
+        self.tell_of(unused)
 
-    def tell_of(self, silent: list[UnusedFault]) -> None:
+    def tell_of(self, unused: list[UnusedFault]) -> None:
         """Warn of faults that never happened. Raises AssertionError for them where it is strict."""
         __tracebackhide__ = True
-        if silent and self.strict:
-            raise AssertionError(told(silent))
-        for each in silent:
+        if unused and self.strict:
+            raise AssertionError(describe_unused(unused))
+        for each in unused:
             each.warn()
 
     def __exit__(

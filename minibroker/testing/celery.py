@@ -5,28 +5,24 @@ from __future__ import annotations
 import threading
 import time
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from heapq import heappop, heappush
 from importlib import import_module
 from itertools import count
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from unittest.mock import patch
 
 from ..clock import ManualClock
+from ..model.queues import Entry
+from .broker import TestBroker
 from .patches.program_time import EPOCH, as_datetime
 from .settling import NotSettled
 from .texts import section
 from .waiting.deadline import Deadline
 from .waiting.sockets import unread_by
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from ..model.queues import Entry
-    from .broker import TestBroker
 
 __all__ = ["follow_clock"]
 

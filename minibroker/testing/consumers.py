@@ -9,15 +9,13 @@ import time
 import traceback
 from collections.abc import Callable, Collection, Coroutine, Hashable
 from collections.abc import Set as AbstractSet
-from typing import TYPE_CHECKING, Any, Protocol, Self
+from typing import Any, Protocol, Self
 
 from ..errors import ConnectionForced
+from ..model.vhost import VHost
 from .matching import a_list
 from .threads import where_all_stand
 from .waiting.deadline import Deadline
-
-if TYPE_CHECKING:
-    from ..model.vhost import VHost
 
 PAUSE = 0.005
 """Seconds between two looks."""

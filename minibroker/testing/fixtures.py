@@ -5,31 +5,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 import pytest
 
-from ..clock import ManualClock, SystemClock
+from ..clock import Clock, ManualClock, SystemClock
 from ..common.advice import tell
 from ..model.profile import DEFAULT, get_profile
 from .broker import TestBroker
-from .faults.trigger import told
+from .faults.trigger import describe_unused
 from .lint import describe
 from .matching import a_list
 from .patches.program_time import move_program
-from .questions import Questions
+from .questions import Questions, TestVHost
+from .snapshots import Snapshot
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from minibroker_client import Connection
-
-    from ..clock import Clock
-    from .questions import TestVHost
-    from .snapshots import Snapshot
 
 Topology: TypeAlias = "Callable[[TestBroker], object]"
 STATES = pytest.StashKey["dict[tuple[Topology, str, bool, tuple[str, ...]], Snapshot]"]()
@@ -131,14 +126,14 @@ def judge(request: pytest.FixtureRequest, asked: Questions, has_passed: bool) ->
     A test that has failed already is left alone: its failure explains what it left behind.
     """
     broker, _ = asked._place()
-    silent = broker.faults.take_silent()
+    unused = broker.faults.take_silent()
     if not has_passed:
         return
     wrong = [_lint(request, asked)]
     if broker.strict:
-        wrong.append(told(silent))
+        wrong.append(describe_unused(unused))
     else:
-        broker.tell_of(silent)
+        broker.tell_of(unused)
     if any(wrong):
         pytest.fail("\n".join(each for each in wrong if each), pytrace=False)
 

@@ -8,12 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
 
+from ..server import HostedServer, Server
 from .waiting.sockets import clients_of, is_half_open
-
-if TYPE_CHECKING:
-    from ..server import HostedServer, Server
 
 ANSWER = 5.0
 """Seconds that a server has to answer."""

@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 from abc import abstractmethod
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Self
 from urllib.parse import quote
 
+from ..broker.local import LocalConnection
 from ..model.exchanges import DelayedExchange
-from ..model.explaining import explain
-from ..wire.properties import PLAIN
+from ..model.explaining import Explanation, explain
+from ..model.queues import BaseQueue, Entry
+from ..model.vhost import VHost
+from ..wire.fields import Table
+from ..wire.properties import PLAIN, Properties
 from .assertions import Assertions, QueueState, description, no_queue
 from .consumers import Consumers, OwnClients
-from .lint import lint
+from .faults import Faults
+from .lint import Finding, lint
 from .matching import ANYTHING, a_list, matches
 from .reports import Journey, journeys, summary
 from .seen import (
@@ -22,20 +28,10 @@ from .seen import (
     original_of,
     ready_entries,
 )
+from .watching import Recorder, SentError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable
-
-    from ..broker.local import LocalConnection
-    from ..model.explaining import Explanation
-    from ..model.queues import BaseQueue, Entry
-    from ..model.vhost import VHost
-    from ..wire.fields import Table
-    from ..wire.properties import Properties
     from .broker import TestBroker
-    from .faults import Faults
-    from .lint import Finding
-    from .watching import Recorder, SentError
 
 
 class Questions(Assertions):
@@ -180,14 +176,14 @@ class Questions(Assertions):
         """
         __tracebackhide__ = True
         broker, name = self._place()
-        silent = broker.faults.take_silent()
+        unused = broker.faults.take_silent()
         broker.faults.clear()
         self._purge()
         self.settle(timeout)
         self._purge()  # what they have published meanwhile
         broker.faults.forget()
         broker.recorder.forget(name)
-        broker.tell_of(silent)
+        broker.tell_of(unused)
 
     def _purge(self) -> None:
         vhost, recorder = self._current()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -9,19 +10,16 @@ from ..clock import Clock, ManualClock
 from ..model.exchanges import DelayedExchange
 from ..model.explaining.hints import suggestion
 from ..model.naming import exchange_name
-from ..model.queues import Queue
+from ..model.queues import BaseQueue, Queue
+from ..model.vhost import VHost
 from .matching import ANYTHING
+from .seen import PublishedMessage
 from .settling import in_flight
 from .texts import LATEST, counted, latest_published, listed, requeued_text, section, shown_time
+from .watching import Recorder, Step, Trail
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-
-    from ..model.queues import BaseQueue
-    from ..model.vhost import VHost
     from .broker import TestBroker
-    from .seen import PublishedMessage
-    from .watching import Recorder, Step, Trail
 
 MOST = 200
 """Lines that are shown of one message, from both ends."""

@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
+from ..model.message import Message
 from ..model.naming import exchange_name
-from ..model.queues import Queue
+from ..model.queues import BaseQueue, Entry, Queue
 from ..model.queues.stream import Stream
+from ..wire.properties import Properties
 from .texts import requeued_text, shown
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from ..model.message import Message
-    from ..model.queues import BaseQueue, Entry
-    from ..wire.properties import Properties
 
 UNSAFE = {"application/x-python-serialize"}
 """Decoding these runs code that the sender chose: their bodies stay bytes."""
@@ -46,7 +42,7 @@ def decoded(body: bytes, properties: Properties) -> object:
         return body
 
 
-class SeenMessage:
+class MessageView:
     """A message: `body` is decoded by its content type, `raw` is what was published."""
 
     __slots__ = ("_body", "message")
@@ -100,7 +96,7 @@ class SeenMessage:
 
 
 @dataclass(slots=True, eq=False, repr=False)
-class PublishedMessage(SeenMessage):
+class PublishedMessage(MessageView):
     """A message that was published: also where it went, and who published it."""
 
     message: Message
@@ -143,7 +139,7 @@ class EntryState(Protocol):
         """In milliseconds since the epoch; None for never."""
 
 
-class QueuedMessage(SeenMessage):
+class QueuedMessage(MessageView):
     """A message in a queue, where it stays."""
 
     __slots__ = ("entry", "requeued")
@@ -169,7 +165,7 @@ class QueuedMessage(SeenMessage):
 
 
 @dataclass(slots=True, eq=False, repr=False)
-class DeadMessage(SeenMessage):
+class DeadMessage(MessageView):
     """A message that a queue gave up, for one of the reasons of `x-death`; as it was in there."""
 
     message: Message

@@ -9,25 +9,24 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
 from itertools import filterfalse
 from typing import TYPE_CHECKING
 
 from ..clock import ManualClock
+from ..model.channel import Channel
+from ..model.connection import Connection
 from ..model.naming import name_of_channel, name_of_connection, name_of_consumer
 from ..model.queues import Entry
-from .seen import SeenMessage
+from ..model.vhost import VHost
+from .seen import MessageView
 from .texts import LATEST, requeued_text, samples, section, shown_time
-from .threads import is_alone, rest
+from .threads import is_alone, wait_for_rest
 from .waiting.deadline import Deadline
-from .waiting.sockets import QUIET, hear, outsiders, unread_by
+from .waiting.sockets import QUIET, outsiders, unread_by, wait_until_read
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Iterator
-
-    from ..model.channel import Channel
-    from ..model.connection import Connection
-    from ..model.vhost import VHost
     from .broker import TestBroker
 
 LOOK = 0.02
@@ -53,7 +52,7 @@ class Settler:
 
     def __init__(self, broker: TestBroker) -> None:
         self.broker = broker
-        self._extra: list[Callable[[], list[str]]] = [broker.faults.late.reasons]
+        self._extra: list[Callable[[], list[str]]] = [broker.faults.late_confirms.reasons]
         self._parked: list[Callable[[Entry], bool]] = []
         self._outside: dict[object, bool] = {}
         self._patience = BUSY
@@ -83,24 +82,24 @@ class Settler:
         waited for, but what lies in a socket is read. A thread that holds the broker's lock, as
         what a fault calls, does not wait: they could not go on.
         """
-        if self.looking or self.is_held():
+        if self.looking or self.holds_lock():
             return False
         advancing = getattr(self.broker.clock, "advancing", None)
         if advancing not in {None, threading.get_ident()}:
             resting = False  # that thread waits for this one
         else:
-            resting = is_alone() or rest(self._patience)
+            resting = is_alone() or wait_for_rest(self._patience)
             self._patience = BUSY if resting else self._patience / 2
         changes = self.broker.recorder.changes
         # What comes in pieces has come, but from other processes.
-        hear(self.broker.hosted, quiet=1 if resting and not self.outsiders() else QUIET)
+        wait_until_read(self.broker.hosted, quiet=1 if resting and not self.outsiders() else QUIET)
         return resting and self.broker.recorder.changes == changes
 
     def outsiders(self) -> set[Connection]:
         """The connections of clients in other processes."""
         return outsiders(self.broker.hosted, self._outside)
 
-    def is_held(self) -> bool:
+    def holds_lock(self) -> bool:
         """Whether this thread holds the broker's lock."""
         try:
             self._changed.notify(0)  # an error for a thread that does not hold the lock
@@ -115,7 +114,7 @@ class Settler:
         drive: Callable[[], object] | None,
         consumed: Collection[str],
     ) -> None:
-        """See `Questions.settle`."""
+        """Return when nothing is in flight in these virtual hosts; see `Questions.settle`."""
         __tracebackhide__ = True
         deadline = Deadline(timeout)
         while not self._is_settled(vhosts(), consumed):
@@ -133,7 +132,7 @@ class Settler:
         timeout: float | None,  # noqa: ASYNC109 -- the name is that of `settle`
         consumed: Collection[str],
     ) -> None:
-        """See `Questions.settle_async`."""
+        """As `settle`, in a coroutine."""
         deadline = Deadline(timeout)
         self.hear()
         while not self._is_settled(vhosts(), consumed):
@@ -230,7 +229,7 @@ class Settler:
             lines += self.celery_hint(vhosts)
             message, times = self.broker.recorder.most_requeued([vhost.name for vhost in vhosts])
         if message is not None and times > 1:
-            lines.append(f"given back most often: {SeenMessage(message)}{requeued_text(times)}")
+            lines.append(f"given back most often: {MessageView(message)}{requeued_text(times)}")
         lines += section("faults of the test", self.broker.faults.happened[-LATEST:])
         if hint:
             lines.append(hint)

@@ -15,14 +15,12 @@ import os
 import sys
 import threading
 import time
+from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeAlias
+from types import FrameType
+from typing import Any, TypeAlias
 
 from ..common.real_time import monotonic
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-    from types import FrameType
 
 TASKS = "/proc/self/task"
 SHORTEST, LONGEST = 0.00005, 0.001
@@ -35,7 +33,7 @@ AWAKE = frozenset(b"RD")
 """What Linux says of a thread that runs or could, and of one that is at the disk."""
 
 
-def rest(patience: float, likely: float = 0.0) -> bool:
+def wait_for_rest(patience: float, likely: float = 0.0) -> bool:
     """Return True when all other threads are at rest, and False after `patience` seconds.
 
     It will hardly be before `likely` seconds.
@@ -142,7 +140,7 @@ CLIENTS = frozenset({
 """Packages that wait for something to do."""
 
 
-def occupied() -> set[Place]:
+def busy_places() -> set[Place]:
     """Where other threads, and tasks of their event loops, stand in code that is nobody's client.
 
     To be called when all of them are at rest.

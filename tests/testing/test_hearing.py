@@ -11,7 +11,7 @@ import pytest
 
 from minibroker.server import Server
 from minibroker.testing import TestBroker
-from minibroker.testing.waiting.sockets import has_unread, hear
+from minibroker.testing.waiting.sockets import has_unread, wait_until_read
 
 
 def test_what_was_sent_without_an_answer_is_there_afterwards(broker: TestBroker) -> None:
@@ -20,7 +20,7 @@ def test_what_was_sent_without_an_answer_is_there_afterwards(broker: TestBroker)
         channel.queue_declare("q")
         for number in range(1, 21):
             channel.basic_publish("", "q", bytes(200_000))
-            hear(broker.hosted)
+            wait_until_read(broker.hosted)
             assert broker.vhosts["/"].queues["q"].message_count == number
 
 
@@ -31,7 +31,7 @@ def test_a_client_that_hung_up_is_gone_afterwards(broker: TestBroker) -> None:
         client.sendall(b"AMQP\x00\x00\x09\x01")
         assert client.recv(1)
         client.close()
-        hear(broker.hosted)
+        wait_until_read(broker.hosted)
         assert broker.server.ask(lambda server: len(server.connections)) == 0
 
 
@@ -42,7 +42,7 @@ def test_an_unacked_delivery_is_not_waited_for(broker: TestBroker) -> None:
         channel.basic_publish("", "q", b"1")
         channel.basic_get("q")
         start = time.monotonic()
-        hear(broker.hosted, patience=60)
+        wait_until_read(broker.hosted, patience=60)
         assert time.monotonic() - start < 30
         broker.assert_queue("q", unacked=1)
 
@@ -54,7 +54,7 @@ def test_a_client_that_nothing_is_read_from_is_passed_over(broker: TestBroker) -
     broker.faults.now().half_open()
     channel.basic_publish("", "q", b"1")
     start = time.monotonic()
-    hear(broker.hosted, patience=60)
+    wait_until_read(broker.hosted, patience=60)
     assert time.monotonic() - start < 30
     broker.assert_queue("q", ready=0)
     broker.faults.now().abort()
@@ -68,13 +68,13 @@ def test_who_holds_the_lock_of_the_broker_does_not_wait_for_ever(broker: TestBro
         channel.queue_declare("q")
         with broker.vhosts["/"].guard:
             channel.basic_publish("", "q", b"1")
-            hear(broker.hosted, patience=0.05)
+            wait_until_read(broker.hosted, patience=0.05)
         broker.assert_queue("q", ready=1)
 
 
 def test_servers_that_are_closed_have_nothing_to_hear(broker: TestBroker) -> None:
     broker.server.close()
-    hear(broker.hosted)
+    wait_until_read(broker.hosted)
 
 
 def test_a_client_that_nobody_has_let_in_yet_is_waited_for(broker: TestBroker) -> None:
@@ -85,6 +85,6 @@ def test_a_client_that_nobody_has_let_in_yet_is_waited_for(broker: TestBroker) -
     clients: list[socket.socket] = []
     assert not broker.server.ask(has_unread)
     assert broker.server.ask(connect)
-    hear(broker.hosted)
+    wait_until_read(broker.hosted)
     assert broker.server.ask(lambda server: len(server.connections)) == 1
     clients[0].close()

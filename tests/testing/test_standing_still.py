@@ -109,7 +109,7 @@ def test_an_endpoint_that_is_closed_before_its_thread_has_begun_ends(monkeypatch
 
 def test_who_holds_the_brokers_lock_waits_for_its_server_no_longer_than_told(monkeypatch) -> None:
     monkeypatch.setattr("minibroker.testing.waiting.sockets.ANSWER", 0.01)
-    monkeypatch.setattr("minibroker.testing.faults.killing.ANSWER", 0.01)
+    monkeypatch.setattr("minibroker.testing.faults.kill.ANSWER", 0.01)
     with TestBroker() as broker:
         server = broker.server
         with broker.host.guard:

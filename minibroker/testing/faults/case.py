@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import Enum, auto
-from typing import TYPE_CHECKING, Literal, TypeAlias, cast, get_args
+from typing import Literal, TypeAlias, cast, get_args
 
-from ...errors import ChannelException
+from ...errors import AMQPError, ChannelException
+from ...model.channel import Channel
+from ...model.connection import Connection
+from ...model.message import Message
 from ...model.naming import (
     exchange_name,
     name_of_channel,
@@ -14,16 +18,8 @@ from ...model.naming import (
     name_of_consumer,
     queue_names,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from ...errors import AMQPError
-    from ...model.channel import Channel
-    from ...model.connection import Connection
-    from ...model.message import Message
-    from ...model.queues import Entry
-    from ..watching import RecordingWatcher
+from ...model.queues import Entry
+from ..watching import RecordingWatcher
 
 Kind: TypeAlias = Literal["publish", "delivery", "ack", "get", "declare", "requeue", "connect"]
 """A message that was routed; one that a consumer is handed; an ack of a consumer, whether it is for

@@ -6,31 +6,25 @@ They tell its recorder what is done, and faults happen there.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable, Collection, Iterable, Sequence
 from copy import copy
-from typing import TYPE_CHECKING, Any, Literal, cast
+from typing import Any, Literal, cast
 
 from ...events import ChannelClosed, Confirmed, Returned
 from ...model import credit
-from ...model.channel import Channel
+from ...model.channel import Channel, DeclareOk, GetOk
+from ...model.connection import Connection, Event
 from ...model.exchanges import DelayedExchange
-from ...model.message import copied
-from ...model.queues import Queue
+from ...model.message import Message, copied
+from ...model.queues import BaseQueue, Queue
+from ...model.queues.consumers import Consumer
 from ...model.queues.entry import Entry
+from ...model.settlement import Settlement
+from ...model.transaction import Destinations, Transaction
 from ..seen import original_of
 from ..watching import RecordingWatcher, tells_errors
 from .case import Case, ConfirmOutcome
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Sequence
-
-    from ...model.channel import DeclareOk, GetOk
-    from ...model.connection import Connection, Event
-    from ...model.message import Message
-    from ...model.queues import BaseQueue
-    from ...model.queues.consumers import Consumer
-    from ...model.settlement import Settlement
-    from ...model.transaction import Destinations, Transaction
-    from .faults import Faults
+from .faults import Faults
 
 
 def reordered(queue: Queue, entries: Sequence[Entry], order: Sequence[int]) -> list[Entry]:
@@ -158,7 +152,7 @@ class FaultyChannel(Channel):
         answer = Confirmed(self, tag, multiple=False, ok=ok)
         if case is None or fate is not ConfirmOutcome.DELAYED:
             return answer
-        self.faults.late.hold(answer, case.delay)
+        self.faults.late_confirms.hold(answer, case.delay)
         return None
 
     # -- consuming

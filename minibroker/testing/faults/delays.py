@@ -3,18 +3,14 @@
 from __future__ import annotations
 
 from itertools import count
-from typing import TYPE_CHECKING
 
-from ...clock import parse_duration
+from ...clock import Duration, parse_duration
+from ...events import Confirmed
 from ...model.gate import DISK, MEMORY
+from ...model.host import Host
 from ...model.naming import name_of_channel
+from ...model.timers import Timer
 from ..texts import shown_time
-
-if TYPE_CHECKING:
-    from ...clock import Duration
-    from ...events import Confirmed
-    from ...model.host import Host
-    from ...model.timers import Timer
 
 
 class LateConfirms:

@@ -4,22 +4,19 @@ from __future__ import annotations
 
 import random
 import threading
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from ... import errors
-from ...clock import parse_duration
+from ...clock import Duration, parse_duration
 from ...common.advice import line_of_caller
 from ...errors import AMQPError, ChannelException, ConnectionException, ConnectionForced
-from .case import TEXT, Action, Case, ConfirmOutcome
-from .killing import check_kill, die
+from .case import TEXT, Action, Case, ConfirmOutcome, Kind
+from .kill import check_kill, die
+from .trigger import Trigger
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from ...clock import Duration
-    from .case import Kind
     from .faults import Faults
-    from .trigger import Trigger
 
 
 def _by_code(base: type[AMQPError]) -> dict[int, type[AMQPError]]:

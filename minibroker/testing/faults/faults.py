@@ -8,8 +8,13 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from ...clock import Duration
 from ...common.advice import line_of_caller
+from ...model.connection import Connection
+from ...model.host import Host
+from ...model.message import Message
 from ...model.naming import name_of_connection
+from ...model.queues import BaseQueue
 from ...model.users import Users
 from ..matching import ANYTHING, matches
 from ..seen import original_of
@@ -19,14 +24,9 @@ from .delays import Block, LateConfirms
 from .fault import Fault, error_of
 from .sockets import ClientSockets
 from .transport import Split
-from .trigger import Filters, Trigger, UnusedFault, checked_kind, is_of, why_silent
+from .trigger import Filters, Trigger, UnusedFault, checked_kind, is_of, why_unused
 
 if TYPE_CHECKING:
-    from ...clock import Duration
-    from ...model.connection import Connection
-    from ...model.host import Host
-    from ...model.message import Message
-    from ...model.queues import BaseQueue
     from ..broker import TestBroker
 
 KEPT = 10_000
@@ -80,7 +80,7 @@ class Faults:
         self.at: dict[Kind, list[Fault]] = {kind: [] for kind in KINDS}
         """Those that may still happen."""
         self.clients = ClientSockets(host.guard)
-        self.late = LateConfirms(host)
+        self.late_confirms = LateConfirms(host)
         self.copies: set[tuple[BaseQueue, Message]] = set()
         """Messages that are there because they were to be delivered twice."""
         self.caller: int | None = None
@@ -217,7 +217,7 @@ class Faults:
     def release(self) -> None:
         """Tell all confirms that are late, and let blocked publishers go on."""
         with self.guard:
-            self.late.release()
+            self.late_confirms.release()
             self._block.end()
 
     def refuse_logins(self, times: int | None = None, user: object = ANYTHING) -> None:
@@ -271,16 +271,16 @@ class Faults:
         """Faults that were asked for and have not happened so far, each with what came nearest;
         also those that have been taken back since.
         """
-        return [each.text for each in self._silent()]
+        return [each.text for each in self._unused()]
 
     def take_silent(self) -> list[UnusedFault]:
         """The same with where they were asked for; from now on they are not told of any more."""
         with self.guard:
-            silent = self._silent()
+            unused = self._unused()
             self.awaited.clear()
-            return silent
+            return unused
 
-    def _silent(self) -> list[UnusedFault]:
+    def _unused(self) -> list[UnusedFault]:
         with self.guard:
             return [
                 UnusedFault(text, each.line) for each in self.awaited if (text := self._why(each))
@@ -297,7 +297,7 @@ class Faults:
             return f"{awaited} changed nothing: it needs {needs[0]}"
         if trigger.chance < 1 and trigger.seen:
             return ""  # it had its chances
-        return f"{awaited} never happened: {why_silent(trigger, self.host.vhosts)}"
+        return f"{awaited} never happened: {why_unused(trigger, self.host.vhosts)}"
 
     def forget(self) -> None:
         """Empty `happened`."""

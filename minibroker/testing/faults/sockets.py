@@ -4,23 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import count
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from ...errors import ConnectionForced
+from ...model.connection import Connection
+from ...model.host import Guard
 from ...model.naming import name_of_connection
-from ...server.listener import _Socket
+from ...server.listener import Server, _Socket
+from ..watching.errors import ErrorLog
 from .case import TEXT
 from .transport import FaultyTransport, Split
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from ...model.connection import Connection
-    from ...model.host import Guard
-    from ...server.listener import Server
-    from ..watching.errors import ErrorLog
 
 SILENT = "missed heartbeats"
 """Why a server gives up a client who may not know it."""

@@ -135,22 +135,22 @@ class FaultyTransport(asyncio.Transport):
     # -- the rest
 
     def is_reading(self) -> bool:
-        """As of a transport."""
+        """Whether it reads."""
         return self._inner.is_reading()
 
     def pause_reading(self) -> None:
-        """As of a transport."""
+        """Stop reading."""
         self._inner.pause_reading()
 
     def resume_reading(self) -> None:
-        """As of a transport, but for a dead one."""
+        """Read again, unless it is dead."""
         if not self.dead:
             self._inner.resume_reading()
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        """As of a transport."""
+        """Set when the protocol is told to pause writing."""
         self._inner.set_write_buffer_limits(high, low)
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """As of a transport."""
+        """What the event loop knows of the socket."""
         return self._inner.get_extra_info(name, default)

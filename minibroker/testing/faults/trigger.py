@@ -6,20 +6,16 @@ A test whose fault never happened proves less than it seems to.
 from __future__ import annotations
 
 import random
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, fields
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
 
 from ...common.advice import nearest, tell
 from ...model.connection import Connection
 from ...model.naming import name_of_connection
+from ...model.vhost import VHost
 from ..matching import ANYTHING, matches
-from .case import KINDS, Kind
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
-
-    from ...model.vhost import VHost
-    from .case import Case
+from .case import KINDS, Case, Kind
 
 Miss: TypeAlias = tuple[tuple[str, tuple[str, ...]], ...]
 """Names of filters, each with what a thing has that they do not accept."""
@@ -167,13 +163,13 @@ class UnusedFault:
         return f"{file}:{number}: {self.text}"
 
 
-def told(silent: Iterable[UnusedFault]) -> str:
+def describe_unused(unused: Iterable[UnusedFault]) -> str:
     """All of them in a text, with what to do where it is meant to be so."""
-    lines = [str(each) for each in silent]
+    lines = [str(each) for each in unused]
     return "\n".join([*lines, "what need not happen: .optional()"] if lines else [])
 
 
-def why_silent(trigger: Trigger, vhosts: Mapping[str, VHost]) -> str:
+def why_unused(trigger: Trigger, vhosts: Mapping[str, VHost]) -> str:
     """Why a trigger was not hit: what came instead."""
     if trigger.seen:
         return f"it was to be at number {trigger.first}, and only {trigger.seen} came"

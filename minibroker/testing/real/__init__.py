@@ -4,6 +4,6 @@ from __future__ import annotations
 
 from .broker import RealBroker
 from .server import RealServer
-from .skipping import RealClock
+from .skips import RealClock
 
 __all__ = ["RealBroker", "RealClock", "RealServer"]

@@ -1,6 +1,6 @@
 """A real broker as a test sees it: the assertions of a `TestBroker`, as far as they can be honest.
 
-What cannot be had skips the test; see `skipping`.
+What cannot be had skips the test; see `skips`.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from ..texts import latest_published, section
 from ..waiting.deadline import Deadline
 from .dead_letters import given_up
 from .server import ClientProxy, RealServer
-from .skipping import RealClock, skip
+from .skips import RealClock, skip
 
 FIELDS = frozenset({
     "clock", "closed", "contents", "data", "directory", "excuses", "faults", "host", "hosted",

@@ -7,7 +7,7 @@ import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import Any, NoReturn
 
 from minibroker_client import Connection
 from minibroker_client.exceptions import (
@@ -17,7 +17,7 @@ from minibroker_client.exceptions import (
     NotFound,
     ResourceLocked,
 )
-from minibroker_client.transport.base import Listener
+from minibroker_client.transport.base import Listener, TransportChannel
 
 from ...model.message import Message
 from ...wire.amqp.spec import (
@@ -30,10 +30,7 @@ from ...wire.amqp.spec import (
 )
 from ..seen import QueuedMessage
 from ..waiting.deadline import Deadline
-from .skipping import skip
-
-if TYPE_CHECKING:
-    from minibroker_client.transport.base import TransportChannel
+from .skips import skip
 
 
 @dataclass(slots=True, eq=False)

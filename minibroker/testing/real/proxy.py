@@ -12,7 +12,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from collections.abc import Set as AbstractSet
 from contextlib import ExitStack
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
 
 from ...errors import AMQPError
 from ...recording import ProxySettings, RecordingProxy
@@ -22,9 +22,7 @@ from ...recording.proxy import Listener
 from ...wire.amqp import decode_method, spec
 from ...wire.amqp.constants import FRAME_OVERHEAD, METHOD, PROTOCOL_HEADER
 from ...wire.amqp.frames import method_frame
-
-if TYPE_CHECKING:
-    from .control_connection import ControlConnection
+from .control_connection import ControlConnection
 
 GUEST = "guest"
 """Name and password of the user that tests know."""

@@ -5,9 +5,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
 
 import pytest
 
@@ -17,11 +16,7 @@ from minibroker_client.exceptions import MiniBrokerClientError
 from ..fixtures import marked
 from .broker import RealBroker
 from .server import RealServer
-from .skipping import OPTION, RealClock, skip
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from contextlib import AbstractContextManager
+from .skips import OPTION, RealClock, skip
 
 WORKER = "{worker}"
 """Stands in the URL for the name of a process of pytest-xdist: `gw0`, `gw1`, ..."""

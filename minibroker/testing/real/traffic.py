@@ -29,7 +29,7 @@ from ..seen import PublishedMessage, QueuedMessage
 from ..texts import samples
 from .control_connection import FetchedEntry
 from .dead_letters import Arrival
-from .skipping import skip
+from .skips import skip
 
 
 class SentMessage(PublishedMessage):

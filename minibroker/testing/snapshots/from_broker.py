@@ -6,16 +6,20 @@ exchanges with their last binding; what is unacked goes back.
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from operator import attrgetter
-from typing import TYPE_CHECKING
 
-from ...model.exchanges import DelayedExchange, Exchange, ExchangeDeclaration
-from ...model.queues import Queue, QuorumQueue, Stream
-from ...model.queues.paged import Page
+from ...broker.broker import Broker
+from ...model.connection import Connection
+from ...model.exchanges import DelayedExchange, Destination, Exchange, ExchangeDeclaration
+from ...model.queues import BaseQueue, Entry, Queue, QuorumQueue, Stream
+from ...model.queues.paged import Page, Piece
 from ...model.queues.quorum import QuorumEntry
 from ...model.queues.ready import TwoLevels
 from ...model.settlement import Settlement, groups
+from ...model.timers import Timer
+from ...model.vhost import VHost
 from .images import (
     BindingImage,
     Deadline,
@@ -28,17 +32,6 @@ from .images import (
     Snapshot,
     VHostImage,
 )
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-
-    from ...broker.broker import Broker
-    from ...model.connection import Connection
-    from ...model.exchanges import Destination
-    from ...model.queues import BaseQueue, Entry
-    from ...model.queues.paged import Piece
-    from ...model.timers import Timer
-    from ...model.vhost import VHost
 
 
 def take(broker: Broker) -> Snapshot:

@@ -12,18 +12,17 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
-if TYPE_CHECKING:
-    from ...model.arguments import QueueDeclaration, QueueSettings
-    from ...model.exchanges import ExchangeDeclaration
-    from ...model.limits import Limits
-    from ...model.message import Message
-    from ...model.parameters import Parameters
-    from ...model.policy import PolicySet
-    from ...model.profile import Profile
-    from ...model.users import User
-    from ...wire.fields import Table
+from ...model.arguments import QueueDeclaration, QueueSettings
+from ...model.exchanges import ExchangeDeclaration
+from ...model.limits import Limits
+from ...model.message import Message
+from ...model.parameters import Parameters
+from ...model.policy import PolicySet
+from ...model.profile import Profile
+from ...model.users import User
+from ...wire.fields import Table
 
 
 class Row(NamedTuple):

@@ -2,31 +2,35 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from itertools import groupby
 from operator import attrgetter
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
+from ...broker.broker import Broker
 from ...errors import ConnectionForced
-from ...model.exchanges import Binding, DelayedExchange
-from ...model.queues import Queue, QuorumQueue, Stream
+from ...model.exchanges import Binding, DelayedExchange, Exchange
+from ...model.host import Host
+from ...model.queues import BaseQueue, Entry, Queue, QuorumQueue, Stream
 from ...model.queues.entry import KeptEntry
 from ...model.queues.offsets import StreamEntry
+from ...model.queues.paged import Piece
+from ...model.queues.quorum import QuorumEntry
 from ...model.queues.ready import TwoLevels
+from ...model.timers import Timer
 from ...model.vhost import PREDECLARED, VHost
-from .images import Due, HeldMessages, Row
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
-    from ...broker.broker import Broker
-    from ...model.exchanges import Exchange
-    from ...model.host import Host
-    from ...model.queues import BaseQueue, Entry
-    from ...model.queues.paged import Piece
-    from ...model.queues.quorum import QuorumEntry
-    from ...model.timers import Timer
-    from .images import BindingImage, Deadline, ExchangeImage, QueueImage, Snapshot, VHostImage
+from .images import (
+    BindingImage,
+    Deadline,
+    Due,
+    ExchangeImage,
+    HeldMessages,
+    QueueImage,
+    Row,
+    Snapshot,
+    VHostImage,
+)
 
 
 def apply(broker: Broker, snapshot: Snapshot) -> None:

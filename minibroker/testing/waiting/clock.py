@@ -13,14 +13,14 @@ from typing import TYPE_CHECKING
 
 from ...common.advice import line_of_caller, tell
 from ...common.real_time import monotonic
+from ...model.channel import Channel
+from ...model.queues import Entry
 from ..settling import blocked_loop_hint
-from ..threads import Place, has_unstarted_task, occupied, rest
+from ..threads import Place, busy_places, has_unstarted_task, wait_for_rest
 from .deadline import Deadline
 from .sockets import unread_by_clients
 
 if TYPE_CHECKING:
-    from ...model.channel import Channel
-    from ...model.queues import Entry
     from ..broker import TestBroker
 
 BUSY = 0.25
@@ -44,7 +44,7 @@ class ClockWaits:
         self._busy = BUSY
         self._likely = 0.0
         """Seconds that clients need at least, judging by the last time."""
-        self._usual: set[Place] = occupied()
+        self._usual: set[Place] = busy_places()
         """Where others stand who have no delivery: at first those who were there before."""
         self._left: dict[Channel, Entry] = {}
         """Channels that are not waited for until they have settled this delivery."""
@@ -64,19 +64,19 @@ class ClockWaits:
 
     def _begin(self) -> None:
         """The clock is about to be moved: clients may have sent something, or be at work."""
-        if self._settler.is_held():
+        if self._settler.holds_lock():
             return
         resting = self._settler.hear()
         self._told, self._busy = None, BUSY
         held = self._held()
         if not held:
-            self._usual = occupied()
+            self._usual = busy_places()
         if resting and not self._is_worked_at(held, Deadline(GRACE)) and not self._is_driven():
             self._told = self._broker.recorder.told
 
     def _follow(self) -> bool:
         """Return when clients have acted on what they were told; whether there was anything."""
-        if self._told == self._broker.recorder.told or self._settler.is_held():
+        if self._told == self._broker.recorder.told or self._settler.holds_lock():
             return False
         self._wait()
         self._told = self._broker.recorder.told
@@ -102,7 +102,7 @@ class ClockWaits:
         deadline, grace = Deadline(None), Deadline(GRACE)
         began = monotonic()
         while True:
-            resting = rest(self._busy, self._likely)
+            resting = wait_for_rest(self._busy, self._likely)
             self._likely = min(LIKELY * (monotonic() - began), MOST)
             held = self._held()
             if not resting and not held:
@@ -137,7 +137,7 @@ class ClockWaits:
                 return True
             self._left.update(held)
             return False
-        return bool(occupied() - self._usual)
+        return bool(busy_places() - self._usual)
 
     def _is_driven(self) -> bool:
         """Let consumers in this thread act; whether they did."""

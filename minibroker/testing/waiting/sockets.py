@@ -8,20 +8,16 @@ from __future__ import annotations
 
 import select
 import socket
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from ...common.real_time import monotonic
+from ...model.connection import Connection
+from ...server import HostedServer, Server
+from ...server.listener import _Socket
 from ..patches.pika_connections import wait_until_sent
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-
-    from ...model.connection import Connection
-    from ...server import HostedServer, Server
-    from ...server.listener import _Socket
 
 T = TypeVar("T")
 
@@ -50,7 +46,9 @@ def is_half_open(client: _Socket) -> bool:
     return getattr(client, "half_open", False)
 
 
-def hear(servers: Iterable[HostedServer], patience: float = PATIENCE, quiet: int = QUIET) -> None:
+def wait_until_read(
+    servers: Iterable[HostedServer], patience: float = PATIENCE, quiet: int = QUIET
+) -> None:
     """Return when servers have read what had been sent to them; after `patience` in any case.
 
     They have when for `quiet` turns of their loop nothing was new.

@@ -8,21 +8,18 @@ its consumers are gone.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import wraps
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 from weakref import WeakSet
 
 from ... import errors
 from ...errors import AMQPError
+from ...model.channel import Channel
+from ...model.connection import Connection
 from ...model.naming import name_of_channel
 from ..texts import shown_time
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from ...model.channel import Channel
-    from ...model.connection import Connection
 
 MOST = 1000
 """How many errors are remembered."""

@@ -4,19 +4,16 @@ from __future__ import annotations
 
 import threading
 from collections import Counter, OrderedDict
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
 
+from ...broker.broker import Broker
+from ...model.message import Message
+from ...model.queues import Entry
 from ..seen import DeadMessage, PublishedMessage, original_of, ready_entries
 from .errors import ErrorLog
 from .trail import Step, Trail
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Iterator
-
-    from ...broker.broker import Broker
-    from ...model.message import Message
-    from ...model.queues import Entry
 
 LIMIT = 100_000
 MOST_BYTES = 512 << 20

@@ -3,16 +3,12 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
+from ...model.message import Message
+from ..seen import DeadMessage, PublishedMessage
 from ..texts import shown_time
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-
-    from ...model.message import Message
-    from ..seen import DeadMessage, PublishedMessage
 
 MOST = 300
 """Steps of one message: a consumer that requeues without end makes two of them each time."""

@@ -5,10 +5,14 @@ The model (`Watcher` and `Ledger`), the channels and the outboxes report here.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Sequence
 
+from ...events import Returned
+from ...model.channel import Channel
 from ...model.dead_letter import is_cycle
+from ...model.exchanges import Exchange
 from ...model.exchanges.delayed import X_DELAY, milliseconds_in
+from ...model.message import Message
 from ...model.naming import (
     exchange_name,
     name_of_channel,
@@ -16,20 +20,12 @@ from ...model.naming import (
     number_of_channel,
     queue_names,
 )
+from ...model.queues import BaseQueue, Entry
 from ...model.routing import HELD
+from ...model.settlement import Settlement
 from ..seen import DeadMessage, PublishedMessage, original_of
 from .recorder import Recorder, place_of
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from ...events import Returned
-    from ...model.channel import Channel
-    from ...model.exchanges import Exchange
-    from ...model.message import Message
-    from ...model.queues import BaseQueue, Entry
-    from ...model.settlement import Settlement
-    from .trail import Trail
+from .trail import Trail
 
 WAYS = {
     "expired": "expired in queue {queue!r}",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from minibroker.testing.broker import TestBroker
-from minibroker.testing.real.skipping import REASONS, skip
+from minibroker.testing.real.skips import REASONS, skip
 
 
 def test_the_reason_names_what_was_asked_for_and_the_option() -> None:

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING
 
 from ...common.unix_sockets import AF_UNIX
 from ...model.vhost import VHost
+from ...server import HostedServer, Server
 from ...storage.commit import DurabilityOptions
 from ..snapshots import Snapshot, after_restart, apply, take
 from ..watching.recorder import set_back
 
 if TYPE_CHECKING:
-    from ...server import HostedServer, Server
     from ..broker import TestBroker
 
 OPTIONS = DurabilityOptions("never")
