@@ -1,11 +1,12 @@
 """What lies in the queues of a broker, for its administrator: to look at, to send on, to delete.
 
-`peeking` shows messages page by page, `moving` sends them on, `ways` says where to.
+`peeking` shows messages page by page, `moving` sends them on, `targets` says where to.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import partial
 
 from ...common.turns import in_turns
 from ...errors import NotFound, NotImplementedByBroker
@@ -15,9 +16,9 @@ from ...model.gate import DISK
 from ...model.host import Host
 from ...model.queues import BaseQueue, Stream
 from ...model.vhost import VHost
-from .moving import Moved, Moving
-from .peeking import HeldPage, Peek, PeekedMessage, QueuePage, parse_mark
-from .targets import MoveTarget, ToExchange, ToOrigin, ToQueue
+from .moving import Move, Moved
+from .peeking import PageReader, Peek, PeekedMessage, in_exchange, in_queue, parse_mark
+from .targets import MoveTarget, to_exchange, to_origin, to_queue
 
 __all__ = ["Contents", "Moved", "Peek", "PeekedMessage"]
 
@@ -72,9 +73,10 @@ class Contents:
         _check_page(count, truncate)
         with host.guard:
             _queue(host, queue)
-        page = QueuePage(host, parse_mark(after), count, truncate, queue, unacked)
-        in_turns(host.guard, page.step)
-        return page.shown
+        messages = partial(in_queue, host, queue, unacked, truncate)
+        reader = PageReader(messages, parse_mark(after), count)
+        in_turns(host.guard, reader.step)
+        return reader.page
 
     def peek_held(
         self,
@@ -95,9 +97,9 @@ class Contents:
             found = host.declarations.exchange(exchange)
         if not isinstance(found, DelayedExchange):
             return Peek()
-        page = HeldPage(host, parse_mark(after), count, truncate, found)
-        in_turns(host.guard, page.step)
-        return page.shown
+        reader = PageReader(partial(in_exchange, host, found, truncate), parse_mark(after), count)
+        in_turns(host.guard, reader.step)
+        return reader.page
 
     def move(  # noqa: PLR0913 -- which messages, and where to
         self,
@@ -128,8 +130,8 @@ class Contents:
         cannot be written; NotImplementedByBroker for a stream, which keeps its messages: see
         `copy`.
         """
-        way = self._way(vhost, queue, to, exchange, routing_key)
-        return self._move(vhost, queue, way, numbers, limit)
+        target = self._target(vhost, queue, to, exchange, routing_key)
+        return self._move(vhost, queue, target, numbers, limit)
 
     def copy(  # noqa: PLR0913 -- as move
         self,
@@ -146,8 +148,8 @@ class Contents:
 
         A broker that ends meanwhile has copied some of them.
         """
-        way = self._way(vhost, queue, to, exchange, routing_key)
-        return self._move(vhost, queue, way, numbers, limit, stays=True)
+        target = self._target(vhost, queue, to, exchange, routing_key)
+        return self._move(vhost, queue, target, numbers, limit, stays=True)
 
     def requeue(
         self,
@@ -164,8 +166,8 @@ class Contents:
         there: exchange and routing keys. They begin anew, without `x-death`; `x-requeued-from` and
         `x-requeue-count` say that they were there before.
         """
-        way = ToOrigin(self._vhost(vhost), queue, origin)
-        return self._move(vhost, queue, way, numbers, limit)
+        target = partial(to_origin, self._vhost(vhost), queue, origin)
+        return self._move(vhost, queue, target, numbers, limit)
 
     def delete(self, queue: str, numbers: Iterable[int], *, vhost: str = "/") -> Moved:
         """Delete some messages that are ready, without dead-lettering them."""
@@ -173,7 +175,7 @@ class Contents:
 
     # -- the same for all
 
-    def _way(
+    def _target(
         self, vhost: str, source: str, to: str | None, exchange: str | None, routing_key: str | None
     ) -> MoveTarget:
         host = self._vhost(vhost)
@@ -184,43 +186,44 @@ class Contents:
                 host.declarations.exchange(exchange)
                 if routing_key is not None:
                     check_name("routing key", routing_key)
-                return ToExchange(host, exchange, routing_key)
+                return partial(to_exchange, host, exchange, routing_key)
             assert to is not None
             if routing_key is not None:
                 raise ValueError("a routing key is for an exchange, not for a queue")
             if to == source:
                 raise ValueError(f"the messages of queue '{source}' are there already")
             _queue(host, to)
-            return ToQueue(host, to)
+            return partial(to_queue, host, to)
 
     def _move(
         self,
         vhost: str,
         name: str,
-        way: MoveTarget | None,
+        target: MoveTarget | None,
         numbers: Iterable[int] | None,
         limit: int | None,
         stays: bool = False,
     ) -> Moved:
         host = self._vhost(vhost)
-        _check_limit(limit)
+        if limit is not None and limit < 1:
+            raise ValueError(f"the limit is at least one message, not {limit}")
         with host.guard:
             queue = _queue(host, name)
             if isinstance(queue, Stream) and not stays:
                 raise NotImplementedByBroker(
                     f"{queue.declaration} keeps its messages: copy them instead"
                 )
-            moving = Moving(host, queue, way, numbers, limit, stays)
+            move = Move(host, queue, target, numbers, limit, stays)
 
         def step() -> bool:
             if DISK in (host.gate.words or ""):  # else all of it would be held in memory
                 host.gate.wait(None, lambda: queue.deleted)
-            return moving.step()
+            return move.step()
 
         in_turns(host.guard, step, self._relieve)
-        if moving.moved.count and host.journal is not None:
+        if move.moved.count and host.journal is not None:
             host.journal.committer.wait()
-        return moving.moved
+        return move.moved
 
     def _vhost(self, name: str) -> VHost:
         self._ensure_open()
@@ -243,8 +246,3 @@ def _check_page(count: int, truncate: int | None) -> None:
         raise ValueError(f"a page has at least one message, not {count}")
     if truncate is not None and truncate < 0:
         raise ValueError(f"truncate is a number of bytes, not {truncate}")
-
-
-def _check_limit(limit: int | None) -> None:
-    if limit is not None and limit < 1:
-        raise ValueError(f"the limit is at least one message, not {limit}")

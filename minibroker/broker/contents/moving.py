@@ -32,26 +32,26 @@ class Moved:
     """Why others stay, and how many."""
 
 
-class Moving:
+class Move:
     """One call of an administrator, until `step` has done all of it."""
 
     def __init__(
         self,
         vhost: VHost,
         queue: BaseQueue,
-        way: MoveTarget | None,
+        target: MoveTarget | None,
         numbers: Iterable[int] | None = None,
         limit: int | None = None,
         stays: bool = False,
     ) -> None:
-        """Without a way the messages are deleted; `stays`: copies go, and they stay.
+        """Without a target the messages are deleted; `stays`: copies go, and they stay.
 
         Without `numbers` it is about all that are ready, or the first ones up to a limit; what
         comes in meanwhile is not.
         """
         self.vhost = vhost
         self.queue = queue
-        self.way = way
+        self.target = target
         self.numbers = None if numbers is None else deque(dict.fromkeys(numbers))
         self.limit = limit
         self.stays = stays
@@ -107,7 +107,7 @@ class Moving:
     def _send(self, sight: SeenEntry) -> None:
         entry, queue = sight.entry, self.queue
         message = queue.original(entry)
-        planned = None if self.way is None else self.way.plan(message)
+        planned = None if self.target is None else self.target(message)
         if isinstance(planned, str):
             if planned != NOT_MEANT:
                 self._stay(planned)

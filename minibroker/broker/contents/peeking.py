@@ -7,16 +7,15 @@ deadlines.
 from __future__ import annotations
 
 import re
-from abc import ABC, abstractmethod
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from typing import Generic, Literal, TypeVar
+from typing import Literal, TypeAlias
 
 from ...model.dead_letter import Origin, origin_of
 from ...model.exchanges import DelayedExchange
 from ...model.message import Message
 from ...model.queues import Stream
-from ...model.queues.looking import BEGINNING, READY, Mark, SeenEntry, look
+from ...model.queues.looking import BEGINNING, READY, Mark, look
 from ...model.vhost import VHost
 from ...wire.properties import Properties
 
@@ -65,118 +64,76 @@ class Peek:
     """What `after` has to be for the next page; None: there is none."""
 
 
-SeenT = TypeVar("SeenT")
+Found: TypeAlias = Iterator[tuple[Mark, PeekedMessage]]
 
 
-class Page(ABC, Generic[SeenT]):
-    """One page, made in any number of steps."""
+@dataclass(slots=True)
+class PageReader:
+    """Fills one page, in any number of steps."""
 
-    def __init__(self, vhost: VHost, since: Mark, count: int, truncate: int | None) -> None:
-        self.vhost = vhost
-        self.since = since
-        self.count = count
-        self.truncate = truncate
-        self.shown = Peek()
-        self._size = 0
+    messages_from: Callable[[Mark], Found]
+    since: Mark
+    count: int
+    page: Peek = field(default_factory=Peek)
+    _size: int = 0
 
     def step(self) -> bool:
         """Look at some more, under the lock; whether there is more to do."""
-        for seen, (mark, thing) in enumerate(self._look()):
-            if len(self.shown.messages) >= self.count or self._size > MOST_BYTES:
-                self.shown.next = "{}.{}".format(*self.since)
+        for seen, (mark, message) in enumerate(self.messages_from(self.since)):
+            if len(self.page.messages) >= self.count or self._size > MOST_BYTES:
+                self.page.next = "{}.{}".format(*self.since)
                 return False
             if seen == AT_ONCE:
                 return True
-            self.shown.messages.append(self._show(thing))
+            self.page.messages.append(message)
+            self._size += len(message.body)
             self.since = mark.behind
         return False
 
-    @abstractmethod
-    def _look(self) -> Iterable[tuple[Mark, SeenT]]:
-        """What there is from `since` on."""
 
-    @abstractmethod
-    def _show(self, thing: SeenT) -> PeekedMessage: ...
-
-    def _cut(self, message: Message) -> bytes:
-        body = message.body if self.truncate is None else message.body[: self.truncate]
-        self._size += len(body)
-        return body
-
-
-class QueuePage(Page["SeenEntry"]):
-    """A page of a queue."""
-
-    def __init__(
-        self,
-        vhost: VHost,
-        since: Mark,
-        count: int,
-        truncate: int | None,
-        queue: str,
-        unacked: bool,
-    ) -> None:
-        super().__init__(vhost, since, count, truncate)
-        self.queue = queue
-        self.unacked = unacked
-
-    def _look(self) -> Iterator[tuple[Mark, SeenEntry]]:
-        queue = self.vhost.queues.get(self.queue)
-        handed_out = self.vhost.handed_out() if self.unacked else None
-        if queue is not None:  # it may be gone since the last step
-            for sight in look(queue, self.since, AT_ONCE + 1, handed_out):
-                yield sight.mark, sight
-
-    def _show(self, thing: SeenEntry) -> PeekedMessage:
-        entry, now = thing.entry, self.vhost.now()
-        message = entry.queue.original(entry)
-        in_stream = isinstance(entry.queue, Stream)
+def in_queue(vhost: VHost, name: str, unacked: bool, truncate: int | None, since: Mark) -> Found:
+    """The messages of a queue from a mark on, with so many bytes of their bodies."""
+    queue = vhost.queues.get(name)
+    if queue is None:  # it is gone since the last step
+        return
+    in_stream, now = isinstance(queue, Stream), vhost.now()
+    for sight in look(queue, since, AT_ONCE + 1, vhost.handed_out() if unacked else None):
+        entry = sight.entry
+        message = queue.original(entry)
         consumer = getattr(entry, "consumer", None)
         time = None if entry.expires is None else entry.expires - now
-        return PeekedMessage(
+        peeked = PeekedMessage(
             entry.seq,
-            thing.state,
-            message.exchange,
-            message.routing_key,
-            message.properties,
-            self._cut(message),
-            len(message.body),
+            sight.state,
+            *_carried(message, truncate),
             entry.redelivered,
             entry.deliveries,
             expires_in=None if in_stream else time,
-            due_in=None if thing.due is None else thing.due - now,
+            due_in=None if sight.due is None else sight.due - now,
             age=-time if in_stream and time is not None else None,
             consumer=None if consumer is None else consumer.tag,
             origin=origin_of(message),
         )
+        yield sight.mark, peeked
 
 
-class HeldPage(Page[tuple[int, int, "Message"]]):
-    """A page of what an exchange holds until it is due, the next one first."""
-
-    def __init__(
-        self, vhost: VHost, since: Mark, count: int, truncate: int | None, exchange: DelayedExchange
-    ) -> None:
-        super().__init__(vhost, since, count, truncate)
-        self.exchange = exchange
-
-    def _look(self) -> Iterator[tuple[Mark, tuple[int, int, Message]]]:
-        for held in self.exchange.held_from(*self.since):
-            yield Mark(*held[:2]), held
-
-    def _show(self, thing: tuple[int, int, Message]) -> PeekedMessage:
-        due, arrival, message = thing
-        return PeekedMessage(
+def in_exchange(vhost: VHost, held: DelayedExchange, truncate: int | None, since: Mark) -> Found:
+    """As `in_queue`, for what an exchange holds until it is due: the next one first."""
+    for due, arrival, message in held.held_from(*since):
+        peeked = PeekedMessage(
             arrival,
             "held",
-            message.exchange,
-            message.routing_key,
-            message.properties,
-            self._cut(message),
-            len(message.body),
-            due_in=due - self.vhost.now(),
+            *_carried(message, truncate),
+            due_in=due - vhost.now(),
             origin=origin_of(message),
         )
+        yield Mark(due, arrival), peeked
+
+
+def _carried(message: Message, truncate: int | None) -> tuple[str, str, Properties, bytes, int]:
+    """The fields of `PeekedMessage` from `exchange` to `size`."""
+    body = message.body
+    return message.exchange, message.routing_key, message.properties, body[:truncate], len(body)
 
 
 def parse_mark(after: str | int | None) -> Mark:

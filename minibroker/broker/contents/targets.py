@@ -1,12 +1,13 @@
 """Where a message goes that an administrator sends on. Nothing happens before `PlannedMove.go`.
 
-A way says why a message cannot go, in words, while the message is still where it was.
+A target says why a message cannot go, in words, while the message is still where it was.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Protocol, TypeAlias
+from typing import TypeAlias
 
 from ...model.dead_letter import origin_of, without_deaths
 from ...model.exchanges import Exchange
@@ -45,12 +46,8 @@ class PlannedMove:
         self.vhost.dead_letters.deliver(message, queues)
 
 
-class MoveTarget(Protocol):
-    """Says where a message goes, or why it stays."""
-
-    def plan(self, message: Message) -> PlannedMove | Why:
-        """See `PlannedMove`."""
-        ...
+MoveTarget: TypeAlias = Callable[[Message], PlannedMove | Why]
+"""Says where a message goes, or why it stays: `to_queue`, `to_exchange` or `to_origin`."""
 
 
 def _straight(vhost: VHost, message: Message, queue: BaseQueue) -> PlannedMove | Why:
@@ -73,76 +70,47 @@ def _routed(vhost: VHost, message: Message) -> PlannedMove | Why:
     return PlannedMove(vhost, message, route.queues, exchange)
 
 
-@dataclass
-class ToQueue:
+def to_queue(vhost: VHost, name: str, message: Message) -> PlannedMove | Why:
     """Into a queue, as the message is: exchange and routing key go on telling where it began."""
-
-    vhost: VHost
-    name: str
-
-    def plan(self, message: Message) -> PlannedMove | Why:
-        """See `MoveTarget`."""
-        queue = self.vhost.queues.get(self.name)
-        if queue is None:
-            return f"queue '{self.name}' is gone"
-        return _straight(self.vhost, copied(message), queue)
+    queue = vhost.queues.get(name)
+    if queue is None:
+        return f"queue '{name}' is gone"
+    return _straight(vhost, copied(message), queue)
 
 
-@dataclass
-class ToExchange:
+def to_exchange(vhost: VHost, name: str, key: str | None, message: Message) -> PlannedMove | Why:
     """To an exchange, as if published there: with a routing key, or with its own ones."""
-
-    vhost: VHost
-    name: str
-    routing_key: str | None
-
-    def plan(self, message: Message) -> PlannedMove | Why:
-        """See `MoveTarget`."""
-        keys = message.routing_key, *message.copies
-        if self.routing_key is not None:
-            keys = (self.routing_key,)
-        sent = _addressed(message, self.name, keys, message.properties)
-        return _routed(self.vhost, sent)
+    keys = (message.routing_key, *message.copies) if key is None else (key,)
+    return _routed(vhost, _addressed(message, name, keys, message.properties))
 
 
-@dataclass
-class ToOrigin:
+def to_origin(vhost: VHost, source: str, only: str | None, message: Message) -> PlannedMove | Why:
     """Back to the queue in which a dead letter died first; if that is gone, the way it came there.
 
     It begins anew: without the history of its deaths, by which consumers count their attempts, and
-    with a mark of where it was sent back from.
+    with a mark of where it was sent back from. With `only`, just those that died there are meant.
     """
-
-    vhost: VHost
-    source: str
-    only: str | None = None
-    """Those that died in this queue first; the others are not meant."""
-
-    def plan(self, message: Message) -> PlannedMove | Why:
-        """See `MoveTarget`."""
-        origin = origin_of(message)
-        if self.only is not None and (origin is None or origin.queue != self.only):
-            return NOT_MEANT
-        if origin is None:
-            return "it never was dead-lettered, so nobody knows where it came from"
-        if origin.queue == self.source:
-            return "it died in this queue first"
-        headers = without_deaths(message.headers)
-        before = headers.get(REQUEUE_COUNT)
-        headers[REQUEUED_FROM] = self.source
-        headers[REQUEUE_COUNT] = Long(before + 1 if isinstance(before, int) else 1)
-        properties = message.properties.replace(headers=in_order(headers))
-        keys = origin.routing_keys or (message.routing_key,)
-        sent = _addressed(message, origin.exchange, keys, properties, dead=False)
-        queue = self.vhost.queues.get(origin.queue)
-        if queue is not None:
-            return _straight(self.vhost, sent, queue)
-        planned = _routed(self.vhost, sent)
-        return (
-            planned
-            if isinstance(planned, PlannedMove)
-            else f"queue '{origin.queue}' is gone, and {planned}"
-        )
+    origin = origin_of(message)
+    if only is not None and (origin is None or origin.queue != only):
+        return NOT_MEANT
+    if origin is None:
+        return "it never was dead-lettered, so nobody knows where it came from"
+    if origin.queue == source:
+        return "it died in this queue first"
+    headers = without_deaths(message.headers)
+    before = headers.get(REQUEUE_COUNT)
+    headers[REQUEUED_FROM] = source
+    headers[REQUEUE_COUNT] = Long(before + 1 if isinstance(before, int) else 1)
+    properties = message.properties.replace(headers=in_order(headers))
+    keys = origin.routing_keys or (message.routing_key,)
+    sent = _addressed(message, origin.exchange, keys, properties, dead=False)
+    queue = vhost.queues.get(origin.queue)
+    if queue is not None:
+        return _straight(vhost, sent, queue)
+    planned = _routed(vhost, sent)
+    if isinstance(planned, PlannedMove):
+        return planned
+    return f"queue '{origin.queue}' is gone, and {planned}"
 
 
 def _addressed(
