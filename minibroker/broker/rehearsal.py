@@ -3,38 +3,35 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 from ..model.connection import Connection
 from ..model.exchanges import Exchange, ExchangeDeclaration
+from ..model.host import Host
 from ..model.vhost import VHost
 
-if TYPE_CHECKING:
-    from .broker import Broker
 
-
-def copy_declared(source: Broker, to: Broker) -> None:
-    """Bring all that an administrator sees of one broker into another, empty one.
+def copy_declared(source: Host, to: Host) -> None:
+    """Bring all that an administrator sees of one broker into another, which nobody uses yet.
 
     Whatever there is can be there: limits and rules of declaring are not asked. Under the lock of
     `source` it is only listed.
     """
-    with source.host.guard:
-        to.host.limits = replace(source.host.limits)
-        to.host.parameters.update(source.host.parameters)
+    with source.guard:
+        to.limits = replace(source.limits)
+        to.parameters.update(source.parameters)
         for user in source.users.by_name.values():
             to.users.by_name[user.name] = user.copy()
-        listed = [_Declared(vhost) for vhost in source.vhosts.values()]
-    for each in listed:
-        to.add_vhost(each.name)
-        each.copy_to(to.vhosts[each.name])
+        listed = {name: _Declarations(vhost) for name, vhost in source.vhosts.items()}
+    for name, declarations in listed.items():
+        if name not in to.vhosts:
+            to.vhosts[name] = VHost(name, to)
+        declarations.copy_to(to.vhosts[name])
 
 
-class _Declared:
+class _Declarations:
     """What there is in a virtual host at one moment."""
 
     def __init__(self, vhost: VHost) -> None:
-        self.name = vhost.name
         self.limits = replace(vhost.limits)
         self.policies = vhost.policies.copy()
         self.exchanges = [each for each in vhost.exchanges.values() if each.name]

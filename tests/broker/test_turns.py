@@ -179,7 +179,7 @@ def test_others_are_served_while_a_virtual_host_is_deleted(
             came.append(broker.connect("v"))
             came[-1].channel().declare_queue(f"new {len(came)}")
 
-    monkeypatch.setattr("minibroker.broker.administration.in_turns", one_by_one)
+    monkeypatch.setattr("minibroker.broker.broker.in_turns", one_by_one)
     broker.delete_vhost("v")
     assert [each.closed for each in came] == [True, True]
     assert (vhost.queues, "v" in broker.vhosts) == ({}, False)
