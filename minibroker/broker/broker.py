@@ -41,7 +41,7 @@ from ..storage.journal import facts, kinds
 from ..storage.journal.facts import Fact
 from ..storage.segments import SEGMENT_SIZE, FileSystem
 from ..wire.fields import FieldValue, copy_table
-from .blocking import BlockedNotices
+from .blocked_notices import BlockedNotices
 from .contents import Contents
 from .local import LocalConnection
 from .rehearsal import copy_declared

@@ -1,6 +1,6 @@
 """What lies in the queues of a broker, for its administrator: to look at, to send on, to delete.
 
-`peeking` shows messages page by page, `moving` sends them on, `targets` says where to.
+`peek` shows messages page by page, `move` sends them on, `targets` says where to.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from ...model.gate import DISK
 from ...model.host import Host
 from ...model.queues import BaseQueue, Stream
 from ...model.vhost import VHost
-from .moving import Move, Moved
-from .peeking import PageReader, Peek, PeekedMessage, in_exchange, in_queue, parse_mark
+from .move import Move, Moved
+from .peek import PageReader, Peek, PeekedMessage, in_exchange, in_queue, parse_mark
 from .targets import MoveTarget, to_exchange, to_origin, to_queue
 
 __all__ = ["Contents", "Moved", "Peek", "PeekedMessage"]

@@ -1,9 +1,9 @@
 """Looking at a log that no broker has open: whether it is whole, what is in it, and repairing it.
 
-Reads what a broker would refuse: `reading` goes on behind damage, `salvage` makes a state of
-what is whole, `entries` looks each message up. `check`, `dump` and `repair` are the three commands,
-without printing; `rebuild` writes a new log for the last one, and `directory` is where all this
-happens on a disk.
+`check`, `dump` and `repair` are the three commands, without printing. They read what a broker would
+refuse: `scanner` goes on behind damage, `salvage` makes a state of what is whole, `consistency`
+makes that fit together, and `entries` looks each message up. `rebuild` writes the new log of a
+repair, and `directory` is where all this happens on a disk.
 """
 
 from __future__ import annotations

@@ -16,9 +16,10 @@ from ..commit.committer import Committer
 from ..commit.options import DurabilityOptions
 from ..journal import LogClock, checkpoint, open_storage, restore
 from ..segments import FileSystem, Reserve
+from .consistency import mend
 from .entries import name_of_place, stored_entries
-from .reading import Problem
-from .salvage import SalvagedLog, mend, salvage
+from .salvage import SalvagedLog, salvage
+from .scanner import Problem
 
 
 @dataclass(slots=True)

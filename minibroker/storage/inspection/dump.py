@@ -14,7 +14,7 @@ from ..journal import checkpoint, facts, kinds
 from ..journal.messages import NONSENSE, decode, places_of
 from ..segments import FileSystem
 from ..segments.segment import position_of
-from .reading import DamagedRange, LogScanner, Record, checkpoint_items
+from .scanner import DamagedRange, LogScanner, Record, checkpoint_items
 
 BODY_BYTES = 64
 """Bytes of a body that are shown."""

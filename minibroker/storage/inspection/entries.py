@@ -17,7 +17,7 @@ from ..journal.messages import NONSENSE, decode, places_of
 from ..journal.state import Level, PlaceState, State
 from ..segments import FileSystem, Log, Segment
 from ..segments.segment import HEADER_SIZE, Index
-from .reading import Problem, Record, records_of
+from .scanner import Problem, Record, records_of
 
 
 class StoredEntry(NamedTuple):

@@ -8,8 +8,8 @@ from dataclasses import astuple, dataclass, field
 from functools import partial
 
 from ..journal import checkpoint, facts, kinds
-from ..journal.clock import Times
 from ..journal.facts import Fact
+from ..journal.log_clock import Times
 from ..journal.messages import PLACE, places_of
 from ..journal.state import PlaceState, State
 from ..segments import FRAME_HEADER, SEGMENT_SIZE, Log, record

@@ -24,11 +24,12 @@ from ..journal.state import State
 from ..segments import TEMPORARY, FileSystem
 from ..segments.segment import is_segment, position_of
 from .check import check
+from .consistency import mend
 from .directory import DiskArchive
 from .entries import name_of_place, reindex
-from .reading import Problem, Record, checkpoint_items
 from .rebuild import RemainingEntries, left_of, rebuild
-from .salvage import SalvagedLog, mend, salvage
+from .salvage import SalvagedLog, salvage
+from .scanner import Problem, Record, checkpoint_items
 
 STEP = 4096
 """The new log begins at a multiple of it."""

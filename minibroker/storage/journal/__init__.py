@@ -2,17 +2,17 @@
 
 `journal` takes what the model reports and gives it out in batches, through the `places` of queues;
 `kinds`, `facts` and `messages` are the formats, `state` what records amount to, `capture` and
-`checkpoint` the same in one file, `storage` opens a directory, `restore` fills a broker from it.
-`reader` gives queues their messages back, `clock` is the time by which all of it is due.
+`checkpoint` the same in one file, `opening` opens a directory, `restore` fills a broker from it.
+`reader` gives queues their messages back, `log_clock` is the time by which all of it is due.
 """
 
 from __future__ import annotations
 
 from .capture import capture, needed
-from .clock import LogClock, is_timed
 from .journal import BATCH, Batch, Journal
+from .log_clock import LogClock, is_timed
+from .opening import Storage, open_storage
 from .restore import restore
-from .storage import Storage, open_storage
 
 __all__ = [
     "BATCH",

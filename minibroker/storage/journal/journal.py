@@ -20,8 +20,8 @@ from ...model.queues import BaseQueue, Entry
 from ...model.queues.paged import Page
 from ..segments import FRAME_HEADER, Log, Segment, record
 from . import facts, kinds
-from .clock import LogClock
 from .facts import Fact
+from .log_clock import LogClock
 from .messages import MOST_PLACES, PENDING, Encoder, Item, SharedMessage
 from .places import HeldPlace, Place, QueuePlace, QuorumPlace, StreamPlace
 from .reader import MessageReader

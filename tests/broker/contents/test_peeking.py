@@ -190,7 +190,7 @@ def test_bodies_are_cut_and_their_size_is_told(broker: Broker, channel: Channel)
 def test_a_page_ends_early_where_bodies_are_large(
     broker: Broker, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("minibroker.broker.contents.peeking.MOST_BYTES", 1000)
+    monkeypatch.setattr("minibroker.broker.contents.peek.MOST_BYTES", 1000)
     channel.declare_queue("q")
     for _ in range(10):
         channel.publish("", "q", bytes(400))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from minibroker.storage.inspection.salvage import mend
+from minibroker.storage.inspection.consistency import mend
 from minibroker.storage.journal.state import PlaceState, QueueState, State
 
 

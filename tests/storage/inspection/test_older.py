@@ -6,8 +6,8 @@ from array import array
 
 import pytest
 
-from minibroker.storage.inspection.reading import UNFINISHED, DamagedRange, Record
 from minibroker.storage.inspection.salvage import LogBeforeCheckpoint, number_of
+from minibroker.storage.inspection.scanner import UNFINISHED, DamagedRange, Record
 from minibroker.storage.journal import facts, kinds
 from minibroker.storage.journal.state import Level, PlaceState, QueueState, State
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from faulty import FaultyFiles
-from minibroker.storage.inspection.reading import DamagedRange, Record, dense_items, records_of
+from minibroker.storage.inspection.scanner import DamagedRange, Record, dense_items, records_of
 from minibroker.storage.journal.kinds import MESSAGE, USER_ADDED
 from minibroker.storage.segments import Segment, frame, record
 from minibroker.storage.segments.segment import HEADER_SIZE, segment_name

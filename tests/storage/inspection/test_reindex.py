@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from faulty import FaultyFiles
 from minibroker.storage.inspection.entries import positions_by_entry, reindex
-from minibroker.storage.inspection.reading import LogScanner
 from minibroker.storage.inspection.salvage import salvage
+from minibroker.storage.inspection.scanner import LogScanner
 
 from .logs import checkpoint_of, damaged, sparse_of
 

@@ -11,8 +11,8 @@ from minibroker import Broker, ManualClock
 from minibroker.errors import LogDamaged, LogVersionUnknown
 from minibroker.model.queues import Stream
 from minibroker.storage.inspection import check, dump, repair
-from minibroker.storage.inspection.reading import Record, checkpoint_items
 from minibroker.storage.inspection.repair import Repair
+from minibroker.storage.inspection.scanner import Record, checkpoint_items
 from minibroker.storage.journal.checkpoint import checkpoint_name
 from minibroker.storage.journal.kinds import LOOSE
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from faulty import FaultyFiles
-from minibroker.storage.inspection.reading import DamagedRange, checkpoint_items
 from minibroker.storage.inspection.salvage import salvage
+from minibroker.storage.inspection.scanner import DamagedRange, checkpoint_items
 from minibroker.storage.journal import open_storage
 from minibroker.storage.segments.segment import position_of
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from faulty import FaultyFiles
-from minibroker.storage.inspection.reading import LogScanner, Record, newest_identity
+from minibroker.storage.inspection.scanner import LogScanner, Record, newest_identity
 
 from .logs import checkpoint_of, damaged, segments_of, small_log, sparse_of
 

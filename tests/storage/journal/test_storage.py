@@ -196,7 +196,7 @@ def test_a_small_log_is_read_as_a_whole_and_a_large_one_only_behind_the_checkpoi
     first.close()
     with pytest.raises(LogDamaged):
         opened(files.after_kill())
-    monkeypatch.setattr("minibroker.storage.journal.storage.VERIFIED", 0)
+    monkeypatch.setattr("minibroker.storage.journal.opening.VERIFIED", 0)
     assert opened(files).records == 0
 
 

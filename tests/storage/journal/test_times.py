@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Any
 
-from minibroker.storage.journal.clock import YOUNGEST, Times
+from minibroker.storage.journal.log_clock import YOUNGEST, Times
 
 SECOND, HOUR = 1_000, 3_600_000
 SLACK = SECOND

@@ -18,7 +18,7 @@ from ...model.host import Host
 from ...model.queues.entry import KeptEntry
 from . import facts, kinds
 from .facts import Fact
-from .storage import Storage
+from .opening import Storage
 
 YOUNGEST = 1_767_225_600_000
 """2026-01-01, UTC. A wall clock that says less is wrong: this library is younger."""
