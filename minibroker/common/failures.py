@@ -6,13 +6,10 @@ from __future__ import annotations
 
 import logging
 import time
+from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from .descriptors import explained
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 AGAIN = 3600.0
 """Seconds after which a cause that is still there is told again."""

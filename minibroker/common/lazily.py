@@ -7,11 +7,9 @@ of these modules has locked that, and waits for the package: neither can go on.
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable, Mapping
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+from typing import Any
 
 
 def asked_for(package: str, homes: Mapping[str, str]) -> Callable[[str], Any]:

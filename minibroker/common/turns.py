@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from .real_time import monotonic
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from ..model.host import Guard
 
 TURN = 0.002

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 BATCH = 4 << 20
 """Bytes that wait for a commit before publishers have to wait, too."""
 SAID = 1 << 61
+"""Twice this is added to `Journal.room` once the committer was told that there is none."""
 PLACES: dict[str, type[QueuePlace[Any]]] = {
     "classic": QueuePlace,
     "quorum": QuorumPlace,
@@ -105,7 +106,7 @@ class Journal:
         self.most = BATCH
         """Bytes waiting for a commit above which `committer.full` is called, once a batch."""
         self.room = self.most
-        """What is left of them: whoever adds a message takes its bytes off, and calls `is_full`
+        """What is left of them: whoever adds a message takes its bytes off, and calls `tell_full`
         when there is none."""
         self.taken: Batch | None = None
         """What was taken, until the log has it."""
@@ -145,7 +146,7 @@ class Journal:
             return True
         return False
 
-    def is_full(self) -> None:
+    def tell_full(self) -> None:
         """So much waits for the commit that those who add to it should wait."""
         self.room += 2 * SAID  # so that it is said once for each batch
         self.committer.full()
@@ -228,11 +229,9 @@ class Journal:
 
     def stop(self) -> None:
         """Nothing will be taken any more: what is reported from now on is forgotten."""
-        last: deque[Any]
         self.taken = None
         for name in ("items", "touched", "dropped", "dropped_pages"):
-            last = deque(maxlen=1)  # whoever reports looks at the last one
-            setattr(self, name, last)
+            setattr(self, name, deque(maxlen=1))  # whoever reports looks at the last one
 
     def take(self) -> Batch:
         """Everything since the last commit. What happens from now on is the next one.
@@ -273,10 +272,8 @@ class Journal:
         taken changes any more.
         """
         begin = self.log.end
-        _, parts, entries, weight = self._encoder.encode(batch.items, begin + FRAME_HEADER)
+        parts, batch.entries, batch.weight = self._encoder.encode(batch.items, begin + FRAME_HEADER)
         parts += [record.encode(*(each() if callable(each) else each)) for each in batch.said]
-        batch.entries = entries
-        batch.weight = weight
         batch.parts = parts
         batch.position = begin
 

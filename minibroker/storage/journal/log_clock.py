@@ -9,8 +9,8 @@ decision 29.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Callable
 from dataclasses import astuple, dataclass
+from operator import attrgetter
 from typing import Any, Self
 
 from ...model.exchanges import DelayedExchange
@@ -26,6 +26,8 @@ SLIGHT = 100
 """Milliseconds that the wall clock may be off: a log goes by it where there is no more."""
 OFTEN = 1000
 """Milliseconds after which a log is told the time again, if it is written at all."""
+LOOK = 1000
+"""Milliseconds between two looks at a wall clock that has to be set yet."""
 
 
 @dataclass(slots=True)
@@ -104,11 +106,6 @@ class Times:
         doubts = [list(astuple(each)) for each in self.doubts]
         return [self.time, self.wall, doubts, [list(astuple(each)) for each in self.steps]]
 
-    @property
-    def waits(self) -> bool:
-        """Whether it matters when the wall clock gets the right time."""
-        return bool(self.doubts)
-
     # -- what passed while nobody had it open
 
     def open(self, wall: int, begin: int, end: int) -> int:
@@ -159,7 +156,7 @@ class Times:
         for older in self.doubts:
             older.time -= earlier
         step = Step(moment.position, earlier)
-        self.steps.insert(bisect_right(self.steps, step.position, key=_position), step)
+        self.steps.insert(bisect_right(self.steps, step.position, key=attrgetter("position")), step)
         return step
 
     # -- what was written
@@ -188,14 +185,6 @@ class Times:
         return self.values()
 
 
-def _position(step: Step) -> int:
-    return step.position
-
-
-LOOK = 1000
-"""Milliseconds between two looks at a wall clock that has to be set yet."""
-
-
 class LogClock:
     """The clock of one broker's log. Called under the broker's lock."""
 
@@ -211,7 +200,7 @@ class LogClock:
         self.ahead = ahead if abs(ahead) > SLIGHT else 0
         """Milliseconds that the log's time is ahead of the broker's clock."""
         if self.ahead:
-            host.now = _ahead_of(clock, self.ahead)
+            host.now = lambda: clock() + ahead
         self._timer = host.timers.new(self._look)
         self._watch()
 
@@ -237,7 +226,7 @@ class LogClock:
 
     def _watch(self) -> None:
         """Look again soon, while the wall clock may still get the right time."""
-        if self.host.wall is not None and self.times.waits:
+        if self.host.wall is not None and self.times.doubts:
             self._timer.set(self.host.now() + LOOK)
 
     def _look(self, now: int) -> None:
@@ -261,10 +250,6 @@ def is_timed(host: Host) -> bool:
         if any(entry.expires is not None for entry in vhost.handed_out()):
             return True
     return False
-
-
-def _ahead_of(clock: Callable[[], int], milliseconds: int) -> Callable[[], int]:
-    return lambda: clock() + milliseconds
 
 
 def _bring_forward(host: Host, step: Step) -> None:

@@ -111,11 +111,11 @@ class Encoder:
         self._threshold = threshold
         self._memo: dict[tuple[str, str, bytes], tuple[bytes, int]] = {}
 
-    def encode(self, items: list[Item], position: int) -> tuple[int, list[bytes], int, int]:
+    def encode(self, items: list[Item], position: int) -> tuple[list[bytes], int, int]:
         """Records of what has to be kept, the first one at a position of the log.
 
-        Gives the position behind them, their parts, how many places the messages have, and their
-        bytes. Each message learns its position, and what share of its record a place has.
+        Gives their parts, how many places the messages have, and their bytes. Each message learns
+        its position, and what share of its record a place has.
         """
         parts: list[bytes] = []
         entries = weight = 0
@@ -155,7 +155,7 @@ class Encoder:
             entries += count
             weight += share * count
             position += size
-        return position, parts, entries, weight
+        return parts, entries, weight
 
     def _prefix_of(self, message: Message) -> tuple[bytes, int]:
         """How the record of a message with one place begins, and the checksum up to there."""

@@ -81,7 +81,7 @@ class Place:
         journal.items.append(entry)
         journal.room -= len(message.body) + RECORD
         if journal.room < 0:
-            journal.is_full()
+            journal.tell_full()
 
     def passed_over(self, entry: Entry) -> None:
         """Another 256 entries of transient messages have come, about."""
@@ -169,7 +169,7 @@ class QueuePlace(Place, Generic[QueueT]):
             self._touch()
         self.journal.room -= (OFTEN + 1) * (len(entry.message.body) + RECORD)
         if self.journal.room < 0:
-            self.journal.is_full()
+            self.journal.tell_full()
 
     def spill(self, entries: Iterable[Entry]) -> bool:
         """Write transient messages into the log, so that they need not be held: whether any are.

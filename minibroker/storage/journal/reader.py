@@ -6,14 +6,10 @@ time would grow with the square of their number.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Sequence
 
+from ..segments import Log
 from .messages import FIXED, MOST_PLACES, PLACE, PlacedMessage, decode, find_place
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from ..segments import Log
 
 MANY = 32
 """Places from which on a record is kept for the other queues."""

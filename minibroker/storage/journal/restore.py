@@ -25,7 +25,7 @@ from ...model.queues.quorum import QuorumEntry
 from ...model.vhost import VHost
 from ...wire.amqp import decode_table
 from ..segments import Log, record
-from .journal import Journal
+from .journal import Journal, number_of
 from .messages import FIXED, NO_PRIORITY, decode
 from .places import HeldPlace
 from .state import Level, PlaceState, QueueState, Row, State
@@ -39,6 +39,14 @@ class RemainingLevel:
     """In the order of their numbers, each within one segment of the log."""
     out: list[tuple[int, int, int]] = field(default_factory=list)
     """Number, position and share of what consumers had."""
+
+    def account(self, log: Log) -> None:
+        """Tell the segments that they are needed. Raises LogDamaged if one ends too early."""
+        for page in self.pages:
+            log.find(page.positions[-1])
+            log.account(page.positions[0], len(page), page.weight)
+        for _, position, share in self.out:
+            log.account(position, 1, share)
 
 
 def merged(levels: Iterable[Level], gone: set[int], log: Log) -> Level:
@@ -84,18 +92,14 @@ def remaining(
         found.out = [row for row in rows if row[0] in out]
         level = Level()
         level.fill([row for row in rows if row[0] not in out] if out else rows)
-    stops = sorted({bisect_left(level.seqs, seq) for seq in [*map(_first, whole), *breaks]})
+    stops = sorted({bisect_left(level.seqs, seq) for seq in [*map(first_number, whole), *breaks]})
     found.pages = whole
     start = 0
     for stop in (*stops, len(level.seqs)):
         found.pages += _cut(level, start, stop, log)
         start = stop
-    found.pages.sort(key=_first)
+    found.pages.sort(key=first_number)
     return found
-
-
-def _first(page: Page) -> int:
-    return page.seqs[0]
 
 
 def _rows(page: Page, gone: set[int], log: Log) -> Iterator[tuple[int, int, int]]:
@@ -148,11 +152,13 @@ def _restore(state: State, journal: Journal) -> None:
         _restore_exchange(state, host.vhosts[vhost], values, journal)
     lost: list[tuple[QuorumQueue, list[Entry]]] = []
     for queue in state.queues.values():
-        restored = _Restored(queue, state.places[queue.place], journal)
-        restored.install(host.vhosts[queue.vhost])
-        if restored.lost:
-            assert isinstance(restored.queue, QuorumQueue)
-            lost.append((restored.queue, restored.lost))
+        made = _install_queue(host.vhosts[queue.vhost], queue, journal)
+        place = state.places[queue.place]
+        if isinstance(made, Stream):
+            _fill_stream(made, place, journal.log)
+        elif entries := _QueueFiller(made, place, journal).fill():
+            assert isinstance(made, QuorumQueue)
+            lost.append((made, entries))
     for vhost, source, to_queue, destination, key, arguments in state.bindings:
         where = host.vhosts[vhost]
         ends = where.queues if to_queue else where.exchanges
@@ -200,8 +206,8 @@ def _restore_exchange(state: State, vhost: VHost, values: list[Any], journal: Jo
         held: list[tuple[int, int, Message]] = []
         for level in place.levels.values():
             left = remaining(level, place.settled, set(), [], journal.log)
+            left.account(journal.log)
             for page in left.pages:
-                _account_page(journal.log, page)
                 read = journal.log.read(page.positions)
                 for (_, payload), position in zip(read, page.positions, strict=True):
                     message, arrival, due = decode(payload, position, number)
@@ -209,117 +215,90 @@ def _restore_exchange(state: State, vhost: VHost, values: list[Any], journal: Jo
         exchange.restore(held, place.last_seq)
 
 
-class _Restored:
-    """One queue on its way back."""
+def _install_queue(vhost: VHost, declared: QueueState, journal: Journal) -> Queue | Stream:
+    table, _ = decode_table(declared.arguments)
+    declaration = QueueDeclaration(
+        declared.name,
+        durable=True,
+        auto_delete=declared.auto_delete,
+        arguments=table,
+        vhost=vhost.name,
+        server_named=declared.server_named,
+    )
+    settings = restored_queue(declaration, vhost.profile)
+    place = journal.place(declared.kind, declared.place)
+    queue = vhost.install_queue(declaration, settings, None, place)
+    assert isinstance(queue, Queue | Stream)
+    return queue
 
-    def __init__(self, declared: QueueState, place: PlaceState, journal: Journal) -> None:
-        self.declared = declared
-        self.state = place
-        self.journal = journal
-        self.lost: list[Entry] = []
-        """What consumers of a quorum queue had: they are gone, and that counts."""
-        self.queue: Queue | Stream
 
-    def install(self, vhost: VHost) -> None:
-        """Make the queue, and fill it."""
-        declared = self.declared
-        table, _ = decode_table(declared.arguments)
-        declaration = QueueDeclaration(
-            declared.name,
-            durable=True,
-            auto_delete=declared.auto_delete,
-            arguments=table,
-            vhost=vhost.name,
-            server_named=declared.server_named,
-        )
-        settings = restored_queue(declaration, vhost.profile)
-        place = self.journal.place(declared.kind, declared.place)
-        queue = vhost.install_queue(declaration, settings, None, place)
-        assert isinstance(queue, Queue | Stream)
-        self.queue = queue
-        if isinstance(queue, Stream):
-            self._fill_stream(queue)
-        else:
-            self._fill(queue)
+def _fill_stream(stream: Stream, state: PlaceState, log: Log) -> None:
+    pages = []
+    for level in state.levels.values():
+        first = min([page.seqs[0] for page in level.pages] + list(level.seqs[:1]), default=0)
+        left = remaining(level, set(range(first, state.first)), set(), [], log)
+        left.account(log)
+        pages += left.pages
+    next_offset = max(state.last_seq + 1, state.first) if pages or state.first else 0
+    stream.restore(pages, next_offset, state.size)
 
-    def _fill_stream(self, stream: Stream) -> None:
-        state = self.state
-        pages = []
-        for level in state.levels.values():
-            first = min([page.seqs[0] for page in level.pages] + list(level.seqs[:1]), default=0)
-            gone = set(range(first, state.first))
-            left = remaining(level, gone, set(), [], self.journal.log)
-            self._account(left)
-            pages += left.pages
-        next_offset = max(state.last_seq + 1, state.first) if pages or state.first else 0
-        stream.restore(pages, next_offset, state.size)
 
-    def _fill(self, queue: Queue) -> None:
-        state = self.state
-        came_back: list[Entry] = []
-        tail = {seq: row for seq, row in state.rows.items() if _is_in_the_tail(seq, row, state)}
-        levels: dict[int, list[Piece]] = {}
-        for priority, several in self._by_level(queue).items():
-            log = self.journal.log
-            level = merged((state.levels[each] for each in several), state.settled, log)
-            left = remaining(level, state.settled, state.delivered, list(tail), log)
-            self._account(left)
-            levels[priority] = list(left.pages)
-            for seq, position, share in left.out:
-                self._put_out(queue, seq, position, share, came_back)
+@dataclass(slots=True)
+class _QueueFiller:
+    """Sorts what is left of a place into the parts of a queue that is no stream."""
+
+    queue: Queue
+    state: PlaceState
+    journal: Journal
+    levels: dict[int, list[Piece]] = field(default_factory=dict)
+    came_back: list[Entry] = field(default_factory=list)
+    lost: list[Entry] = field(default_factory=list)
+
+    def fill(self) -> list[Entry]:
+        """Returns what consumers of a quorum queue had: they are gone, and that counts."""
+        state, log = self.state, self.journal.log
+        tail = [
+            seq
+            for seq, row in state.rows.items()
+            if row.to_the_tail and row.due is None and seq not in state.delivered
+        ]
+        for priority, several in self._by_level().items():
+            level = merged(several, state.settled, log)
+            left = remaining(level, state.settled, state.delivered, tail, log)
+            left.account(log)
+            self.levels[priority] = list(left.pages)
+            for seq, position, _ in left.out:
+                self._put_unacked(seq, position)
         for seq, row in state.rows.items():
-            self._put_row(queue, seq, row, came_back, levels)
-        for pieces in levels.values() if tail else ():
+            self._put_row(seq, row)
+        for pieces in self.levels.values() if tail else ():
             pieces.sort(key=first_number)
-        queue.restore(levels, came_back, state.last_seq, state.expiring)
+        self.queue.restore(self.levels, self.came_back, state.last_seq, state.expiring)
+        return self.lost
 
-    def _by_level(self, queue: Queue) -> dict[int, list[int]]:
+    def _by_level(self) -> dict[int, list[Level]]:
         """Which priorities go out together, by the one that stands for them."""
-        found: dict[int, list[int]] = {}
-        for priority in self.state.levels:
-            level = queue.ready.level_of(None if priority == NO_PRIORITY else priority)
-            found.setdefault(level, []).append(priority)
+        found: dict[int, list[Level]] = {}
+        for priority, level in self.state.levels.items():
+            key = self.queue.ready.level_of(None if priority == NO_PRIORITY else priority)
+            found.setdefault(key, []).append(level)
         return found
 
-    def _account(self, left: RemainingLevel) -> None:
-        log = self.journal.log
-        for page in left.pages:
-            _account_page(log, page)
-        for _, position, share in left.out:
-            log.account(position, 1, share)
-
-    def _load(self, position: int) -> tuple[Message, int | None]:
-        """A message, and when its entry expires."""
-        [(message, _, expires)] = self.journal.reader.read([position], self.declared.place)
-        return message, self.journal.clock.when(position, expires)
-
-    def _put_out(
-        self, queue: Queue, seq: int, position: int, share: int, came_back: list[Entry]
-    ) -> None:
+    def _put_unacked(self, seq: int, position: int) -> None:
         """A consumer had it when the process ended."""
         message, expires = self._load(position)
         entry: Entry
-        if isinstance(queue, QuorumQueue):
-            entry = queue.revive(message, seq, expires)
+        if isinstance(self.queue, QuorumQueue):
+            entry = self.queue.revive(message, seq, expires)
             self.lost.append(entry)
         else:
-            entry = KeptEntry(queue, message, seq, expires, redelivered=True)
-            came_back.append(entry)
+            entry = KeptEntry(self.queue, message, seq, expires, redelivered=True)
+            self.came_back.append(entry)
         self._count(entry)
 
-    def _count(self, entry: Entry) -> None:
-        """The entry is held in memory."""
-        if self.journal.alarm is not None:
-            self.journal.alarm.entered(entry)
-
-    def _put_row(
-        self,
-        queue: Queue,
-        seq: int,
-        row: Row,
-        came_back: list[Entry],
-        levels: dict[int, list[Piece]],
-    ) -> None:
+    def _put_row(self, seq: int, row: Row) -> None:
+        """It had come back to a quorum queue."""
+        queue = self.queue
         assert isinstance(queue, QuorumQueue)
         self.journal.log.account(row.position, 1, row.share)
         message, expires = self._load(row.position)
@@ -332,16 +311,16 @@ class _Restored:
             queue.hold(entry, row.due)
         elif row.to_the_tail:
             level = queue.ready.level_of(message.properties.priority)
-            levels.setdefault(level, []).append(entry)
+            self.levels.setdefault(level, []).append(entry)
         else:
-            came_back.append(entry)
+            self.came_back.append(entry)
 
+    def _load(self, position: int) -> tuple[Message, int | None]:
+        """A message, and when its entry expires."""
+        [(message, _, expires)] = self.journal.reader.read([position], number_of(self.queue))
+        return message, self.journal.clock.when(position, expires)
 
-def _account_page(log: Log, page: Page) -> None:
-    """Its segment is needed. Raises LogDamaged if that ends before it."""
-    log.find(page.positions[-1])
-    log.account(page.positions[0], len(page), page.weight)
-
-
-def _is_in_the_tail(seq: int, row: Row, state: PlaceState) -> bool:
-    return row.to_the_tail and row.due is None and seq not in state.delivered
+    def _count(self, entry: Entry) -> None:
+        """The entry is held in memory."""
+        if self.journal.alarm is not None:
+            self.journal.alarm.entered(entry)

@@ -55,9 +55,8 @@ PLACES = st.lists(
 
 def records(*items: Item, position: int = 100, threshold: int | None = None) -> list[bytes]:
     """The payloads of the records of items, checked as a whole."""
-    end, parts, entries, weight = Encoder(threshold).encode(list(items), position)
+    parts, entries, weight = Encoder(threshold).encode(list(items), position)
     data = b"".join(parts)
-    assert end == position + len(data)
     scanned = list(record.scan(data))
     assert sum(record.HEADER_SIZE + len(payload) for _, _, payload in scanned) == len(data)
     told = [item for item in items if type(item) is not tuple]
@@ -158,7 +157,7 @@ def test_beginnings_are_remembered_up_to_a_number(monkeypatch: pytest.MonkeyPatc
     encoder = Encoder()
     for number in range(10):
         message = Message("", f"k{number}", PERSISTENT, b"")
-        _, parts, _, _ = encoder.encode([item(1, number, message=message)], 0)
+        parts, _, _ = encoder.encode([item(1, number, message=message)], 0)
         (_, _, payload) = next(record.scan(b"".join(parts)))
         assert decode(payload, 0, 1).message.routing_key == f"k{number}"
         assert len(encoder._memo) <= 3
@@ -169,7 +168,7 @@ def test_a_long_beginning_is_not_remembered() -> None:
     encoder = Encoder()
     messages._beginnings.clear()
     large = Properties(headers={"trace": "x" * 2000})
-    _, parts, _, _ = encoder.encode([item(1, 1, message=Message("", "q", large, b"m"))], 100)
+    parts, _, _ = encoder.encode([item(1, 1, message=Message("", "q", large, b"m"))], 100)
     payload = b"".join(parts)[record.HEADER_SIZE :]
     assert decode(payload, 100, 1).message.properties == large
     assert not encoder._memo

@@ -31,7 +31,7 @@ def state() -> State:
 
 
 def written(*items: Item, position: int = 1000, threshold: int | None = None) -> bytes:
-    return b"".join(Encoder(threshold).encode(list(items), position)[1])
+    return b"".join(Encoder(threshold).encode(list(items), position)[0])
 
 
 def columns(state: State, place: int, level: int = 0) -> tuple[list[int], list[int], list[int]]:

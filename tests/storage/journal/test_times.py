@@ -52,7 +52,7 @@ class Log:
                 entry.ran += passed
             if self.random.random() < 0.3:
                 self.behind = 0  # the right time has arrived
-            if times.waits:
+            if times.doubts:
                 times.look(time, self.wall)
             self.check(times, time)
             self.end += 100
