@@ -4,7 +4,7 @@ What was published and what was settled is collected and sent at once by `flush`
 message that is dead-lettered is in its new place before it leaves the old one.
 
 `drain` leases what the consumers have credit for, and waits in the system where that can wake it
-up. A thread of its own (`renewing`) renews the leases meanwhile.
+up. A thread of its own (`renewer`) renews the leases meanwhile.
 """
 
 from __future__ import annotations
@@ -13,32 +13,25 @@ import logging
 import secrets
 import threading
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from minibroker.errors import AMQPError, ConnectionForced, PreconditionFailed
 from minibroker.events import Confirmed
-from minibroker.model.connection import Connection
-from minibroker.model.host import Host, ParentsGuard
+from minibroker.model.channel import Channel
+from minibroker.model.connection import Connection, Event
+from minibroker.model.host import Guard, Host, ParentsGuard
+from minibroker.model.message import Message
+from minibroker.model.queues import Entry
 
-from .driver import AckWriter, DriverError, Interruptible, Leased, Outgoing, Refused
-from .queue import RemoteEntry, RemoteQueue
-from .renewing import MOMENT, LeaseRenewer
-from .sweeping import Sweeper
-from .vhost import PROFILE, RemoteVHost
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from minibroker.model.channel import Channel
-    from minibroker.model.connection import Event
-    from minibroker.model.host import Guard
-    from minibroker.model.message import Message
-    from minibroker.model.queues import Entry
-
-    from .driver import Driver, Put
-    from .getting import BatchedGets
+from .driver import AckWriter, Driver, DriverError, Interruptible, Leased, Outgoing, Put, Refused
+from .expiry import Sweeper
+from .getting import BatchedGets
+from .remote_queue import RemoteEntry, RemoteQueue
+from .remote_vhost import PROFILE, RemoteVHost
+from .renewer import MOMENT, LeaseRenewer
 
 T = TypeVar("T")
 READ_AGAIN = 1.0

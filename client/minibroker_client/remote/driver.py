@@ -8,13 +8,11 @@ integers and seconds where they are floats; `expires` is milliseconds since the 
 from __future__ import annotations
 
 import time
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, runtime_checkable
+from typing import Any, NamedTuple, Protocol, runtime_checkable
 
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
-
-    from minibroker.model.message import Message
+from minibroker.model.message import Message
 
 MIB = 1 << 20
 

@@ -8,17 +8,14 @@ from __future__ import annotations
 
 import json
 import threading
-from collections.abc import Mapping
+from collections.abc import Hashable, Mapping, Sequence
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
+
+from minibroker.model.arguments import QueueDeclaration
+from minibroker.model.exchanges import Exchange, ExchangeDeclaration
 
 from ..serialization import typed_json
-
-if TYPE_CHECKING:
-    from collections.abc import Hashable, Sequence
-
-    from minibroker.model.arguments import QueueDeclaration
-    from minibroker.model.exchanges import Exchange, ExchangeDeclaration
 
 
 class BindingFact(NamedTuple):

@@ -8,17 +8,15 @@ programs can read and write them, nothing is packed and no field is needed.
 from __future__ import annotations
 
 import logging
+from collections.abc import Mapping
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from minibroker.model.message import Message
 from minibroker.wire.fields import FarTimestamp
 from minibroker.wire.properties import PLAIN, Properties
 
 from ..serialization import typed_json
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
 
 __all__ = ["NUMBERS", "TEXTS", "foreign", "message_of", "texts_of"]
 

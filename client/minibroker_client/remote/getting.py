@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 from collections import Counter, deque
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from minibroker.errors import AMQPError
+from minibroker.model.queues import Entry
+
+from .remote_queue import RemoteEntry, RemoteQueue
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-
-    from minibroker.model.queues import Entry
-
     from .connection import RemoteConnection
-    from .queue import RemoteEntry, RemoteQueue
 
 
 class BatchedGets:

@@ -16,20 +16,16 @@ import base64
 import json
 import logging
 import uuid
-from typing import TYPE_CHECKING, Any, NamedTuple
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, NamedTuple
 
 from minibroker.model.message import Message
 from minibroker.wire.properties import Properties
 
 from ..serialization import typed_json
-from .driver import Leased
+from .driver import Facts, Leased
 from .facts import BindingFact, read_key
 from .fields import NUMBERS, READ, TEXTS, foreign, seconds_of
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
-
-    from .driver import Facts
 
 logger = logging.getLogger(__name__)
 EXPIRES = "x-minibroker-expires"

@@ -6,15 +6,10 @@ and what other programs put there, and then there are `jobs.p1` and `jobs.p2`.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
-from .driver import Interruptible, Leased, Outgoing, Put, QueueInfo
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from .driver import Driver, Facts, Features
+from .driver import Driver, Facts, Features, Interruptible, Leased, Outgoing, Put, QueueInfo
 
 HIGHEST = 9
 """The highest `x-max-priority`: each level is asked for by itself."""

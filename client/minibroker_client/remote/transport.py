@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import atexit
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 from weakref import WeakSet
 
 from minibroker.common import forks
@@ -15,19 +15,13 @@ from minibroker.errors import AMQPError
 from minibroker.model.exchanges import TYPES
 
 from .. import exceptions
-from ..transport.base import Capabilities
+from ..transport.base import Address, Capabilities
 from ..transport.dialling import tls_files
 from ..transport.memory import translated
 from .connection import RemoteConnection
-from .driver import DriverError
+from .driver import Driver, DriverError, Features
 from .levels import with_levels
-from .link import RemoteLink
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from ..transport.base import Address
-    from .driver import Driver, Features
+from .remote_channel import RemoteLink
 
 
 class RemoteTransport:

@@ -6,7 +6,7 @@ import pytest
 
 from minibroker.wire.amqp.spec import BasicQos, QueueDeclare, QueueDelete, QueuePurge
 from minibroker_client import exceptions
-from minibroker_client.remote.queue import BYTES_AT_ONCE, UNLIMITED_AT_ONCE
+from minibroker_client.remote.remote_queue import BYTES_AT_ONCE, UNLIMITED_AT_ONCE
 
 if TYPE_CHECKING:
     from .fake import Clock, FakeSide, FakeSystem

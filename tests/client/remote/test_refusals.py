@@ -4,7 +4,7 @@ import pytest
 
 from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker_client.remote import Features
-from minibroker_client.remote.link import check_consumer, check_queue
+from minibroker_client.remote.remote_channel import check_consumer, check_queue
 
 ALL = Features(priority=True, delivery_count=True)
 NONE = Features(priority=False, delivery_count=False)

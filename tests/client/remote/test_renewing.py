@@ -11,8 +11,7 @@ import pytest
 
 from minibroker.errors import ConnectionForced
 from minibroker.wire.amqp.spec import QueueDeclare
-from minibroker_client.remote import renewing
-from minibroker_client.remote.renewing import LeaseRenewer
+from minibroker_client.remote.renewer import MOMENT, LeaseRenewer
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -130,13 +129,13 @@ def test_the_moment_is_long_enough_for_others_to_come(monkeypatch: pytest.Monkey
             sent.append(list(connection.settled))
 
     sent: list[list[object]] = []
-    monkeypatch.setattr(renewing, "time", Clock)
+    monkeypatch.setattr("minibroker_client.remote.renewer.time", Clock)
     renewer = keeper_of(connection, LONG)
     renewer.hold()
     renewer.send_soon()
     assert connection.flushed.wait(PATIENCE)
     stopped(renewer)
-    assert slept[0] == renewing.MOMENT
+    assert slept[0] == MOMENT
     assert sent[0] == ["ack", "another"]
     assert connection.done[0] == "flush"
 

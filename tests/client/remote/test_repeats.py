@@ -7,9 +7,9 @@ import pytest
 
 from minibroker.model.message import Message
 from minibroker.wire.properties import Properties
-from minibroker_client.remote import repeats
+from minibroker_client.remote import deduplication
+from minibroker_client.remote.deduplication import name_of, note_leased
 from minibroker_client.remote.driver import Leased
-from minibroker_client.remote.repeats import name_of, note_leased
 
 
 def message(**values: Any) -> Message:
@@ -33,7 +33,7 @@ def test_what_has_been_in_a_queue_has_another_name_each_time() -> None:
 
 
 def test_the_messages_that_were_leased_last_are_known(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(repeats, "MOST", 2)
+    monkeypatch.setattr(deduplication, "MOST", 2)
     names = [secrets.token_hex(8) for _ in range(3)]
     leases = [Leased("q", None, message(message_id=name)) for name in names]
     note_leased([*leases[:2], leases[0], leases[2]])

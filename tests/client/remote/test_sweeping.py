@@ -9,7 +9,7 @@ import pytest
 
 from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker_client.parameters import Parameters
-from minibroker_client.remote.sweeping import LONGEST, Sweeper
+from minibroker_client.remote.expiry import LONGEST, Sweeper
 from minibroker_client.transport import get_transport
 
 from ..transport.side import Side

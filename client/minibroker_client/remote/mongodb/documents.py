@@ -14,16 +14,12 @@ from __future__ import annotations
 import secrets
 import threading
 import time
-from typing import TYPE_CHECKING, Any
+from collections.abc import Sequence
+from typing import Any
 
-from ..driver import Leased
+from ..driver import Leased, Outgoing, QueueInfo
 from ..fields import TEXTS, foreign, message_of, texts_of
 from ..kombu import envelope_of, leased_of_envelope
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from ..driver import Outgoing, QueueInfo
 
 Fields = list[tuple[str, int]]
 """Names of fields, and 1 for ascending each."""

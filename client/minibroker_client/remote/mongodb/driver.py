@@ -13,20 +13,16 @@ from __future__ import annotations
 import hashlib
 import secrets
 import ssl
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import quote
 
+from ...transport.base import Address
 from ..driver import MIB, DriverError, Facts, Features, Leased, Outgoing, Put, QueueInfo
-from ..kombu import KombuFacts, is_asked_for
+from ..kombu import KombuFacts, Row, is_asked_for
 from ..transport import RemoteTransport, needed, tls_options
 from .documents import KombuForm, OwnForm, ServerClock
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
-
-    from ...transport.base import Address
-    from ..kombu import Row
 
 FEATURES = Features(
     priority=True,

@@ -9,24 +9,21 @@ from __future__ import annotations
 
 import asyncio
 import json
+from collections.abc import Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
+from ...transport.base import Address
+from ..deduplication import note_leased
 from ..driver import MIB, DriverError, Features, Leased, Outgoing, Put, QueueInfo, purge_by_leasing
-from ..repeats import note_leased
 from ..transport import RemoteTransport, needed
-from .facts import Bucket
-from .looping import LoopEndedError, LoopThread
+from .bucket import Bucket
+from .loop_thread import LoopEndedError, LoopThread
 from .messages import leased_of
-from .places import Places, bucket_name
-from .pulling import NAK, Pulling, PullRequest, Taken
+from .pulls import NAK, PulledMessage, Puller, PullRequest
+from .streams import Streams, bucket_name
 from .wire import PORT, Wire
-
-if TYPE_CHECKING:
-    from collections.abc import Coroutine, Sequence
-
-    from ...transport.base import Address
 
 FEATURES = Features(
     fenced=False,
@@ -62,11 +59,11 @@ class NatsDriver:
         self.lease_seconds = float(options.get("lease", LEASE))
         self.prefix = _prefix(address)
         self._errors = (nats.errors.Error, OSError, TimeoutError, LoopEndedError)
-        self._looping = LoopThread()
+        self._loop = LoopThread()
         self._client: Any = nats.aio.client.Client()
         self._wire = Wire(self._client)
-        self._pulling = Pulling(self._wire, self.lease_seconds)
-        self._places = Places(self._wire, self.prefix, self.lease_seconds, options)
+        self._puller = Puller(self._wire, self.lease_seconds)
+        self._streams = Streams(self._wire, self.prefix, self.lease_seconds, options)
         try:
             self.facts = self._call(self._open(address))
         except BaseException:
@@ -78,12 +75,12 @@ class NatsDriver:
         await self._wire.open(address)
         await self._wire.api("INFO")  # says clearly when there is no JetStream
         bucket = Bucket(self._wire, bucket_name(self.prefix), self._call)
-        await bucket.open(self._places.replicas, self._places.max_bytes)
+        await bucket.open(self._streams.replicas, self._streams.max_bytes)
         return bucket
 
     def _call(self, coroutine: Coroutine[Any, Any, T]) -> T:
         try:
-            return self._looping.call(coroutine)
+            return self._loop.call(coroutine)
         except self._errors as error:
             text = str(error) or type(error).__name__
             raise DriverError(f"NATS: {text.removeprefix('nats: ')}") from error
@@ -92,22 +89,22 @@ class NatsDriver:
 
     def know(self, queue: QueueInfo) -> None:
         """Give it names."""
-        self._places.of(queue.name)
+        self._streams.of(queue.name)
 
     def declare(self, queue: QueueInfo) -> None:
         """Make stream and consumer."""
-        self._call(self._places.declare(queue.name))
+        self._call(self._streams.declare(queue.name))
 
     def delete(self, queue: str) -> None:
         """Delete the stream."""
-        self._call(self._places.delete(queue))
+        self._call(self._streams.delete(queue))
 
     def size(self, queue: str) -> int:
         """How many are there and not with a client.
 
         NATS counts what was given back as being with a client, until somebody takes it again.
         """
-        return self._call(self._places.size(queue))
+        return self._call(self._streams.size(queue))
 
     def purge(self, queue: str) -> int:
         """Take and ack what is ready."""
@@ -117,16 +114,16 @@ class NatsDriver:
 
     def put(self, batch: Sequence[Outgoing]) -> Put:
         """Publish all, then await what JetStream says of each."""
-        refused = self._call(self._places.put(batch))
+        refused = self._call(self._streams.put(batch))
         return Put(self.facts.changes, refused)
 
     def lease(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:
         """Pull of all queues at once."""
-        taken: list[Taken] = []
+        taken: list[PulledMessage] = []
         try:
             self._call(self._lease(wanted, wait, taken))
             leased = [leased_of(*each) for each in taken]
-            if self._places.deduplicates:
+            if self._streams.deduplicates:
                 note_leased(leased)
             return leased
         except DriverError:
@@ -136,41 +133,43 @@ class NatsDriver:
             raise
 
     async def _lease(
-        self, wanted: Sequence[tuple[str, int]], wait: float, taken: list[Taken]
+        self, wanted: Sequence[tuple[str, int]], wait: float, taken: list[PulledMessage]
     ) -> None:
         loop = asyncio.get_running_loop()
         end = loop.time() + wait
         pulls: list[PullRequest] = []
         for queue, most in wanted:
-            place = self._places.of(queue)
-            if place.known or await self._places.find(place):
+            place = self._streams.of(queue)
+            if place.known or await self._streams.find(place):
                 pulls.append(self._wanted(queue, most))
         odd = await self._take(pulls, wait, taken) if pulls else set()
         for queue in odd:
-            self._places.of(queue).known = False
+            self._streams.of(queue).known = False
         left = end - loop.time()
         if left > 0 and not taken and len(odd) == len(pulls):
             # The queue is gone, which is told with what is declared; or its leader changes.
             await self.facts.change(min(left, PAUSE))
 
     def _wanted(self, queue: str, most: int) -> PullRequest:
-        names = self._places.of(queue).names
+        names = self._streams.of(queue).names
         return PullRequest(queue, names.stream, names.subject, most)
 
-    async def _take(self, wanted: list[PullRequest], wait: float, taken: list[Taken]) -> set[str]:
-        odd = await self._pulling.take(wanted, wait, taken)
+    async def _take(
+        self, wanted: list[PullRequest], wait: float, taken: list[PulledMessage]
+    ) -> set[str]:
+        odd = await self._puller.take(wanted, wait, taken)
         if wait <= 0 and not taken:
             # What was put a moment ago may be in the stream, and not known to the consumer yet.
-            there = [each for each in wanted if await self._places.size(each.queue)]
+            there = [each for each in wanted if await self._streams.size(each.queue)]
             if there:
-                odd |= await self._pulling.take(there, CATCH_UP, taken)
+                odd |= await self._puller.take(there, CATCH_UP, taken)
         return odd
 
     def interrupt(self) -> list[Leased]:
         """End all pulls. NATS keeps the order in which messages are given back."""
-        return [leased_of(*each) for each in self._call(self._pulling.interrupt())]
+        return [leased_of(*each) for each in self._call(self._puller.interrupt())]
 
-    def _give_back(self, taken: list[Taken]) -> None:
+    def _give_back(self, taken: list[PulledMessage]) -> None:
         async def nak() -> None:
             for each in taken:
                 await self._wire.tell(each.message.reply, NAK)
@@ -207,14 +206,14 @@ class NatsDriver:
         return lost
 
     async def _close(self) -> None:
-        await self._pulling.close()
+        await self._puller.close()
         await self._wire.close()
 
     def close(self) -> None:
         """Close the connection, and end the loop."""
         with suppress(DriverError):  # it was lost
             self._call(self._close())
-        self._looping.close()
+        self._loop.close()
 
 
 def _nak(delay: int) -> bytes:

@@ -7,16 +7,12 @@ a name that ends with an asterisk, and a value as in RFC 8187: `type*: UTF-8''ca
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Any
+from collections.abc import Mapping
+from typing import Any
 from urllib.parse import quote, unquote
 
-from ..driver import Leased
+from ..driver import Leased, Outgoing
 from ..fields import foreign, message_of, number_in, texts_of
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from ..driver import Outgoing
 
 PLAIN = re.compile(r"[!-~](?:[ -~]*[!-~])?")
 UTF_8 = "UTF-8''"

@@ -8,20 +8,17 @@ from __future__ import annotations
 
 import asyncio
 import json
-from typing import TYPE_CHECKING, Any, TypeVar
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from typing import Any, TypeAlias, TypeVar
 
+from ...transport.base import Address
 from ...transport.dialling import server_name, shown, tls_context
 from ..driver import DriverError
 from ..transport import needed
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Mapping, Sequence
-    from typing import TypeAlias
+Question: TypeAlias = "tuple[str, bytes, dict[str, str] | None]"
+"""A subject, a body, and headers."""
 
-    from ...transport.base import Address
-
-    Question: TypeAlias = "tuple[str, bytes, dict[str, str] | None]"
-    """A subject, a body, and headers."""
 
 T = TypeVar("T")
 PORT = 4222

@@ -9,16 +9,14 @@ from __future__ import annotations
 
 import threading
 from collections import deque
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
-    from ..driver import Leased
+from ..driver import Leased
 
 
-class Written(NamedTuple):
+class PendingAck(NamedTuple):
     """An ack without an answer."""
 
     script: Any
@@ -26,7 +24,7 @@ class Written(NamedTuple):
     lease: Leased
 
 
-class WrittenAcks:
+class AckConnection:
     """The acks of one client, on a connection of their own. Thread-safe.
 
     Everything raises the library's errors.
@@ -42,7 +40,7 @@ class WrittenAcks:
         self._known: set[str] = set()
         """The scripts that the server has."""
         self._lost: list[Leased] = []
-        self.sent: deque[Written] = deque()
+        self.sent: deque[PendingAck] = deque()
 
     @contextmanager
     def _alone(self) -> Iterator[bool]:
@@ -70,7 +68,7 @@ class WrittenAcks:
             while self.sent or self._connection.can_read(0):
                 self._read()
             self._connection.send_command("EVALSHA", script.sha, len(keys), *keys, *lease.token)
-            self.sent.append(Written(script, keys, lease))
+            self.sent.append(PendingAck(script, keys, lease))
             return True
 
     def finish(self) -> None:

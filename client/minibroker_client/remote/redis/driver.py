@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import secrets
 import time
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from ...transport.base import Address
 from ..driver import (
     MIB,
     DriverError,
@@ -23,19 +25,13 @@ from ..driver import (
     Refused,
     by_queue,
 )
-from ..kombu import KombuFacts
+from ..kombu import KombuFacts, Row
 from ..transport import RemoteTransport, needed
-from .acks import WrittenAcks
+from .acks import AckConnection
+from .clients import client_for, in_one_slot, is_in_cluster, owner_of
 from .kombu_lists import KombuNames, ListLayout
 from .layouts import GROUP, Layout, StreamLayout, layout_of
-from .reaching import client_for, in_one_slot, is_in_cluster, owner_of
 from .scripts import ADD_FACT, DECLARE, REMOVE_FACTS, WAKE
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from ...transport.base import Address
-    from ..kombu import Row
 
 FEATURES = Features(
     priority=True,
@@ -81,7 +77,7 @@ class RedisDriver:
         self._turn = 0
         self._scripts: dict[str, Any] = {}
         self.client = self._connected(address)
-        self._acks = WrittenAcks(self.client, self.redis.exceptions.NoScriptError)
+        self._acks = AckConnection(self.client, self.redis.exceptions.NoScriptError)
         facts = RedisFacts(self._ask, self.client, self.prefix)
         self._counter = facts.counter
         self.facts: Facts = facts

@@ -8,17 +8,13 @@ Source: kombu 5.7, `kombu.transport.redis`, by running it.
 from __future__ import annotations
 
 from bisect import bisect
-from typing import TYPE_CHECKING, Any, NamedTuple
+from collections.abc import Mapping
+from typing import Any, NamedTuple
 
-from ..driver import Leased
+from ..driver import Leased, Outgoing
 from ..kombu import envelope_of, is_asked_for, leased_of_envelope
 from .layouts import Layout
 from .scripts import NOW
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from ..driver import Outgoing
 
 STEPS = (0, 3, 6, 9)
 """Kombu's usual steps of priorities."""

@@ -8,18 +8,15 @@ from __future__ import annotations
 
 import json
 from abc import ABC, abstractmethod
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import Any, ClassVar
 
 import msgpack
 
 from minibroker.model.message import Message
 
-from ..driver import Leased
+from ..driver import Leased, Outgoing, QueueInfo
 from ..fields import foreign, message_of, number_in, texts_of
 from .scripts import SORTED, STREAM
-
-if TYPE_CHECKING:
-    from ..driver import Outgoing, QueueInfo
 
 GROUP = "minibroker"
 

@@ -11,8 +11,10 @@ from __future__ import annotations
 
 import logging
 import time
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterable, Sequence
+from typing import Any
 
+from ...transport.base import Address
 from ..driver import (
     MIB,
     DriverError,
@@ -28,16 +30,11 @@ from ..driver import (
 from ..facts import LocalFacts
 from ..kombu import is_asked_for
 from ..transport import RemoteTransport, prefix_of_names
-from .facts import FactLog
+from .fact_log import FactLog
 from .links import QueueGone
 from .messages import entity_name, leased_of, message_in, queue_name, unwrapped, wrapped
 from .namespace import SHORTEST_LOCK, Namespace
-from .receiving import Held, Receiver, readable
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
-
-    from ...transport.base import Address
+from .receiver import LockedMessage, Receiver, readable
 
 logger = logging.getLogger(__name__)
 FEATURES = Features(
@@ -182,7 +179,7 @@ class ServiceBusDriver:
         """Let who waits take back its credit."""
         self._interrupted = True
 
-    def _leased(self, queue: str, held: Held) -> Leased:
+    def _leased(self, queue: str, held: LockedMessage) -> Leased:
         found = leased_of(held.message, queue, held)
         self._held[queue] = self._held.get(queue, 0) + 1
         until = held.message.locked_until_utc

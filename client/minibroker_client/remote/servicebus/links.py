@@ -1,7 +1,7 @@
 """Connections to queues of Service Bus by azure-servicebus, and sending.
 
 The library is kept from waiting for ever and from sleeping; this needs parts of azure-servicebus
-7.15 that are not public. They are used here and in `receiving` only.
+7.15 that are not public. They are used here and in `receiver` only.
 """
 
 from __future__ import annotations
@@ -9,14 +9,12 @@ from __future__ import annotations
 import socket
 import threading
 import time
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ..driver import DriverError, Refused
 from ..transport import needed
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
 
 PATIENCE = 10.0
 """Seconds for an answer."""

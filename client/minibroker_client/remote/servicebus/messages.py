@@ -17,18 +17,14 @@ import hashlib
 import json
 import re
 import string
+from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ...serialization import typed_json
-from ..driver import Leased
+from ..driver import Leased, Outgoing
 from ..fields import foreign, message_of, number_in, texts_of
 from ..kombu import envelope_in, envelope_of
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from ..driver import Outgoing
 
 OWN = "x-minibroker-"
 """How the names of application properties of this client begin."""

@@ -9,20 +9,17 @@ from __future__ import annotations
 import logging
 import threading
 import time
+from collections.abc import Callable
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import parse_qsl
 
+from ...transport.base import Address
 from ..driver import DriverError
 from ..transport import needed, tls_options
 from .links import Azure, Link, Sender
 from .messages import queue_name
-from .receiving import Receiver
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from ...transport.base import Address
+from .receiver import Receiver
 
 logger = logging.getLogger(__name__)
 SHORTEST_LOCK = 5.0

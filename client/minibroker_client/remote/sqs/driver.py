@@ -5,10 +5,15 @@ from __future__ import annotations
 import secrets
 import ssl
 import time
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from minibroker.model.message import Message
+
+from ...transport.base import Address
+from ..deduplication import name_of, note_leased
 from ..driver import (
     MIB,
     Facts,
@@ -22,19 +27,11 @@ from ..driver import (
     purge_by_leasing,
 )
 from ..facts import LocalFacts
-from ..repeats import name_of, note_leased
 from ..transport import RemoteTransport, needed, prefix_of_names, tls_options
 from .messages import LONGEST_LEASE, KombuForm, Receipt, entry_of, fifo_id, leased_of, queue_name
 from .polls import Polls
 from .requests import Forbidden, QueueGone, Requests
 from .tags import Tags
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
-    from minibroker.model.message import Message
-
-    from ...transport.base import Address
 
 AT_ONCE = 10
 """Messages in one request."""

@@ -18,18 +18,13 @@ import json
 import re
 import secrets
 import string
+from collections.abc import Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
-from ..driver import Leased
+from ..driver import Leased, Outgoing
 from ..fields import foreign, message_of, number_in, texts_of
-from ..kombu import envelope_in, envelope_of, is_asked_for
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from ..driver import Outgoing
-    from ..kombu import Envelope
+from ..kombu import Envelope, envelope_in, envelope_of, is_asked_for
 
 NOT_XML = re.compile("[^\t\n\r\u0020-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 OWN = ("content_type", "content_encoding", "correlation_id", "reply_to", "message_id", "type")

@@ -7,14 +7,11 @@ is made in a thread of its own, and what comes for nobody is given back.
 from __future__ import annotations
 
 import threading
+from collections.abc import Callable
 from contextlib import suppress
 from queue import Empty, SimpleQueue
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from ..driver import Leased
+from ..driver import Leased
 
 PATIENCE = 1.0
 """Seconds that are waited for polls to answer with what was given back."""

@@ -7,12 +7,10 @@ second), ReceiveMessage (OverLimit), BatchResultErrorEntry (SenderFault).
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Sequence
+from typing import Any
 
 from ..driver import DriverError
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
 
 GONE = frozenset({"AWS.SimpleQueueService.NonExistentQueue", "QueueDoesNotExist"})
 BUSY = frozenset({"OverLimit", "RequestThrottled", "ThrottlingException", "KmsThrottled"})

@@ -12,14 +12,10 @@ import base64
 import hashlib
 import json
 import zlib
-from typing import TYPE_CHECKING, Any
+from collections.abc import Sequence
+from typing import Any
 
-from .requests import QueueGone
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from .requests import Requests
+from .requests import QueueGone, Requests
 
 ROOM = 50
 LONGEST = 256

@@ -13,7 +13,7 @@ from minibroker.wire.properties import Properties
 from minibroker_client.parameters import Parameters
 from minibroker_client.remote.driver import Outgoing, QueueInfo
 from minibroker_client.remote.nats import NatsDriver
-from minibroker_client.remote.nats.looping import LoopThread
+from minibroker_client.remote.nats.loop_thread import LoopThread
 
 from ..places import server_of, url_of
 

@@ -3,7 +3,7 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Any
 
-from minibroker_client.remote.nats.places import bucket_name
+from minibroker_client.remote.nats.streams import bucket_name
 
 if TYPE_CHECKING:
     from .conftest import Opened, Stranger

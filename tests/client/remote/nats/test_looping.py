@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from minibroker_client.remote.nats.looping import LoopEndedError, LoopThread
+from minibroker_client.remote.nats.loop_thread import LoopEndedError, LoopThread
 
 
 async def ident() -> int:

@@ -5,7 +5,7 @@ import re
 from hypothesis import given
 from hypothesis import strategies as st
 
-from minibroker_client.remote.nats.places import bucket_name, names_of
+from minibroker_client.remote.nats.streams import bucket_name, names_of
 
 TEXTS = st.text(st.characters(exclude_categories=["Cs"]), max_size=300)
 ODD = st.text("aA.%+/_-~* >\\\t\n\0é€", max_size=5)

@@ -7,7 +7,7 @@ import pytest
 from minibroker_client.parameters import Parameters
 from minibroker_client.remote.driver import DriverError
 from minibroker_client.remote.nats import NatsDriver
-from minibroker_client.remote.nats.pulling import CONSUMER
+from minibroker_client.remote.nats.pulls import CONSUMER
 
 from ....external.servers import NatsServer
 from .conftest import declare, outgoing

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker_client.remote.driver import DriverError
-from minibroker_client.remote.nats.pulling import CONSUMER
+from minibroker_client.remote.nats.pulls import CONSUMER
 
 from .conftest import declare, outgoing
 
@@ -205,7 +205,7 @@ def test_what_came_for_nobody_goes_back_in_its_place(driver: NatsDriver) -> None
         taken: list[Any] = []
         await driver._take([driver._wanted("q", 2)], 0, taken)
         for each in taken:
-            driver._pulling._came_late(each)
+            driver._puller._came_late(each)
 
     driver._call(come_late())
     driver.nack([*driver.interrupt(), *first])

@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from minibroker_client.remote.nats import places
-from minibroker_client.remote.nats.places import names_of
+from minibroker_client.remote.nats import streams
+from minibroker_client.remote.nats.streams import names_of
 
 from .conftest import declare, outgoing
 
@@ -63,7 +63,7 @@ def test_a_delay_that_a_message_would_not_outlive_is_refused(
 def test_a_stream_that_changes_its_leader_is_asked_again(
     driver: NatsDriver, monkeypatch: pytest.MonkeyPatch, silent: int, reasons: list[str]
 ) -> None:
-    monkeypatch.setattr(places, "PAUSES", (0.0, 0.0, 0.0))
+    monkeypatch.setattr(streams, "PAUSES", (0.0, 0.0, 0.0))
     wire = driver._wire
     ask, left = wire.ask, [silent]
 

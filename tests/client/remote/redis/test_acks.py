@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker_client.remote.driver import DriverError
-from minibroker_client.remote.redis.acks import WrittenAcks
+from minibroker_client.remote.redis.acks import AckConnection
 
 from ....forking import FORKS, in_a_child
 from .conftest import bodies, declare, end_leases, lease, put
@@ -92,7 +92,7 @@ class Gone:
 
 
 def test_an_answer_that_a_lost_connection_owes_is_waited_for_once() -> None:
-    acks = WrittenAcks(Gone(), LookupError)
+    acks = AckConnection(Gone(), LookupError)
     acks.write(SimpleNamespace(sha="", script=""), [], SimpleNamespace(token=()))
     with pytest.raises(ConnectionResetError):
         acks.finish()

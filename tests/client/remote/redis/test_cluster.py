@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker_client import Connection
-from minibroker_client.remote.redis.reaching import in_one_slot
+from minibroker_client.remote.redis.clients import in_one_slot
 
 from ....external.servers import RedisServer
 from ....interop.servers import free_ports

@@ -7,8 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from minibroker_client.remote.driver import DriverError
-from minibroker_client.remote.servicebus import facts
-from minibroker_client.remote.servicebus.facts import Record, fold, needed_records
+from minibroker_client.remote.servicebus import fact_log
+from minibroker_client.remote.servicebus.fact_log import Record, fold, needed_records
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -74,7 +74,7 @@ def test_a_fact_that_is_not_seen_is_an_error(
     driver: ServiceBusDriver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(driver.facts, "_read", lambda: None)
-    monkeypatch.setattr(facts, "PATIENCE", 0.01)
+    monkeypatch.setattr(fact_log, "PATIENCE", 0.01)
     with pytest.raises(DriverError, match="does not show"):
         driver.facts.add("k", "1")
 
@@ -88,7 +88,7 @@ def log_of(place: Place) -> list[Any]:
 def test_the_log_is_made_shorter_and_says_the_same(
     place: Place, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(facts, "SPARE", 5)
+    monkeypatch.setattr(fact_log, "SPARE", 5)
     driver, other = place.driver(), place.driver()
     driver.facts.add("stays", "1")
     for number in range(8):
@@ -108,7 +108,7 @@ def test_the_log_is_made_shorter_and_says_the_same(
 def test_compaction_by_two_at_once_loses_nothing(
     place: Place, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(facts, "AT_MOST", 4)
+    monkeypatch.setattr(fact_log, "AT_MOST", 4)
     first, second = place.driver(), place.driver()
     for number in range(6):
         first.facts.add(f"k{number}", str(number))
@@ -142,7 +142,7 @@ def test_what_is_declared_outlives_its_messages_while_somebody_looks(
     assert len(log_of(place)) == 3
     driver.facts.version()
     assert len(log_of(place)) == 3  # they are new
-    monkeypatch.setattr(facts, "RENEWED", -1)
+    monkeypatch.setattr(fact_log, "RENEWED", -1)
     driver.facts.version()
     monkeypatch.undo()
     end_all(place, 3)
@@ -167,7 +167,7 @@ def test_who_may_only_look_uses_what_is_declared(
 ) -> None:
     place.driver().facts.add("k", "1")
     drivers = [place.driver() for _ in range(2)]
-    monkeypatch.setattr(facts, "RENEWED", -1)
+    monkeypatch.setattr(fact_log, "RENEWED", -1)
     for driver in drivers:
         monkeypatch.setattr(driver.facts, "_send", raiser(DriverError("Send claim is required")))
         assert driver.facts.load() == {"k": "1"}

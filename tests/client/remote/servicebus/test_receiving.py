@@ -4,8 +4,7 @@ import threading
 import time
 from typing import TYPE_CHECKING
 
-from minibroker_client.remote.servicebus import receiving
-from minibroker_client.remote.servicebus.receiving import readable
+from minibroker_client.remote.servicebus.receiver import readable
 
 from .conftest import LOCK, bodies_of, put
 
@@ -107,7 +106,7 @@ def test_settling_twice_is_told(driver: ServiceBusDriver) -> None:
 def test_many_are_settled_at_once(
     driver: ServiceBusDriver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(receiving, "AT_ONCE", 7)
+    monkeypatch.setattr("minibroker_client.remote.servicebus.receiver.AT_ONCE", 7)
     put(driver, *(b"%d" % number for number in range(20)))
     leases = driver.lease([("q", 20)], WAIT)
     assert len(leases) == 20

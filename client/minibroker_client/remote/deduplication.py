@@ -9,14 +9,11 @@ from __future__ import annotations
 
 import secrets
 import threading
-from typing import TYPE_CHECKING
+from collections.abc import Iterable
 
-if TYPE_CHECKING:
-    from collections.abc import Iterable
+from minibroker.model.message import Message
 
-    from minibroker.model.message import Message
-
-    from .driver import Leased
+from .driver import Leased
 
 MOST = 100_000
 """Message ids that are remembered: those that were leased last."""

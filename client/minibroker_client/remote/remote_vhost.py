@@ -13,29 +13,27 @@ from typing import TYPE_CHECKING, Any
 from minibroker.errors import ResourceLocked
 from minibroker.model.arguments import (
     QueueDeclaration,
+    QueueSettings,
     check_equivalent_exchange,
     check_equivalent_queue,
     parse_queue,
 )
-from minibroker.model.exchanges import DelayedExchange, Exchange, ExchangeDeclaration
+from minibroker.model.connection import Connection
+from minibroker.model.exchanges import DelayedExchange, Destination, Exchange, ExchangeDeclaration
 from minibroker.model.exchanges.delayed import X_DELAY, milliseconds_in, released
+from minibroker.model.host import Host
+from minibroker.model.message import Message
 from minibroker.model.profile import PROFILES
+from minibroker.model.queues import BaseQueue
 from minibroker.model.vhost import VHost
+from minibroker.wire.fields import Table
 
 from ..serialization import typed_json
 from .driver import QueueInfo
 from .facts import BindingFact, binding_key, describe_exchange, describe_queue, key_of, read_key
-from .queue import RemoteQueue
+from .remote_queue import RemoteQueue
 
 if TYPE_CHECKING:
-    from minibroker.model.arguments import QueueSettings
-    from minibroker.model.connection import Connection
-    from minibroker.model.exchanges import Destination
-    from minibroker.model.host import Host
-    from minibroker.model.message import Message
-    from minibroker.model.queues import BaseQueue
-    from minibroker.wire.fields import Table
-
     from .connection import RemoteConnection
 
 PROFILE = replace(

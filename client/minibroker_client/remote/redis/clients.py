@@ -8,13 +8,11 @@ from __future__ import annotations
 
 import re
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from ...transport.base import Address
 from ...transport.dialling import tls_files
 from ..driver import DriverError
-
-if TYPE_CHECKING:
-    from ...transport.base import Address
 
 PORT = 6379
 SENTINELS_PORT = 26379

@@ -10,16 +10,12 @@ from __future__ import annotations
 
 import asyncio
 import json
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
-from .wire import PATIENCE, APIError, status_of
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from .wire import Wire
+from .wire import PATIENCE, APIError, Wire, status_of
 
 CONSUMER = "minibroker"
 """The durable consumer of each queue, which all clients share."""
@@ -44,7 +40,7 @@ class PullRequest(NamedTuple):
     most: int
 
 
-class Taken(NamedTuple):
+class PulledMessage(NamedTuple):
     """A message that came: it is leased."""
 
     queue: str
@@ -89,7 +85,7 @@ class Inbox:
         self._subscription: Any = None
         self.over = False
         """Whether nothing comes here any more."""
-        self.receive: Callable[[Taken], None]
+        self.receive: Callable[[PulledMessage], None]
         """Who gets what comes."""
 
     async def open(self) -> None:
@@ -110,7 +106,7 @@ class Inbox:
             pull.left -= 1
             pull.ended = pull.ended or pull.left <= 0
             until = asyncio.get_running_loop().time() + self._lease_seconds * (1 - ON_ITS_WAY)
-            self.receive(Taken(pull.queue, message, until))
+            self.receive(PulledMessage(pull.queue, message, until))
         self._changed()
 
     async def end(self) -> None:
@@ -134,7 +130,7 @@ class Inbox:
         return all(pull.ended or now > pull.end for pull in self._pulls.values())
 
     async def pull(
-        self, wanted: Sequence[PullRequest], wait: float, receive: Callable[[Taken], None]
+        self, wanted: Sequence[PullRequest], wait: float, receive: Callable[[PulledMessage], None]
     ) -> list[Pull]:
         """Ask for what is there, or else for the first that comes in so many seconds."""
         self.receive = receive
@@ -155,7 +151,7 @@ class Inbox:
         return pulls
 
 
-class Pulling:
+class Puller:
     """Takes messages from consumers. Not thread-safe: used in its loop alone."""
 
     def __init__(self, wire: Wire, lease_seconds: float) -> None:
@@ -166,7 +162,7 @@ class Pulling:
         """Those that nobody uses now, some with open pulls."""
         self._open: dict[str, Pull] = {}
         """The last pull of each queue that waits beside others."""
-        self._late: list[Taken] = []
+        self._late: list[PulledMessage] = []
         self._used: set[Inbox] = set()
         """Those in which somebody waits."""
         self._interrupted = 0
@@ -177,7 +173,7 @@ class Pulling:
         wire.watchers.add(self._changed)
 
     async def take(
-        self, wanted: Sequence[PullRequest], wait: float, taken: list[Taken]
+        self, wanted: Sequence[PullRequest], wait: float, taken: list[PulledMessage]
     ) -> set[str]:
         """Add to `taken` what is there, waiting up to `wait` seconds for the first.
 
@@ -197,7 +193,7 @@ class Pulling:
         return odd
 
     async def _pull(
-        self, wanted: Sequence[PullRequest], wait: float, taken: list[Taken]
+        self, wanted: Sequence[PullRequest], wait: float, taken: list[PulledMessage]
     ) -> list[Pull]:
         self._wire.check()
         loop = asyncio.get_running_loop()
@@ -256,11 +252,11 @@ class Pulling:
 
     # -- what comes late
 
-    def _came_late(self, taken: Taken) -> None:
+    def _came_late(self, taken: PulledMessage) -> None:
         self._late.append(taken)
         asyncio.get_running_loop().call_later(self._hold, self._send_back, taken)
 
-    def _hand_out(self, wanted: Sequence[PullRequest], taken: list[Taken]) -> bool:
+    def _hand_out(self, wanted: Sequence[PullRequest], taken: list[PulledMessage]) -> bool:
         """Whether anything that came late is wanted, which is in `taken` then."""
         if not self._late:
             return False
@@ -271,21 +267,21 @@ class Pulling:
             self._late = [late for late in self._late if not any(late is one for one in mine)]
         return len(taken) > count
 
-    def _keep(self, wanted: Sequence[PullRequest], taken: list[Taken]) -> None:
+    def _keep(self, wanted: Sequence[PullRequest], taken: list[PulledMessage]) -> None:
         """Keep for the next call what came late and is more than was wanted now."""
         for each in wanted:
             for late in [one for one in taken if one.queue == each.queue][each.most :]:
                 taken[:] = [one for one in taken if one is not late]
                 self._came_late(late)
 
-    def _send_back(self, taken: Taken) -> None:
+    def _send_back(self, taken: PulledMessage) -> None:
         if any(late is taken for late in self._late) and self._wire.lost is None:
             self._late = [late for late in self._late if late is not taken]
             task = asyncio.ensure_future(self._wire.tell(taken.message.reply, NAK))
             self._tasks.add(task)  # a task that nobody knows may vanish
             task.add_done_callback(self._tasks.discard)
 
-    async def interrupt(self) -> list[Taken]:
+    async def interrupt(self) -> list[PulledMessage]:
         """End all pulls; what came late is the caller's. Who waits returns with what came."""
         self._interrupted += 1
         now = asyncio.get_running_loop().time()
@@ -303,7 +299,7 @@ class Pulling:
             await self._wire.tell(each.message.reply, NAK)
 
 
-def _is_awaited(pulls: Sequence[Pull], taken: list[Taken], beside: bool) -> bool:
+def _is_awaited(pulls: Sequence[Pull], taken: list[PulledMessage], beside: bool) -> bool:
     """Whether to wait on: for what else a pull brings, else for the first thing of any.
 
     With `beside` they wait for several queues, and one that ends without anything ends the wait.

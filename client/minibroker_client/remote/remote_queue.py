@@ -5,21 +5,19 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, ClassVar
 
+from minibroker.model.arguments import QueueDeclaration, QueueKind, QueueSettings
+from minibroker.model.channel import Channel
+from minibroker.model.connection import Connection
+from minibroker.model.message import Message
 from minibroker.model.queues import BaseQueue, Entry
-from minibroker.model.queues.consumers import Consumers
+from minibroker.model.queues.consumers import Consumer, Consumers
 from minibroker.model.queues.entry import KeptEntry
 from minibroker.wire.lettered import Long
 
 from .driver import Leased
 
 if TYPE_CHECKING:
-    from minibroker.model.arguments import QueueDeclaration, QueueKind, QueueSettings
-    from minibroker.model.channel import Channel
-    from minibroker.model.connection import Connection
-    from minibroker.model.message import Message
-    from minibroker.model.queues.consumers import Consumer
-
-    from .vhost import RemoteVHost
+    from .remote_vhost import RemoteVHost
 
 UNLIMITED_AT_ONCE = 500
 """How many messages are leased and not looked at, at most."""

@@ -4,31 +4,27 @@ from __future__ import annotations
 
 import time
 from collections import deque
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from minibroker.errors import MiniBrokerError
+from minibroker.model.channel import Channel
+from minibroker.model.connection import Event
 from minibroker.model.message import Message
 from minibroker.model.queues import Entry
 from minibroker.wire.amqp import spec
-from minibroker.wire.properties import PSEUDO_QUEUE
+from minibroker.wire.amqp.spec import QueueDeclare
+from minibroker.wire.properties import PSEUDO_QUEUE, Properties
 
 from .. import exceptions
-from ..transport.base import name_of
+from ..transport.base import Address, Arguments, Fetched, Listener, TransportChannel, name_of
 from ..transport.memory import MemoryChannel, MemoryConnection, translated
-from .queue import RemoteEntry
-from .vhost import OtherConnection
+from .driver import Features
+from .remote_queue import RemoteEntry
+from .remote_vhost import OtherConnection
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-
-    from minibroker.model.channel import Channel
-    from minibroker.model.connection import Event
-    from minibroker.wire.amqp.spec import QueueDeclare
-    from minibroker.wire.properties import Properties
-
-    from ..transport.base import Address, Arguments, Fetched, Listener, TransportChannel
     from .connection import RemoteConnection
-    from .driver import Features
 
 _SHARED = (
     spec.ExchangeDeclare, spec.ExchangeDelete, spec.ExchangeBind, spec.ExchangeUnbind,

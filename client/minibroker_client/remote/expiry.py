@@ -11,7 +11,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
-from .queue import RemoteQueue
+from .remote_queue import RemoteQueue
 
 if TYPE_CHECKING:
     from .connection import RemoteConnection

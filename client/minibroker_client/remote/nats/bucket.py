@@ -11,14 +11,12 @@ import asyncio
 import hashlib
 import json
 import threading
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Sequence
+from typing import Any
 
 from ..driver import DriverError
 from ..transport import needed
 from .wire import PATIENCE, Wire
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
 
 NEEDS_LIMIT = 10113
 """The error of an account in which no stream may be without one (nats-server, errors.json)."""

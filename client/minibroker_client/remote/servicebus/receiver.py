@@ -10,21 +10,19 @@ from __future__ import annotations
 
 import selectors
 import time
-from typing import TYPE_CHECKING, Any, NamedTuple
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
 
 from ..driver import DriverError
 from . import links
 from .links import Link
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
 
 AT_ONCE = 250
 """How many messages are settled before the answers are read."""
 LOCK_LOST = b"com.microsoft:message-lock-lost"
 
 
-class Held(NamedTuple):
+class LockedMessage(NamedTuple):
     """A message that was received, and the link it came by."""
 
     message: Any
@@ -80,7 +78,7 @@ class Receiver(Link):
             if link.current_link_credit > 0:
                 self.azure.ask(link.flow, link_credit=link.current_link_credit, drain=True)
 
-    def collect(self) -> list[Held]:
+    def collect(self) -> list[LockedMessage]:
         """All that has come, once nothing more will."""
         with self._lock:
             handler, end = self._handler(), self._end
@@ -89,7 +87,7 @@ class Receiver(Link):
             held = []
             while not queue.empty():
                 received = queue.get_nowait()
-                held.append(Held(end._build_received_message(received), link))
+                held.append(LockedMessage(end._build_received_message(received), link))
             self.used = time.monotonic()
             return held
 
@@ -106,29 +104,29 @@ class Receiver(Link):
         handler._connection.listen(wait=False)
         handler._link.get_state()
 
-    def take(self, most: int) -> list[Held]:
+    def take(self, most: int) -> list[LockedMessage]:
         """What is there now, up to so many."""
         self.offer(most)
         self.withdraw()
         return self.collect()
 
-    def complete(self, held: Sequence[Held]) -> list[bool]:
+    def complete(self, held: Sequence[LockedMessage]) -> list[bool]:
         """Remove messages; for each whether its lock was still there."""
         return self._settled(held, self.azure.outcomes.Accepted(), "complete_message")
 
-    def abandon(self, held: Sequence[Held]) -> list[bool]:
+    def abandon(self, held: Sequence[LockedMessage]) -> list[bool]:
         """Give messages back; for each whether its lock was still there."""
         outcome = self.azure.outcomes.Modified(delivery_failed=True, undeliverable_here=False)
         return self._settled(held, outcome, "abandon_message")
 
-    def _settled(self, held: Sequence[Held], outcome: Any, otherwise: str) -> list[bool]:
+    def _settled(self, held: Sequence[LockedMessage], outcome: Any, otherwise: str) -> list[bool]:
         done: list[bool] = []
         for start in range(0, len(held), AT_ONCE):
             with self._lock:
                 done += self._settle(held[start : start + AT_ONCE], outcome, otherwise)
         return done
 
-    def _settle(self, held: Sequence[Held], outcome: Any, otherwise: str) -> list[bool]:
+    def _settle(self, held: Sequence[LockedMessage], outcome: Any, otherwise: str) -> list[bool]:
         end = self._opened()
         link = end._handler._link
         pending = link._pending_dispositions
@@ -161,7 +159,7 @@ class Receiver(Link):
             return False
         return True
 
-    def renew(self, held: Sequence[Held]) -> list[bool]:
+    def renew(self, held: Sequence[LockedMessage]) -> list[bool]:
         """Let the locks begin anew; for each whether it was still there."""
         done: list[bool] = []
         for start in range(0, len(held), AT_ONCE):
@@ -174,7 +172,7 @@ class Receiver(Link):
                     done += [self._renew(end, [each]) for each in some]
         return done
 
-    def _renew(self, end: Any, held: Sequence[Held]) -> bool:
+    def _renew(self, end: Any, held: Sequence[LockedMessage]) -> bool:
         tokens = [each.message.lock_token for each in held]
         try:
             self.azure.ask(end._renew_locks, *tokens, timeout=links.PATIENCE)

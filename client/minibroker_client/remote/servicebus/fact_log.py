@@ -21,15 +21,12 @@ from __future__ import annotations
 import json
 import logging
 import time
-from typing import TYPE_CHECKING, Any, NamedTuple
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any, NamedTuple
 
 from ..driver import DriverError
 from .links import QueueGone
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Sequence
-
-    from .namespace import Namespace
+from .namespace import Namespace
 
 logger = logging.getLogger(__name__)
 RENEWED = 4 * 86_400

@@ -13,21 +13,17 @@ import hashlib
 import re
 import secrets
 import time
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 from urllib.parse import quote
 
+from ..deduplication import name_of
 from ..driver import Outgoing, Refused
-from ..repeats import name_of
 from .messages import MESSAGE_ID, headers_of, size_of
-from .pulling import CONSUMER
-from .wire import NO_RESPONDERS, APIError, Wire, read, status_of
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-
-    from .wire import Question
+from .pulls import CONSUMER
+from .wire import NO_RESPONDERS, APIError, Question, Wire, read, status_of
 
 NOT_THERE = 404
 OTHERWISE = frozenset({10058, 10148})
@@ -72,7 +68,7 @@ def bucket_name(prefix: str) -> str:
 
 
 @dataclass(slots=True, eq=False)
-class Place:
+class Stream:
     """A queue in NATS."""
 
     names: Names
@@ -84,7 +80,7 @@ class Place:
     """For how many milliseconds it keeps a message; 0: for ever."""
 
 
-class Places:
+class Streams:
     """The queues of one prefix. Only `of` is for any thread."""
 
     def __init__(
@@ -98,13 +94,13 @@ class Places:
         self.max_bytes = int(options.get("max_bytes", 0))
         """Each stream has room for so many bytes; 0: for as much as the server has."""
         self.deduplicates = bool(options.get("deduplicate", False))
-        self._places: dict[str, Place] = {}
+        self._streams: dict[str, Stream] = {}
 
-    def of(self, queue: str) -> Place:
+    def of(self, queue: str) -> Stream:
         """What is known here about a queue."""
-        place = self._places.get(queue)
+        place = self._streams.get(queue)
         if place is None:
-            place = self._places[queue] = Place(names_of(queue, self._prefix))
+            place = self._streams[queue] = Stream(names_of(queue, self._prefix))
         return place
 
     async def declare(self, queue: str) -> None:
@@ -129,7 +125,7 @@ class Places:
                 raise
         await self.find(place)
 
-    async def find(self, place: Place) -> bool:
+    async def find(self, place: Stream) -> bool:
         """Whether the stream is there; its consumer is, then."""
         if place.known:
             return True
@@ -264,7 +260,7 @@ class Places:
 
     async def delete(self, queue: str) -> None:
         """Delete the stream, with its consumer."""
-        place = self._places.pop(queue, None) or Place(names_of(queue, self._prefix))
+        place = self._streams.pop(queue, None) or Stream(names_of(queue, self._prefix))
         try:
             await self._wire.api(f"STREAM.DELETE.{place.names.stream}")
         except APIError as error:
