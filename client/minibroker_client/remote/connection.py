@@ -13,9 +13,10 @@ import logging
 import secrets
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
+from operator import attrgetter
 from typing import Any, NamedTuple, TypeVar
 
 from minibroker.errors import AMQPError, ConnectionForced, PreconditionFailed
@@ -26,8 +27,18 @@ from minibroker.model.host import Guard, Host, ParentsGuard
 from minibroker.model.message import Message
 from minibroker.model.queues import Entry
 
-from .driver import AckWriter, Driver, DriverError, Interruptible, Leased, Outgoing, Put, Refused
-from .expiry import Sweeper
+from .driver import (
+    AckWriter,
+    Driver,
+    DriverError,
+    Interruptible,
+    Leased,
+    Outgoing,
+    Put,
+    Refused,
+    grouped,
+)
+from .expiry import sweep
 from .getting import BatchedGets
 from .remote_queue import RemoteEntry, RemoteQueue
 from .remote_vhost import PROFILE, RemoteVHost
@@ -50,7 +61,7 @@ POLL_FIRST, POLL_MOST = 0.005, 0.25
 
 
 class AwaitedPublish(NamedTuple):
-    """A publish, and which of the outgoing messages it became."""
+    """A publish that is not sent yet: it became the outgoing messages `first` up to `end`."""
 
     channel: Channel
     number: int
@@ -79,7 +90,7 @@ class RemoteConnection(Connection):
         host = Host(_milliseconds, partial(secrets.token_urlsafe, 16), lock, PROFILE)
         super().__init__(RemoteVHost(vhost, host, self))
         self.vhost.connections.add(self)
-        self.renewer = LeaseRenewer(self, driver.lease_seconds)
+        self.renewer = LeaseRenewer(self)
         self.held: dict[int, RemoteEntry] = {}
         """What is leased and not settled, by identity of the entry."""
         self.going: list[Outgoing] = []
@@ -108,7 +119,6 @@ class RemoteConnection(Connection):
         """Leases that were settled, and turned out to be lost; by identity."""
         self._changed = threading.Condition(lock)
         self._poll = POLL_FIRST
-        self._sweeper = Sweeper(self)
         self._leasing: list[int] = []
         """The threads that ask the system for messages at this moment."""
         self._fetching: dict[object, int] = {}
@@ -185,17 +195,11 @@ class RemoteConnection(Connection):
     # -- what the queues say
 
     def goes_out(self, queue: RemoteQueue, message: Message, expires: int | None) -> None:
-        """A message is to be put into a queue."""
+        """Put a message into a queue with the next `flush`."""
         self.going.append(Outgoing(queue.name, message, expires, self.vhost.delay))
 
-    def await_confirm(self, channel: Channel, number: int, first: int) -> None:
-        """A publish became what goes out from `first` on: confirm it when that is there, unless
-        its number is 0.
-        """
-        self.awaited.append(AwaitedPublish(channel, number, first, len(self.going)))
-
-    def comes_back(self, entries: list[Entry]) -> None:
-        """Entries are to be given back."""
+    def comes_back(self, entries: Iterable[Entry]) -> None:
+        """Give entries back with the next `flush`."""
         for entry in entries:
             assert isinstance(entry, RemoteEntry)
             if self.held.pop(id(entry), None) is not None and not entry.lost:
@@ -208,7 +212,7 @@ class RemoteConnection(Connection):
         """Nothing to do: it is held since it was leased."""
 
     def left(self, entry: Entry) -> None:
-        """It is to be acked."""
+        """Ack an entry with the next `flush`."""
         assert isinstance(entry, RemoteEntry)
         if self.held.pop(id(entry), None) is not None and not entry.lost:
             self.settled.append(entry.lease)
@@ -231,6 +235,16 @@ class RemoteConnection(Connection):
         After a pause nobody knows whether the system is there: what is published then finds out.
         """
         return time.monotonic() - self._put_at < MOMENT
+
+    def has_work(self) -> bool:
+        """Whether the renewer has anything to keep or to send."""
+        return bool(self.held) or self.waits
+
+    def keep_up(self) -> None:
+        """One round of the renewer: send what waits, and renew the leases that need it."""
+        if self.waits:
+            self.flush_unasked()
+        self.renew()
 
     def flush_unasked(self) -> None:
         """`flush` where no call of the program would raise what goes wrong: that is logged."""
@@ -264,7 +278,6 @@ class RemoteConnection(Connection):
                 raise PreconditionFailed(refused[0].reason)
 
     def _return(self) -> None:
-        """Give back what is to be given back."""
         returned, self.returned = self.returned, []
         try:
             self.ask(self.driver.nack, returned)
@@ -380,18 +393,8 @@ class RemoteConnection(Connection):
         leased = self.lease([(queue.name, most)], 0.0)
         mine = [entry for entry in leased if entry.queue is queue][:most]
         # A driver that another thread made lease at the same time may hand out more.
-        self.comes_back([entry for entry in leased if not any(entry is each for each in mine)])
+        self.comes_back(entry for entry in leased if entry not in mine)
         return mine
-
-    def size(self, queue: RemoteQueue) -> int:
-        """How many messages are ready."""
-        self.flush()
-        return self.ask(self.driver.size, queue.name)
-
-    def purge(self, queue: RemoteQueue) -> int:
-        """Remove what is ready."""
-        self.flush()
-        return self.ask(self.driver.purge, queue.name)
 
     # -- what the program waits for
 
@@ -422,7 +425,7 @@ class RemoteConnection(Connection):
         """
         if self.consumes:  # who only publishes finds out when it does
             self.refresh()
-            wait = min(wait, self._sweeper.sweep())
+            wait = min(wait, sweep(self.vhost.queues.values()))
         with self.lock:
             if self._closing:  # by another thread, which tells when it has done so
                 self._changed.wait_for(lambda: self.closed, PATIENCE)
@@ -451,13 +454,8 @@ class RemoteConnection(Connection):
     def _place(self, entries: list[RemoteEntry]) -> None:
         """Put what came into its queues; what no consumer wants any more goes back."""
         with self.lock:
-            for entry in entries:
-                entry.queue.arrived(entry)
-            for queue in {entry.queue for entry in entries}:
-                queue.pump()
-                queue.speed_up([len(each.message.body) for each in entries if each.queue is queue])
-                if not queue.consumers.all:
-                    queue.release()
+            for mine in grouped(entries, attrgetter("queue")).values():
+                mine[0].queue.arrived(mine)
         if self.settled or self.returned:  # consumers without acks get only what is deleted
             self.flush()
 
@@ -517,7 +515,7 @@ class RemoteConnection(Connection):
                     self._changed.notify_all()
         if not leased:
             return []
-        deadline = self._deadline(time.monotonic() if wait else begun)
+        deadline = (time.monotonic() if wait else begun) + self.driver.lease_seconds
         entries: list[RemoteEntry] = []
         with self.lock:
             now = self.vhost.now()
@@ -534,9 +532,6 @@ class RemoteConnection(Connection):
         self.renewer.hold()
         return entries
 
-    def _deadline(self, begun: float) -> float:
-        return begun + self.driver.lease_seconds
-
     def renew(self) -> None:
         """Renew the leases that have used up a third of their time."""
         third = self.driver.lease_seconds / 3
@@ -547,14 +542,11 @@ class RemoteConnection(Connection):
             return
         lost = self.ask(self.driver.renew, [entry.lease for entry in due])
         with self.lock:
-            self.mark([each for each in lost if self._holds(each)])
+            held = {id(entry.lease) for entry in self.held.values()}
+            self.mark([each for each in lost if id(each) in held])  # others were settled meanwhile
             for entry in due:
                 if not entry.lost:
-                    entry.deadline = self._deadline(begun)
-
-    def _holds(self, lease: object) -> bool:
-        """Whether it was not settled while it was being renewed."""
-        return any(entry.lease is lease for entry in self.held.values())
+                    entry.deadline = begun + self.driver.lease_seconds
 
     # -- the end
 
@@ -585,8 +577,13 @@ class RemoteConnection(Connection):
             if error is None:
                 self.flush_unasked()
             super().close(error)
-            if error is None:
-                self._give_back()
+            if error is None:  # closing the channels has settled and returned more
+                settled, self.settled = self.settled, []
+                returned, self.returned = self.returned, []
+                if settled:
+                    self.driver.ack(settled)
+                if returned:
+                    self.driver.nack(returned)
         except (ConnectionForced, DriverError):
             pass  # it is lost: what is held comes back when its lease ends
         finally:
@@ -640,11 +637,3 @@ class RemoteConnection(Connection):
         if not self._ended and not self._leasing:  # else who is there does it
             self._ended = True
             self.driver.close()
-
-    def _give_back(self) -> None:
-        settled, self.settled = self.settled, []
-        returned, self.returned = self.returned, []
-        if settled:
-            self.driver.ack(settled)
-        if returned:
-            self.driver.nack(returned)

@@ -8,12 +8,15 @@ integers and seconds where they are floats; `expires` is milliseconds since the 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, Protocol, runtime_checkable
+from operator import attrgetter
+from typing import Any, NamedTuple, Protocol, TypeVar, runtime_checkable
 
 from minibroker.model.message import Message
 
+T = TypeVar("T")
+K = TypeVar("K")
 MIB = 1 << 20
 
 
@@ -220,22 +223,39 @@ class Interruptible(Protocol):
         ...
 
 
+def grouped(items: Iterable[T], key: Callable[[T], K]) -> dict[K, list[T]]:
+    """The items of each key, in their order."""
+    groups: dict[K, list[T]] = {}
+    for each in items:
+        groups.setdefault(key(each), []).append(each)
+    return groups
+
+
 def by_queue(leases: Iterable[Leased]) -> dict[str, list[Leased]]:
     """The leases of each queue, in order: systems settle those of one together."""
-    found: dict[str, list[Leased]] = {}
-    for each in leases:
-        found.setdefault(each.queue, []).append(each)
-    return found
+    return grouped(leases, attrgetter("queue"))
+
+
+def in_batches(items: Sequence[T], most: int) -> list[Sequence[T]]:
+    """The items in order, at most so many together."""
+    return [items[start : start + most] for start in range(0, len(items), most)]
+
+
+def wall_clock() -> int:
+    """Milliseconds since the epoch."""
+    return time.time_ns() // 1_000_000
 
 
 def purge_by_leasing(driver: Driver, queue: str, at_once: int) -> int:
-    """`purge` for systems that would delete at once also what others have leased."""
+    """`purge` for systems whose own purge would also delete what others have leased."""
     count = 0
     while leased := driver.lease([(queue, at_once)], 0.0):
-        now = time.time_ns() // 1_000_000
-        early = [each for each in leased if each.due is not None and each.due > now]
-        for each in early:
-            driver.nack([each], (each.due or now) - now)
-        ready = [each for each in leased if each not in early]
+        now = wall_clock()
+        ready = []
+        for each in leased:
+            if each.due is not None and each.due > now:
+                driver.nack([each], each.due - now)
+            else:
+                ready.append(each)
         count += len(ready) - len(driver.ack(ready))
     return count

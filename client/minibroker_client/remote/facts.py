@@ -10,7 +10,7 @@ import json
 import threading
 from collections.abc import Hashable, Mapping, Sequence
 from functools import lru_cache
-from typing import Any, NamedTuple
+from typing import Any, ClassVar, NamedTuple
 
 from minibroker.model.arguments import QueueDeclaration
 from minibroker.model.exchanges import Exchange, ExchangeDeclaration
@@ -64,6 +64,20 @@ def describe_queue(declaration: QueueDeclaration, owner: str) -> str:
     return _described(said, flags, declaration.arguments)
 
 
+def read_exchange(name: str, value: str) -> ExchangeDeclaration:
+    """The exchange that a value describes."""
+    said = typed_json.decode(value)
+    flags = {flag: said.get(flag, False) for flag in ("durable", "auto_delete", "internal")}
+    return ExchangeDeclaration(name, said["type"], **flags, arguments=said.get("arguments", {}))
+
+
+def read_queue(name: str, value: str, vhost: str) -> QueueDeclaration:
+    """The queue that a value describes."""
+    said = typed_json.decode(value)
+    flags = {flag: said.get(flag, False) for flag in ("durable", "exclusive", "auto_delete")}
+    return QueueDeclaration(name, **flags, arguments=said.get("arguments", {}), vhost=vhost)
+
+
 def _described(said: dict[str, Any], flags: dict[str, bool], arguments: Mapping[str, Any]) -> str:
     # Short, for systems that keep little; and in one order, as values are compared.
     said |= {flag: True for flag, value in flags.items() if value}
@@ -88,17 +102,16 @@ class LocalFacts:
     Thread-safe.
     """
 
-    _places: dict[Hashable, LocalFacts] = {}  # noqa: RUF012 -- the process' own, under the lock
+    _places: ClassVar[dict[Hashable, LocalFacts]] = {}
     _lock = threading.Lock()
 
     def __init__(self) -> None:
-        """Use `of`."""
         self._facts: dict[str, str] = {}
         self._version = 0
 
     @classmethod
     def of(cls, place: Hashable) -> LocalFacts:
-        """Those of a place."""
+        """The facts of a place."""
         with cls._lock:
             return cls._places.setdefault(place, cls())
 

@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from minibroker.errors import AMQPError
-from minibroker.model.queues import Entry
 
-from .remote_queue import RemoteEntry, RemoteQueue
+from .remote_queue import RemoteEntry, RemoteQueue, SystemConnection
 
-if TYPE_CHECKING:
-    from .connection import RemoteConnection
+
+class _Connection(SystemConnection, Protocol):
+    getting: BatchedGets | None
 
 
 class BatchedGets:
@@ -22,7 +22,7 @@ class BatchedGets:
     While it is entered, each `get` of the connection is the next one of them.
     """
 
-    def __init__(self, connection: RemoteConnection, queues: Iterable[str]) -> None:
+    def __init__(self, connection: _Connection, queues: Iterable[str]) -> None:
         self._connection = connection
         self._left = Counter(queues)
         self._leased: dict[RemoteQueue, deque[RemoteEntry]] = {}
@@ -35,7 +35,7 @@ class BatchedGets:
         """Give back what nobody took."""
         connection = self._connection
         connection.getting = None
-        left: list[Entry] = [entry for entries in self._leased.values() for entry in entries]
+        left = [entry for entries in self._leased.values() for entry in entries]
         if left:  # a channel was closed meanwhile
             connection.comes_back(left)
             with suppress(AMQPError):  # it is lost: they come back when their lease ends
@@ -46,17 +46,11 @@ class BatchedGets:
         leased = self._leased.setdefault(queue, deque())
         if not leased and queue not in self._empty:
             leased += self._connection.take(queue, max(self._left[queue.name], 1))
-            if leased:
-                _count(leased)
-            else:
+            if not leased:
                 self._empty.add(queue)
+            else:  # one question to the system tells how many are behind each of them
+                behind = queue.count_behind(leased[-1])
+                for place, entry in enumerate(reversed(leased)):
+                    entry.behind = behind + place
         self._left[queue.name] -= 1
         return leased.popleft() if leased else None
-
-
-def _count(leased: Sequence[RemoteEntry]) -> None:
-    """Say of each how many are behind it, which one question to the system tells for all."""
-    last = leased[-1]
-    behind = last.queue.count_behind(last)
-    for place, entry in enumerate(reversed(leased)):
-        entry.behind = behind + place

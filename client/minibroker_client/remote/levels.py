@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from .driver import Driver, Facts, Features, Interruptible, Leased, Outgoing, Put, QueueInfo
+from .driver import Driver, Features, Interruptible, Leased, Outgoing, Put, QueueInfo
 
 HIGHEST = 9
 """The highest `x-max-priority`: each level is asked for by itself."""
@@ -21,35 +21,29 @@ def with_levels(driver: Driver) -> Driver:
 
 
 class Levels:
-    """A driver on one without priorities. As thread-safe as that is."""
+    """A driver with priorities around one that has none. As thread-safe as that one."""
 
     def __init__(self, driver: Driver) -> None:
         self.driver = driver
+        self.facts = driver.facts
         self.features: Features = replace(driver.features, priority=True, highest_priority=HIGHEST)
         self.levels: dict[str, list[str]] = {}
         """The queues of the system that a queue with priorities is, lowest first."""
 
     @property
     def lease_seconds(self) -> float:
-        """That of the driver."""
+        """The driver's, which may change."""
         return self.driver.lease_seconds
 
-    @property
-    def facts(self) -> Facts:
-        """Those of the driver."""
-        return self.driver.facts
-
     def know(self, queue: QueueInfo) -> None:
-        """A queue is there, or comes."""
-        highest = queue.arguments.get("x-max-priority")
+        """Name the levels of a queue."""
+        name, highest = queue.name, queue.arguments.get("x-max-priority")
         if highest is None:
-            self.levels.pop(queue.name, None)
-            self.driver.know(queue)
-            return
-        names = [queue.name, *(f"{queue.name}.p{level}" for level in range(1, highest + 1))]
-        self.levels[queue.name] = names
-        for name in names:
-            self.driver.know(QueueInfo(name, queue.arguments))
+            self.levels.pop(name, None)
+        else:
+            self.levels[name] = [name, *(f"{name}.p{level}" for level in range(1, highest + 1))]
+        for each in self._names(name):
+            self.driver.know(QueueInfo(each, queue.arguments))
 
     def declare(self, queue: QueueInfo) -> None:
         """Make a queue for each level."""
@@ -132,7 +126,5 @@ def _levels(leases: Sequence[Leased]) -> list[Leased]:
 
 
 def _ours(leases: Sequence[Leased], lost: list[Leased]) -> list[Leased]:
-    if not lost:
-        return []
     gone = {id(each) for each in lost}
     return [each for each in leases if id(each) in gone or id(each.token) in gone]

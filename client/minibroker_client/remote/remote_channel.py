@@ -1,11 +1,15 @@
-"""A `Connection` of the client to a system: `MemoryConnection` on a model with remote queues."""
+"""The client's transport channel and connection for another system.
+
+They are those of `memory://` on a model with remote queues, and add when to send what was published
+and settled, and what no system can do.
+"""
 
 from __future__ import annotations
 
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any
 
 from minibroker.errors import MiniBrokerError
 from minibroker.model.channel import Channel
@@ -19,20 +23,16 @@ from minibroker.wire.properties import PSEUDO_QUEUE, Properties
 from .. import exceptions
 from ..transport.base import Address, Arguments, Fetched, Listener, TransportChannel, name_of
 from ..transport.memory import MemoryChannel, MemoryConnection, translated
+from .connection import AwaitedPublish, RemoteConnection
 from .driver import Features
 from .remote_queue import RemoteEntry
 from .remote_vhost import OtherConnection
 
-if TYPE_CHECKING:
-    from .connection import RemoteConnection
-
-_SHARED = (
+TOPOLOGY = (
     spec.ExchangeDeclare, spec.ExchangeDelete, spec.ExchangeBind, spec.ExchangeUnbind,
     spec.QueueDeclare, spec.QueueDelete, spec.QueueBind, spec.QueueUnbind, spec.QueuePurge,
 )  # fmt: skip
-"""What is about things that others may have declared."""
-Published: TypeAlias = "tuple[str, str, bytes, Properties, bool, float | None]"
-"""The arguments of `publish`."""
+"""The methods that are about what other clients may have declared."""
 REFUSED = {
     "x-max-length": "a limit on a queue's length",
     "x-max-length-bytes": "a limit on a queue's length",
@@ -43,15 +43,15 @@ REFUSED = {
 """Arguments that would need one place that sees all that happens in a queue."""
 
 
-class Unwritten:
-    """Stands where a channel has its journal and who commits that: confirms wait for the system."""
+class NoJournal:
+    """Stands in for a channel's journal and committer, so that the model sends no confirms."""
 
     def __init__(self) -> None:
         self.confirms: dict[Any, int] = {}
         self.committer = self
 
     def has_work(self) -> None:
-        """A confirm waits."""
+        """Nothing to do: the connection confirms what the system has taken."""
 
 
 class RemoteChannel(MemoryChannel):
@@ -66,9 +66,8 @@ class RemoteChannel(MemoryChannel):
         inner.max_message_size = min(inner.max_message_size, features.max_message_size)
         self._batch = features.batch
         self._ages = features.refresh > 0
-        self._waiting = Unwritten()
-        journal: Any = self._waiting
-        inner.journal = journal
+        journal: Any = NoJournal()
+        inner.journal = self._journal = journal
 
     def go_on_from(self, lost: TransportChannel) -> None:
         """See `TransportChannel`; what the lost one had leased is given back at once."""
@@ -82,7 +81,7 @@ class RemoteChannel(MemoryChannel):
             self._refuse(check_queue(method, self.remote.driver.features))
         elif isinstance(method, spec.TxSelect):  # no system can do it honestly
             self._refuse("transactions are not supported here: use confirms")
-        if isinstance(method, _SHARED):
+        if isinstance(method, TOPOLOGY):
             self.look_again(name_of(method))
         answer = super().call(method)
         if isinstance(method, spec.BasicRecover):
@@ -125,45 +124,46 @@ class RemoteChannel(MemoryChannel):
         timeout: float | None = None,
     ) -> int:
         """basic.publish: at once, or in confirm mode what follows soon together."""
+        remote = self.remote
         try:
-            with self.remote.vhost.guard:
-                return self._publish_all(
-                    (exchange, routing_key, body, properties, mandatory, timeout)
-                )
-        except MiniBrokerError as error:  # there is no lock for whom the connection is not
+            with remote.vhost.guard:
+                first = len(remote.going)
+                try:
+                    self._look_for_route(exchange, routing_key, body, properties)
+                    number = super().publish(
+                        exchange, routing_key, body, properties, mandatory, timeout
+                    )
+                except BaseException:  # into all its queues, or into none
+                    del remote.going[first:]
+                    raise
+                self._send(number, first)  # under the lock: nobody else is told what was refused
+                return number
+        except MiniBrokerError as error:  # the lock refuses a forked child
             raise self.connection.failed(error, "basic.publish", self.inner) from error
 
-    def _publish_all(self, published: Published) -> int:
-        """Publish into all queues that take the message. Under the lock."""
-        remote = self.remote
-        first = len(remote.going)
-        try:
-            number = self._route(published)
-        except BaseException:
-            del remote.going[first:]
-            raise
-        if len(remote.going) > first:
-            self._waiting.confirms.clear()
-            remote.await_confirm(self.inner, number, first)
-            more = remote.is_busy if remote.more_follows is None else remote.more_follows
-            if number and len(remote.going) < self._batch and more:
-                if not first:
-                    remote.renewer.send_soon()
-                return number
-        # Under the lock, so that nobody else is told what was refused.
-        self.flush("basic.publish")
-        return number
-
-    def _route(self, published: Published) -> int:
-        exchange, routing_key, body, properties, *_ = published
+    def _look_for_route(self, exchange: str, key: str, body: bytes, properties: Properties) -> None:
+        """Read what others declared, if that is overdue or the message would go nowhere."""
         if self._ages:
             self.attempt("basic.publish", self.remote.refresh)
         found = self.inner.exchanges.get(exchange)
-        if found is None or not found.memo.get(routing_key):
-            message = Message(exchange, routing_key, properties, body)
-            if found is None or not self.remote.routes(message):
-                self.look_again("basic.publish")
-        return super().publish(*published)
+        if found is not None and found.memo.get(key):
+            return
+        if not self.remote.routes(Message(exchange, key, properties, body)):
+            self.look_again("basic.publish")
+
+    def _send(self, number: int, first: int) -> None:
+        """Send what a publish became from `first` on, unless it may wait for those that follow."""
+        remote = self.remote
+        end = len(remote.going)
+        if end > first:
+            self._journal.confirms.clear()
+            remote.awaited.append(AwaitedPublish(self.inner, number, first, end))
+            more = remote.is_busy if remote.more_follows is None else remote.more_follows
+            if number and end < self._batch and more:
+                if not first:
+                    remote.renewer.send_soon()
+                return
+        self.flush("basic.publish")
 
     def confirmed(self, number: int, timeout: float | None = None) -> bool:
         """Wait for the confirm of a publish; see `TransportChannel`."""
@@ -197,7 +197,7 @@ class RemoteChannel(MemoryChannel):
         arguments: Arguments = None,
     ) -> str:
         """basic.consume."""
-        self._refuse(check_consumer(queue, exclusive, "basic.consume"))
+        self._refuse(check_consumer(queue, exclusive))
         self._look("basic.consume", queue)
         return super().consume(
             queue, callback, tag=tag, no_ack=no_ack, exclusive=exclusive, arguments=arguments
@@ -353,9 +353,6 @@ class RemoteLink(MemoryConnection):
             return translated(self.remote.error, method)
         return super().failed(error, method, channel)
 
-    def heartbeat_check(self) -> None:
-        """Nothing to check: leases are renewed by themselves."""
-
 
 def check_queue(method: QueueDeclare, features: Features) -> str | None:
     """Why a queue cannot be declared."""
@@ -379,10 +376,13 @@ def check_queue(method: QueueDeclare, features: Features) -> str | None:
     return None
 
 
-def check_consumer(queue: str, exclusive: bool, method: str) -> str | None:
+def check_consumer(queue: str, exclusive: bool) -> str | None:
     """Why a consumer cannot be started."""
     if queue == PSEUDO_QUEUE:
-        return f"{method}: direct reply-to is not supported here, declare an exclusive queue"
+        return "basic.consume: direct reply-to is not supported here, declare an exclusive queue"
     if exclusive:
-        return f"{method}: an exclusive consumer is not supported here, declare the queue exclusive"
+        return (
+            "basic.consume: an exclusive consumer is not supported here, declare the queue "
+            "exclusive"
+        )
     return None

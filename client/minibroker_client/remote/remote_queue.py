@@ -3,26 +3,52 @@
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, ClassVar
+from collections.abc import Callable, Iterable
+from typing import Any, ClassVar, Protocol, TypeVar
 
 from minibroker.model.arguments import QueueDeclaration, QueueKind, QueueSettings
 from minibroker.model.channel import Channel
 from minibroker.model.connection import Connection
 from minibroker.model.message import Message
-from minibroker.model.queues import BaseQueue, Entry
+from minibroker.model.queues import BaseQueue, Entry, Ledger
 from minibroker.model.queues.consumers import Consumer, Consumers
 from minibroker.model.queues.entry import KeptEntry
+from minibroker.model.vhost import VHost
 from minibroker.wire.lettered import Long
 
-from .driver import Leased
+from .driver import Driver, Leased
 
-if TYPE_CHECKING:
-    from .remote_vhost import RemoteVHost
-
+T = TypeVar("T")
 UNLIMITED_AT_ONCE = 500
 """How many messages are leased and not looked at, at most."""
 BYTES_AT_ONCE = 8 << 20
 """How many bytes they have together, as far as the size of the last ones tells; one of any size."""
+
+
+class SystemConnection(Ledger, Protocol):
+    """What the queues and the virtual host of a `RemoteConnection` ask of it."""
+
+    driver: Driver
+
+    def ask(self, function: Callable[..., T], *arguments: Any) -> T:
+        """Call a method of the driver."""
+        ...
+
+    def goes_out(self, queue: RemoteQueue, message: Message, expires: int | None) -> None:
+        """Put a message into a queue with the next `flush`."""
+
+    def comes_back(self, entries: Iterable[Entry]) -> None:
+        """Give entries back with the next `flush`."""
+
+    def flush(self) -> None:
+        """Send what was published and settled."""
+
+    def take(self, queue: RemoteQueue, most: int) -> list[RemoteEntry]:
+        """Lease up to so many messages, without waiting."""
+        ...
+
+    def take_one(self, queue: RemoteQueue) -> RemoteEntry | None:
+        """Lease one message for a `get`, if there is one."""
 
 
 class RemoteEntry(KeptEntry):
@@ -64,11 +90,12 @@ class RemoteQueue(BaseQueue):
         self,
         declaration: QueueDeclaration,
         settings: QueueSettings,
-        vhost: RemoteVHost,
+        vhost: VHost,
         owner: Connection | None,
+        remote: SystemConnection,
     ) -> None:
         super().__init__(declaration, settings, vhost, owner)
-        self.remote = self.ledger = vhost.connection
+        self.remote = self.ledger = remote
         self.consumers = RemoteConsumers()
         self.waiting = self.consumers.waiting
         self.ready: deque[RemoteEntry] = deque()
@@ -76,6 +103,8 @@ class RemoteQueue(BaseQueue):
         self._pace = 1
         """How many messages are leased at once. It doubles as long as they are taken: consumers
         that are left after one message have kept no others from anybody."""
+        self.next_sweep = 0.0
+        """When `expiry` looks at its head again, by the monotonic clock."""
 
     # -- in
 
@@ -91,15 +120,8 @@ class RemoteQueue(BaseQueue):
 
     # -- out
 
-    def arrived(self, entry: RemoteEntry) -> None:
-        """A message was leased for a consumer of this queue, or is given up: expired, or in vain
-        too often.
-        """
-        if not self.given_up(entry):
-            self.ready.append(entry)
-
     def given_up(self, entry: RemoteEntry) -> bool:
-        """Whether it is too late for a message, which is dead-lettered then."""
+        """Dead-letter a message that has expired or was delivered too often; whether it was."""
         limit = self.settings.delivery_limit
         if entry.expires is not None and entry.expires <= self.vhost.now():
             self.drop(entry, "expired")
@@ -134,6 +156,13 @@ class RemoteQueue(BaseQueue):
             shared[channel] -= some
             wanted += some
         return min(wanted, most)
+
+    def arrived(self, entries: list[RemoteEntry]) -> None:
+        """Deal what was leased to the consumers; it goes back if they have all left meanwhile."""
+        self.ready += [entry for entry in entries if not self.given_up(entry)]
+        self.pump()
+        self.speed_up([len(entry.message.body) for entry in entries])
+        self._release_if_unused()
 
     def speed_up(self, sizes: list[int]) -> None:
         """What was leased was dealt: lease more the next time, as far as there is room for that.
@@ -173,24 +202,27 @@ class RemoteQueue(BaseQueue):
         """A consumer leaves; after the last one nothing is kept for anybody."""
         super().lose(consumer)
         self._pace = 1
-        if not self.consumers.all:
-            self.release()
+        self._release_if_unused()
 
-    def release(self) -> None:
-        """Nobody consumes here any more: give back what was leased for them."""
-        if self.ready:
-            entries: list[Entry] = list(self.ready)
+    def _release_if_unused(self) -> None:
+        if not self.consumers.all:
+            self.remote.comes_back(self.ready)
             self.ready.clear()
-            self.remote.comes_back(entries)
 
     def purge(self) -> int:
         """Remove what is ready."""
-        return 0 if self.deleted else self.remote.purge(self)
+        return self._ask(self.remote.driver.purge)
 
     @property
     def message_count(self) -> int:
         """How many messages are ready, as far as the system knows."""
-        return 0 if self.deleted else self.remote.size(self)
+        return self._ask(self.remote.driver.size)
+
+    def _ask(self, count: Callable[[str], int]) -> int:
+        if self.deleted:
+            return 0
+        self.remote.flush()
+        return self.remote.ask(count, self.name)
 
     @property
     def passed(self) -> int:
@@ -198,10 +230,6 @@ class RemoteQueue(BaseQueue):
         return 0
 
     def count_behind(self, entry: Entry) -> int:
-        """The same where an entry was got: what came with it saves a question."""
+        """How many are ready behind an entry of `get`: the system may have said so with it."""
         assert isinstance(entry, RemoteEntry)
         return self.message_count if entry.behind is None else entry.behind
-
-    def reconfigure(self, settings: QueueSettings) -> None:
-        """There are no policies here."""
-        self.settings = settings

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import secrets
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from minibroker.errors import ResourceLocked
 from minibroker.model.arguments import (
@@ -28,13 +28,18 @@ from minibroker.model.queues import BaseQueue
 from minibroker.model.vhost import VHost
 from minibroker.wire.fields import Table
 
-from ..serialization import typed_json
 from .driver import QueueInfo
-from .facts import BindingFact, binding_key, describe_exchange, describe_queue, key_of, read_key
-from .remote_queue import RemoteQueue
-
-if TYPE_CHECKING:
-    from .connection import RemoteConnection
+from .facts import (
+    BindingFact,
+    binding_key,
+    describe_exchange,
+    describe_queue,
+    key_of,
+    read_exchange,
+    read_key,
+    read_queue,
+)
+from .remote_queue import RemoteQueue, SystemConnection
 
 PROFILE = replace(
     PROFILES["rabbitmq-4.2"],
@@ -62,7 +67,7 @@ class RemoteDelayedExchange(DelayedExchange):
 class RemoteVHost(VHost):
     """The entities of one virtual host, in a system. The lock is held around every call."""
 
-    def __init__(self, name: str, host: Host, connection: RemoteConnection) -> None:
+    def __init__(self, name: str, host: Host, connection: SystemConnection) -> None:
         self.connection = connection
         self.driver = connection.driver
         self.owner = secrets.token_hex(8)
@@ -111,14 +116,12 @@ class RemoteVHost(VHost):
             ends = self._ends(what)
             if ends is not None:
                 self.bind(*ends, what.routing_key, what.arguments)
-            return
-        said = typed_json.decode(value)
-        if what[0] == "e":
+        elif what[0] == "e":
             if what[1] not in self.exchanges:
-                self.add_exchange(_exchange_declaration(what[1], said))
+                self.add_exchange(read_exchange(what[1], value))
         elif what[1] not in self.queues:
-            declaration = _queue_declaration(what[1], said, self.name)
-            owner: Any = OtherConnection(said["owner"]) if "owner" in said else None
+            declaration = read_queue(what[1], value, self.name)
+            owner: Any = OtherConnection() if declaration.exclusive else None
             self.driver.know(QueueInfo(declaration.name, declaration.arguments))
             settings = parse_queue(declaration, self.profile)
             self.install_queue(declaration, settings, owner, None)
@@ -163,7 +166,7 @@ class RemoteVHost(VHost):
         if self.reading:
             return exchange
         there = self._write(key_of("e", declaration.name), describe_exchange(declaration))
-        theirs = _exchange_declaration(declaration.name, typed_json.decode(there))
+        theirs = read_exchange(declaration.name, there)
         try:
             check_equivalent_exchange(theirs, declaration, self.name)
         except BaseException:
@@ -173,12 +176,9 @@ class RemoteVHost(VHost):
         return exchange
 
     def _add_here(self, declaration: ExchangeDeclaration) -> Exchange:
-        exchange = super().add_exchange(declaration)
-        if isinstance(exchange, DelayedExchange):
-            exchange = self._own_delayed(exchange, declaration)
-        return exchange
-
-    def _own_delayed(self, made: DelayedExchange, declaration: ExchangeDeclaration) -> Exchange:
+        made = super().add_exchange(declaration)
+        if not isinstance(made, DelayedExchange):
+            return made
         own = RemoteDelayedExchange(declaration, self, made.inner)
         own.alternate = made.alternate
         self.exchanges[own.name] = own
@@ -238,7 +238,7 @@ class RemoteVHost(VHost):
         place: Any,
     ) -> BaseQueue:
         """Make a queue here that stands for one in the system."""
-        queue = RemoteQueue(declaration, settings, self, owner)
+        queue = RemoteQueue(declaration, settings, self, owner, self.connection)
         self.queues[queue.name] = queue
         self.default.memo[queue.name] = (queue,)
         if owner is not None:
@@ -264,33 +264,10 @@ class RemoteVHost(VHost):
 class OtherConnection:
     """The connection of another client that an exclusive queue belongs to."""
 
-    def __init__(self, name: str) -> None:
-        self.name = name
+    def __init__(self) -> None:
         self.exclusive: dict[str, BaseQueue] = {}
 
 
 def _by_kind(key: str) -> tuple[int, str]:
     """Exchanges first, then queues, then what binds them."""
     return "eqb".find(key[2:3]), key  # what is no fact comes first, and is refused
-
-
-def _exchange_declaration(name: str, said: dict[str, Any]) -> ExchangeDeclaration:
-    return ExchangeDeclaration(
-        name,
-        said["type"],
-        said.get("durable", False),
-        said.get("auto_delete", False),
-        said.get("internal", False),
-        said.get("arguments", {}),
-    )
-
-
-def _queue_declaration(name: str, said: dict[str, Any], vhost: str) -> QueueDeclaration:
-    return QueueDeclaration(
-        name,
-        durable=said.get("durable", False),
-        exclusive=said.get("exclusive", False),
-        auto_delete=said.get("auto_delete", False),
-        arguments=said.get("arguments", {}),
-        vhost=vhost,
-    )

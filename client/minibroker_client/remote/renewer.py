@@ -9,25 +9,34 @@ from __future__ import annotations
 import logging
 import threading
 import time
+from contextlib import suppress
 from queue import Empty, SimpleQueue
-from typing import TYPE_CHECKING
+from typing import Protocol
 from weakref import ref
 
-if TYPE_CHECKING:
-    from .connection import RemoteConnection
+from .driver import Driver
 
 logger = logging.getLogger(__name__)
 MOMENT = 0.02
 """Seconds for which something may lie here, to be sent with what follows."""
 
 
+class _Connection(Protocol):
+    closed: bool
+    driver: Driver
+
+    def has_work(self) -> bool: ...
+
+    def keep_up(self) -> None: ...
+
+
 class LeaseRenewer:
     """Keeps one connection's leases. Thread-safe."""
 
-    def __init__(self, connection: RemoteConnection, lease_seconds: float) -> None:
+    def __init__(self, connection: _Connection) -> None:
         # Not to be what keeps a connection alive that its program has forgotten.
         self._connection = ref(connection)
-        self._pause = lease_seconds / 6
+        self._pause = connection.driver.lease_seconds / 6
         # Both may be used by a signal handler that interrupts their use: no `Event`, no `Lock`.
         self._wake: SimpleQueue[None] = SimpleQueue()
         self._lock = threading.RLock()
@@ -55,41 +64,22 @@ class LeaseRenewer:
     def _run(self) -> None:
         idle = 0
         while not self._stopped:
-            if self._woken():
-                time.sleep(MOMENT)
+            with suppress(Empty):
+                self._wake.get(timeout=self._pause)
+                time.sleep(MOMENT)  # for what follows
             connection = self._connection()
             if connection is None or connection.closed:
                 return
             # A driver learns how long leases really are when it has one.
             self._pause = connection.driver.lease_seconds / 6
-            idle = 0 if _has_work(connection) else idle + 1
-            if idle > 60 and self._ends(connection):
-                return
-            self._keep(connection)
+            idle = 0 if connection.has_work() else idle + 1
+            if idle > 60:
+                with self._lock:  # from here on `hold` starts another thread
+                    self._running = connection.has_work()
+                    if not self._running:
+                        return
+            try:
+                connection.keep_up()
+            except Exception as error:  # noqa: BLE001 -- the program meets it at its next call
+                logger.warning("leases could not be renewed: %s", error)
             del connection
-
-    def _woken(self) -> bool:
-        """Wait until there is something to send, or leases are to be looked at."""
-        try:
-            self._wake.get(timeout=self._pause)
-        except Empty:
-            return False
-        return True
-
-    def _ends(self, connection: RemoteConnection) -> bool:
-        """Whether there still is nothing to do: from then on `hold` begins anew."""
-        with self._lock:
-            self._running = _has_work(connection)
-            return not self._running
-
-    def _keep(self, connection: RemoteConnection) -> None:
-        try:
-            if connection.waits:
-                connection.flush_unasked()
-            connection.renew()
-        except Exception as error:  # noqa: BLE001 -- the program meets it at its next call
-            logger.warning("leases could not be renewed: %s", error)
-
-
-def _has_work(connection: RemoteConnection) -> bool:
-    return bool(connection.held or connection.waits)

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from importlib import import_module
-from typing import Any, cast
+from typing import Any
 from weakref import WeakSet
 
 from minibroker.common import forks
@@ -93,7 +93,7 @@ def _close_all() -> None:
 def needed(module: str, extra: str) -> Any:
     """A driver's library, or `ImportError` that says how to get it."""
     try:
-        return cast("Any", import_module(module))
+        return import_module(module)
     except ImportError as error:
         package = module.partition(".")[0]
         how = f"pip install 'minibroker[{extra}]'"

@@ -57,9 +57,9 @@ def test_what_every_system_does_is_not_refused() -> None:
 
 def test_consumers_of_direct_replies_and_exclusive_ones_are_refused() -> None:
     method = "basic.consume"
-    text = check_consumer("amq.rabbitmq.reply-to", False, method)
+    text = check_consumer("amq.rabbitmq.reply-to", False)
     assert text == f"{method}: direct reply-to is not supported here, declare an exclusive queue"
-    text = check_consumer("q", True, method)
+    text = check_consumer("q", True)
     assert text is not None
     assert text.startswith(f"{method}: an exclusive consumer is not supported here")
-    assert check_consumer("q", False, method) is None
+    assert check_consumer("q", False) is None

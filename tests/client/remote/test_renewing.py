@@ -24,7 +24,7 @@ SHORT = 0.006
 PATIENCE = 100
 
 
-class Kept:
+class FakeConnection:
     """A connection as far as its renewer knows it."""
 
     def __init__(self) -> None:
@@ -37,26 +37,24 @@ class Kept:
         self.renewed = threading.Event()
         self.error: Exception | None = None
 
-    @property
-    def waits(self) -> bool:
-        return bool(self.settled)
+    def has_work(self) -> bool:
+        return bool(self.held or self.settled)
 
-    def flush_unasked(self) -> None:
-        self.settled.clear()
-        self.done.append("flush")
-        self.flushed.set()
-
-    def renew(self) -> None:
+    def keep_up(self) -> None:
+        if self.settled:
+            self.settled.clear()
+            self.done.append("flush")
+            self.flushed.set()
         self.done.append("renew")
         self.renewed.set()
         if self.error is not None:
             raise self.error
 
 
-def keeper_of(connection: Kept, lease: float) -> LeaseRenewer:
+def renewer_of(connection: FakeConnection, lease: float) -> LeaseRenewer:
     connection.driver.lease_seconds = lease
     kept: Any = connection
-    return LeaseRenewer(kept, lease)
+    return LeaseRenewer(kept)
 
 
 def threads() -> list[threading.Thread]:
@@ -75,7 +73,7 @@ def stopped(renewer: LeaseRenewer) -> None:
 
 
 def test_there_is_no_thread_before_something_is_held() -> None:
-    renewer = keeper_of(Kept(), LONG)
+    renewer = renewer_of(FakeConnection(), LONG)
     assert threads() == []
     renewer.hold()
     renewer.hold()
@@ -84,8 +82,8 @@ def test_there_is_no_thread_before_something_is_held() -> None:
 
 
 def test_leases_are_renewed_while_nothing_else_happens() -> None:
-    connection = Kept()
-    renewer = keeper_of(connection, SHORT)
+    connection = FakeConnection()
+    renewer = renewer_of(connection, SHORT)
     renewer.hold()
     for _ in range(3):
         assert connection.renewed.wait(PATIENCE)
@@ -95,8 +93,8 @@ def test_leases_are_renewed_while_nothing_else_happens() -> None:
 
 
 def test_leases_that_turn_out_to_be_shorter_are_renewed_more_often() -> None:
-    connection = Kept()
-    renewer = keeper_of(connection, LONG)
+    connection = FakeConnection()
+    renewer = renewer_of(connection, LONG)
     connection.driver.lease_seconds = SHORT
     renewer.hold()
     renewer.send_soon()
@@ -107,8 +105,8 @@ def test_leases_that_turn_out_to_be_shorter_are_renewed_more_often() -> None:
 
 
 def test_what_was_settled_is_sent_a_moment_later_when_nothing_else_sends_it() -> None:
-    connection = Kept()
-    renewer = keeper_of(connection, LONG)
+    connection = FakeConnection()
+    renewer = renewer_of(connection, LONG)
     renewer.hold()
     connection.settled.append("ack")
     renewer.send_soon()
@@ -118,7 +116,7 @@ def test_what_was_settled_is_sent_a_moment_later_when_nothing_else_sends_it() ->
 
 def test_the_moment_is_long_enough_for_others_to_come(monkeypatch: pytest.MonkeyPatch) -> None:
     slept: list[float] = []
-    connection = Kept()
+    connection = FakeConnection()
     connection.settled.append("ack")
 
     class Clock:
@@ -130,7 +128,7 @@ def test_the_moment_is_long_enough_for_others_to_come(monkeypatch: pytest.Monkey
 
     sent: list[list[object]] = []
     monkeypatch.setattr("minibroker_client.remote.renewer.time", Clock)
-    renewer = keeper_of(connection, LONG)
+    renewer = renewer_of(connection, LONG)
     renewer.hold()
     renewer.send_soon()
     assert connection.flushed.wait(PATIENCE)
@@ -141,9 +139,9 @@ def test_the_moment_is_long_enough_for_others_to_come(monkeypatch: pytest.Monkey
 
 
 def test_a_failure_is_logged_and_the_thread_goes_on(caplog: pytest.LogCaptureFixture) -> None:
-    connection = Kept()
+    connection = FakeConnection()
     connection.error = ConnectionForced("the cable was cut")
-    renewer = keeper_of(connection, SHORT)
+    renewer = renewer_of(connection, SHORT)
     with caplog.at_level(logging.WARNING):
         renewer.hold()
         for _ in range(2):
@@ -155,8 +153,8 @@ def test_a_failure_is_logged_and_the_thread_goes_on(caplog: pytest.LogCaptureFix
 
 
 def test_the_thread_ends_when_nothing_has_been_held_for_long_and_begins_again() -> None:
-    connection = Kept()
-    renewer = keeper_of(connection, SHORT)
+    connection = FakeConnection()
+    renewer = renewer_of(connection, SHORT)
     connection.held.clear()
     renewer.hold()
     until_gone()
@@ -168,9 +166,9 @@ def test_the_thread_ends_when_nothing_has_been_held_for_long_and_begins_again() 
 
 @pytest.mark.parametrize("end", ["closed", "forgotten"])
 def test_the_thread_ends_with_its_connection(end: str) -> None:
-    connection: Kept | None = Kept()
+    connection: FakeConnection | None = FakeConnection()
     assert connection is not None
-    renewer = keeper_of(connection, SHORT)
+    renewer = renewer_of(connection, SHORT)
     renewer.hold()
     if end == "closed":
         connection.closed = True
@@ -180,8 +178,8 @@ def test_the_thread_ends_with_its_connection(end: str) -> None:
     del connection
 
 
-def test_a_keeper_that_was_stopped_does_not_begin_again() -> None:
-    renewer = keeper_of(Kept(), LONG)
+def test_a_renewer_that_was_stopped_does_not_begin_again() -> None:
+    renewer = renewer_of(FakeConnection(), LONG)
     renewer.stop()
     renewer.hold()
     assert threads() == []
@@ -194,7 +192,7 @@ def test_an_ack_reaches_the_system_though_the_program_does_nothing_more(
     side.channel.call(QueueDeclare("q"))
     acked = threading.Event()
     side.driver.before["ack"] = acked.set
-    side.remote.renewer = renewer = LeaseRenewer(side.remote, LONG)
+    side.remote.renewer = renewer = LeaseRenewer(side.remote)
     for _ in range(2):
         side.publish("q")
     side.consume()
@@ -205,9 +203,9 @@ def test_an_ack_reaches_the_system_though_the_program_does_nothing_more(
 
 
 def test_what_is_leased_while_the_thread_is_ending_is_kept() -> None:
-    connection = Kept()
+    connection = FakeConnection()
     connection.held = {}
-    renewer = keeper_of(connection, SHORT)
+    renewer = renewer_of(connection, SHORT)
 
     class Lock:
         """The renewer's, at which a lease comes in between when the thread is about to end."""

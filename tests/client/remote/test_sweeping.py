@@ -9,7 +9,7 @@ import pytest
 
 from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker_client.parameters import Parameters
-from minibroker_client.remote.expiry import LONGEST, Sweeper
+from minibroker_client.remote.expiry import LONGEST, sweep
 from minibroker_client.transport import get_transport
 
 from ..transport.side import Side
@@ -53,10 +53,10 @@ def test_what_has_not_expired_stays_in_its_place_and_is_looked_at_when_it_does(s
     for body in (b"1", b"2"):
         side.publish("long", body)
     remote: Any = side.connection
-    sweeper = Sweeper(remote.remote)
+    queues = remote.remote.vhost.queues
     before = time.monotonic()
-    assert sweeper.sweep() <= LONGEST
-    assert sweeper._next["long"] - before == pytest.approx(LONGEST, abs=1)
+    assert sweep(queues.values()) <= LONGEST
+    assert queues["long"].next_sweep - before == pytest.approx(LONGEST, abs=1)
     got = side.channel.get("long")
     assert got is not None
     assert got.delivery.message.body == b"1"
@@ -65,6 +65,6 @@ def test_what_has_not_expired_stays_in_its_place_and_is_looked_at_when_it_does(s
 def test_a_queue_that_is_consumed_from_is_left_to_its_consumer(side: Side) -> None:
     side.channel.consume("step", side.deliveries.append)
     remote: Any = side.connection
-    sweeper = Sweeper(remote.remote)
-    sweeper.sweep()
-    assert sweeper._next == {}
+    queues = remote.remote.vhost.queues
+    sweep(queues.values())
+    assert queues["step"].next_sweep == 0
