@@ -524,7 +524,7 @@ class RemoteConnection(Connection):
                 if each.due is not None and each.due > now:
                     self.ask(self.driver.nack, [each], each.due - now)
                 elif isinstance(queue, RemoteQueue) and not self.closed:
-                    entry = queue.entry(each, deadline)
+                    entry = RemoteEntry(queue, each, deadline)
                     self.held[id(entry)] = entry
                     entries.append(entry)
                 else:  # deleted meanwhile

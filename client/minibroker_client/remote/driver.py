@@ -8,6 +8,7 @@ integers and seconds where they are floats; `expires` is milliseconds since the 
 from __future__ import annotations
 
 import time
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from operator import attrgetter
@@ -225,9 +226,9 @@ class Interruptible(Protocol):
 
 def grouped(items: Iterable[T], key: Callable[[T], K]) -> dict[K, list[T]]:
     """The items of each key, in their order."""
-    groups: dict[K, list[T]] = {}
+    groups: dict[K, list[T]] = defaultdict(list)
     for each in items:
-        groups.setdefault(key(each), []).append(each)
+        groups[key(each)].append(each)
     return groups
 
 

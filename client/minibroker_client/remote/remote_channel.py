@@ -242,15 +242,15 @@ class RemoteChannel(MemoryChannel):
         lost = self._lost(tag, multiple)
         super().ack(tag, multiple)
         remote = self.remote
-        if remote.more_follows:
+        if not remote.more_follows:
+            if not remote.held or len(remote.settled) >= self.connection.ack_window:
+                self.flush("basic.ack")
+            elif len(remote.settled) == 1:
+                remote.renewer.send_soon()
+            if remote.wake is not None:
+                remote.has_settled()
+        if lost is not None or remote.losses:
             self._tell(lost)
-            return
-        if not remote.held or len(remote.settled) >= self.connection.ack_window:
-            self.flush("basic.ack")
-        elif len(remote.settled) == 1:
-            remote.renewer.send_soon()
-        remote.has_settled()
-        self._tell(lost)
 
     def nack(self, tag: int, multiple: bool = False, requeue: bool = True) -> None:
         """basic.nack: at once. `LeaseLost` when somebody else has the message by now."""
@@ -268,25 +268,20 @@ class RemoteChannel(MemoryChannel):
         self.remote.has_settled()
         self._tell(lost)
 
-    def _lost(self, tag: int, multiple: bool) -> list[int]:
-        """Of the deliveries that are meant, those whose lease has ended; they are marked."""
-        unacked = self.inner.unacked
-        if not multiple:
-            entry = unacked.get(tag)
-            entries = [] if entry is None else [entry]
-        else:
-            entries = [each for key, each in unacked.items() if not tag or key <= tag]
-        now = time.monotonic()
-        lost = []
-        for entry in entries:
-            if isinstance(entry, RemoteEntry) and (entry.lost or entry.deadline < now):
-                entry.lost = True
-                lost.append(entry.tag)
-        return lost
+    def _lost(self, tag: int, multiple: bool) -> int | None:
+        """Mark the deliveries that are meant and whose lease has ended; the first one's tag."""
+        if multiple:
+            tags = [each for each in self.inner.unacked if not tag or each <= tag]
+            return min([each for each in tags if self._lost(each, False)], default=None)
+        entry = self.inner.unacked.get(tag)
+        if isinstance(entry, RemoteEntry) and (entry.lost or entry.deadline < time.monotonic()):
+            entry.lost = True
+            return tag
+        return None
 
-    def _tell(self, lost: list[int]) -> None:
-        if lost:
-            raise exceptions.LeaseLost.expired(lost[0])
+    def _tell(self, lost: int | None) -> None:
+        if lost is not None:
+            raise exceptions.LeaseLost.expired(lost)
         if self.remote.losses:
             count = self.remote.take_losses()
             text = f"{count} deliveries were acked after their leases had ended: they come again"

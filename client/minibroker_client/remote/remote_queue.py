@@ -58,11 +58,16 @@ class RemoteEntry(KeptEntry):
 
     queue: RemoteQueue
 
-    def __init__(
-        self, queue: RemoteQueue, lease: Leased, message: Message, deadline: float
-    ) -> None:
-        count = lease.deliveries
-        super().__init__(queue, message, queue.seq, lease.expires, count > 0, count)
+    def __init__(self, queue: RemoteQueue, lease: Leased, deadline: float) -> None:
+        # Not by the bases' `__init__`, which would be two more calls for each message.
+        self.queue = queue
+        self.seq = queue.seq = queue.seq + 1
+        self.message = lease.message
+        if lease.deliveries and queue.settings.kind == "quorum":
+            self.message = lease.message.with_headers({"x-delivery-count": Long(lease.deliveries)})
+        self.expires = lease.expires
+        self.deliveries = lease.deliveries
+        self.redelivered = lease.deliveries > 0
         self.lease = lease
         self.deadline = deadline
         """When the lease ends for certain, by this process' monotonic clock."""
@@ -130,14 +135,6 @@ class RemoteQueue(BaseQueue):
         else:
             return False
         return True
-
-    def entry(self, lease: Leased, deadline: float) -> RemoteEntry:
-        """The entry of a leased message."""
-        self.seq += 1
-        message = lease.message
-        if lease.deliveries and self.settings.kind == "quorum":
-            message = message.with_headers({"x-delivery-count": Long(lease.deliveries)})
-        return RemoteEntry(self, lease, message, deadline)
 
     @property
     def hunger(self) -> int:

@@ -1,19 +1,19 @@
-"""Acks that the kernel has when `write` returns, and whose answers are read with the next one.
+"""Acks that are written without waiting for their answer, which is read before the next one.
 
-Waiting for an answer takes longer than all the rest of an ack, and it says only whether the lease
-was lost. A connection that was lost is noticed before anything is written to it. No more than one
-is without an answer: Redis forgets a client that it cannot answer, with what it has not read yet.
+Waiting for an answer takes longer than all the rest of an ack, and it says only which leases were
+lost. A connection that was lost is noticed before anything is written to it. At most one ack is
+without an answer: Redis forgets a client that it cannot answer, with what it has not read yet.
 """
 
 from __future__ import annotations
 
 import threading
-from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
 from ..driver import Leased
+from .scripts import tokens_of
 
 
 class PendingAck(NamedTuple):
@@ -21,7 +21,7 @@ class PendingAck(NamedTuple):
 
     script: Any
     keys: Sequence[str]
-    lease: Leased
+    leases: Sequence[Leased]
 
 
 class AckConnection:
@@ -40,7 +40,7 @@ class AckConnection:
         self._known: set[str] = set()
         """The scripts that the server has."""
         self._lost: list[Leased] = []
-        self.sent: deque[PendingAck] = deque()
+        self.pending: PendingAck | None = None
 
     @contextmanager
     def _alone(self) -> Iterator[bool]:
@@ -55,8 +55,8 @@ class AckConnection:
             finally:
                 self._busy = False
 
-    def write(self, script: Any, keys: Sequence[str], lease: Leased) -> bool:
-        """Ack a lease by a script that answers with 0 where it was lost; False if it cannot."""
+    def write(self, script: Any, keys: Sequence[str], leases: Sequence[Leased]) -> bool:
+        """Ack leases of one queue by its script; False if that cannot be done here and now."""
         with self._alone() as alone:
             if not alone:
                 return False
@@ -65,31 +65,32 @@ class AckConnection:
             if script.sha not in self._known:
                 self._client.script_load(script.script)
                 self._known.add(script.sha)
-            while self.sent or self._connection.can_read(0):
+            while self.pending or self._connection.can_read(0):
                 self._read()
-            self._connection.send_command("EVALSHA", script.sha, len(keys), *keys, *lease.token)
-            self.sent.append(PendingAck(script, keys, lease))
+            self._connection.send_command(
+                "EVALSHA", script.sha, len(keys), *keys, tokens_of(leases)
+            )
+            self.pending = PendingAck(script, keys, leases)
             return True
 
     def finish(self) -> None:
-        """Read all answers."""
+        """Read the answer that is outstanding."""
         with self._alone() as alone:
-            while alone and self.sent:
+            if alone and self.pending:
                 self._read()
 
     def _read(self) -> None:
+        pending = self.pending
         try:
-            lost = self._connection.read_response()  # raises where the server has gone
+            places = self._connection.read_response()  # raises where the server has gone
         except self._unknown:  # somebody emptied it
+            assert pending is not None
             self._known.clear()
-            script, keys, lease = self.sent[0]
-            lost = script(keys=keys, args=lease.token)
-        except BaseException:
-            self.sent.clear()  # they get no answer any more, and come again if they did not arrive
-            raise
-        lease = self.sent.popleft().lease
-        if lost:
-            self._lost.append(lease)
+            places = pending.script(keys=pending.keys, args=[tokens_of(pending.leases)])
+        finally:
+            self.pending = None  # after an error it gets no answer, and may come again
+        if pending is not None:
+            self._lost += [pending.leases[place] for place in places]
 
     def take_lost(self) -> list[Leased]:
         """What was acked after its lease had ended, once."""

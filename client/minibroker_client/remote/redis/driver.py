@@ -24,6 +24,7 @@ from ..driver import (
     QueueInfo,
     Refused,
     by_queue,
+    in_batches,
 )
 from ..kombu import KombuFacts, Row
 from ..transport import RemoteTransport, needed
@@ -31,7 +32,7 @@ from .acks import AckConnection
 from .clients import client_for, in_one_slot, is_in_cluster, owner_of
 from .kombu_lists import KombuNames, ListLayout
 from .layouts import GROUP, Layout, StreamLayout, layout_of
-from .scripts import ADD_FACT, DECLARE, REMOVE_FACTS, WAKE
+from .scripts import ADD_FACT, DECLARE, REMOVE_FACTS, WAKE, tokens_of
 
 FEATURES = Features(
     priority=True,
@@ -110,7 +111,7 @@ class RedisDriver:
             self._ask(change, key, self.names.separator.join(row[1:]))
 
     def _ask(self, function: Any, *arguments: Any, **named: Any) -> Any:
-        if self._acks.sent:  # they come first
+        if self._acks.pending:  # it comes first
             self._call(self._acks.finish)
         return self._call(function, *arguments, **named)
 
@@ -130,12 +131,12 @@ class RedisDriver:
         layout = self.layouts[queue]
         script = self._script(layout.scripts[step])
         try:
-            return self._ask(script, keys=layout.keys, args=arguments)
+            return self._ask(script, layout.keys, arguments)
         except DriverError as error:
             if "NOGROUP" not in str(error):
                 raise
         self._make(layout)  # the server was emptied
-        return self._ask(script, keys=layout.keys, args=arguments)
+        return self._ask(script, layout.keys, arguments)
 
     # -- queues
 
@@ -212,7 +213,7 @@ class RedisDriver:
                 self._forget(queue, "", FORGOTTEN)  # such as of this program's killed predecessors
             gets = wait <= 0  # for `basic.get`, which says what is left
             answer = self._step(queue, "take", [*self._take(queue, most), int(gets)])
-            leased += [layout.leased(row, self.consumer) for row in layout.rows(answer[0])]
+            leased += layout.leased(answer[0], self.consumer)
             if answer[0] and gets:
                 leased[-1] = leased[-1]._replace(left=answer[1])
             if not answer[0]:
@@ -262,7 +263,7 @@ class RedisDriver:
     def ack(self, leases: Sequence[Leased]) -> list[Leased]:
         """Delete those that are still this one's."""
         self._call(self._acks.finish)
-        return self._settle("ack", leases, []) + self._acks.take_lost()
+        return self._settle("ack", leases) + self._acks.take_lost()
 
     def write_ack(self, leases: Sequence[Leased]) -> list[Leased]:
         """The same, without waiting for the answer."""
@@ -270,29 +271,26 @@ class RedisDriver:
         if layout is None or len(leases) > 1:
             return self.ack(leases)
         script = self._script(layout.scripts["ack"])
-        if not self._call(self._acks.write, script, layout.keys, leases[0]):
+        if not self._call(self._acks.write, script, layout.keys, leases):
             return self.ack(leases)
         return self._acks.take_lost()
 
     def nack(self, leases: Sequence[Leased], delay: int = 0) -> None:
         """Give back those that are still this one's."""
-        self._settle("nack", leases, [delay])
+        self._settle("nack", leases, delay)
 
     def renew(self, leases: Sequence[Leased]) -> list[Leased]:
         """Let the leases begin anew."""
-        return self._settle("renew", leases, [int(self.lease_seconds * 1000)])
+        return self._settle("renew", leases, int(self.lease_seconds * 1000))
 
-    def _settle(self, step: str, leases: Sequence[Leased], first: list[Any]) -> list[Leased]:
+    def _settle(self, step: str, leases: Sequence[Leased], milliseconds: int = 0) -> list[Leased]:
         lost: list[Leased] = []
         for queue, mine in by_queue(leases).items():
             if queue not in self.layouts:  # deleted, with all that was in it
                 continue
-            for start in range(0, len(mine), 500):
-                some = mine[start : start + 500]
-                arguments = [*first]
-                for each in some:
-                    arguments += each.token
-                lost += [some[int(place)] for place in self._step(queue, step, arguments) or ()]
+            for some in in_batches(mine, 500):
+                places = self._step(queue, step, [tokens_of(some), milliseconds])
+                lost += [some[place] for place in places or ()]
         return lost
 
     def close(self) -> None:

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from ..driver import Leased, Outgoing
 from ..kombu import envelope_of, is_asked_for, leased_of_envelope
 from .layouts import Layout
-from .scripts import NOW
+from .scripts import NOW, SETTLE
 
 STEPS = (0, 3, 6, 9)
 """Kombu's usual steps of priorities."""
@@ -165,45 +165,37 @@ LISTS = {
         if #out > 0 then return {out, ARGV[5] == '1' and size()} end
         return {out, until_due(delayed)}
     """,
-    "ack": _NAMES
-    + """
-        -- ARGV: ids. The places of those that were lost.
-        local lost = {}
-        for place, id in ipairs(ARGV) do
-            if redis.call('ZREM', leases, id) == 1 then
-                local text = redis.call('HGET', bodies, id)
-                if text then redis.call('DEL', count_of(text)) end
-                redis.call('HDEL', bodies, id)
-            else lost[#lost + 1] = place - 1 end
-        end
-        return lost
-    """,
-    "nack": NOW
+    "ack": SETTLE
     + _NAMES
     + """
-        -- ARGV: delay, then ids.
+        return settle(function(id)
+            if redis.call('ZREM', leases, id) == 0 then return false end
+            local text = redis.call('HGET', bodies, id)
+            if text then redis.call('DEL', count_of(text)) end
+            redis.call('HDEL', bodies, id)
+            return true
+        end)
+    """,
+    "nack": NOW
+    + SETTLE
+    + _NAMES
+    + """
         local back = {}
-        for place = 2, #ARGV do
-            local id = ARGV[place]
-            if redis.call('ZREM', leases, id) == 1 then
-                if ARGV[1] == '0' then back[#back + 1] = id
-                else redis.call('ZADD', delayed, now + ARGV[1], id) end
-            end
-        end
+        settle(function(id)
+            if redis.call('ZREM', leases, id) == 0 then return end
+            if ARGV[2] == '0' then back[#back + 1] = id
+            else redis.call('ZADD', delayed, now + ARGV[2], id) end
+        end)
         give_back(back)
     """,
     "renew": NOW
+    + SETTLE
     + _NAMES
     + """
-        -- ARGV: lease, then ids. The places of those that were lost.
-        local lost = {}
-        for place = 2, #ARGV do
-            local id = ARGV[place]
-            if redis.call('ZREM', leases, id) == 1 then
-                redis.call('ZADD', leases, now + ARGV[1], id)
-            else lost[#lost + 1] = place - 2 end
-        end
-        return lost
+        return settle(function(id)
+            return redis.call('ZREM', leases, id) == 1
+                and redis.call('ZADD', leases, now + ARGV[2], id)
+        end)
     """,
     "size": NOW + _NAMES + _SIZE + "return size()",
     "purge": _NAMES
@@ -238,8 +230,10 @@ class ListLayout(Layout):
             return "hold", [outgoing.delay, place + 1, text]
         return None, ["LPUSH", self.keys[place], text]
 
-    def leased(self, row: Any, consumer: str) -> Leased:
-        """A lease: its id, text, and how often that was handed out."""
-        token, text, count = row
-        kind = "application/json" if text[:1] in {b"{", b"["} else None
-        return leased_of_envelope(self.queue, (token,), text, count, kind)
+    def leased(self, answer: Any, consumer: str) -> list[Leased]:
+        """Of each lease its id, its text, and how often that was handed out."""
+        leased = []
+        for token, text, count in answer:
+            kind = "application/json" if text[:1] in {b"{", b"["} else None
+            leased.append(leased_of_envelope(self.queue, (token,), text, count, kind))
+        return leased

@@ -55,13 +55,9 @@ class Layout(ABC):
     def put(self, outgoing: Outgoing) -> tuple[str | None, list[Any]]:
         """A step and its arguments; without a step they are a command."""
 
-    def rows(self, answer: Any) -> Any:
-        """What `take` answered, one row for each message."""
-        return answer
-
     @abstractmethod
-    def leased(self, row: Any, consumer: str) -> Leased:
-        """The message of a row."""
+    def leased(self, answer: Any, consumer: str) -> list[Leased]:
+        """The messages that `take` answered with."""
 
 
 class StreamLayout(Layout):
@@ -69,11 +65,6 @@ class StreamLayout(Layout):
 
     scripts = STREAM
     parts = ("", ":returned", ":delayed", ":held", ":wake")
-
-    def __init__(self, queue: str, prefix: str) -> None:
-        super().__init__(queue, prefix)
-        self._last: tuple[list[bytes], Leased] | None = None
-        """The last message, and its fields but the body: the next one often has the same."""
 
     def put(self, outgoing: Outgoing) -> tuple[str | None, list[Any]]:
         """XADD, or a hash and a sorted set until it is due."""
@@ -86,24 +77,18 @@ class StreamLayout(Layout):
             command += pair
         return None, command
 
-    def rows(self, answer: Any) -> Any:
-        """See the base: packed where bodies are short."""
-        return msgpack.unpackb(answer, raw=True) if isinstance(answer, bytes) else answer
-
-    def leased(self, row: Any, consumer: str) -> Leased:
-        """An entry: its id, fields, and how often it was handed out."""
-        entry, fields, count = row
-        token = (entry, f"{consumer}:{count + 1}".encode())
-        name, body, *others = fields
-        if name == b"body" and self._last is not None and self._last[0] == others:
-            last = self._last[1]
-            like = last.message
-            message = Message(like.exchange, like.routing_key, like.properties, body)
-            return Leased(self.queue, token, message, count, last.expires)
-        found = dict(zip(fields[::2], fields[1::2], strict=True))
-        leased = _leased(self.queue, token, found, count)
-        if name == b"body":
-            self._last = others, leased
+    def leased(self, answer: Any, consumer: str) -> list[Leased]:
+        """Of each entry its id, its fields or only its body, and how often it was handed out."""
+        values = msgpack.unpackb(answer, raw=True) if isinstance(answer, bytes) else answer
+        leased: list[Leased] = []
+        for entry, fields, count in zip(values[::3], values[1::3], values[2::3], strict=True):
+            if isinstance(fields, bytes):
+                like, expires = leased[-1].message, leased[-1].expires
+                message = Message(like.exchange, like.routing_key, like.properties, fields)
+            else:
+                found = dict(zip(fields[::2], fields[1::2], strict=True))
+                message, expires = _read(found, self.queue)
+            leased.append(Leased(self.queue, (entry, consumer, count + 1), message, count, expires))
         return leased
 
 
@@ -123,11 +108,13 @@ class SortedLayout(Layout):
         fields = {name.encode(): value for name, value in _fields(outgoing).items()}
         return "put", [outgoing.delay, priority, msgpack.packb(fields)]
 
-    def leased(self, row: Any, consumer: str) -> Leased:
-        """A message: its number, packed fields, count, and who has it."""
-        number, packed, count, owner = row
-        found = msgpack.unpackb(packed, raw=True)
-        return _leased(self.queue, (number, owner), found, count)
+    def leased(self, answer: Any, consumer: str) -> list[Leased]:
+        """Of each message its number, packed fields, how often it was handed out, and its owner."""
+        leased = []
+        for number, packed, count, owner in answer:
+            message, expires = _read(msgpack.unpackb(packed, raw=True), self.queue)
+            leased.append(Leased(self.queue, (number, owner), message, count, expires))
+        return leased
 
 
 def _fields(outgoing: Outgoing) -> dict[str, str | bytes]:
@@ -137,14 +124,13 @@ def _fields(outgoing: Outgoing) -> dict[str, str | bytes]:
     return fields
 
 
-def _leased(queue: str, token: Any, found: dict[bytes, bytes], count: int) -> Leased:
-    body = found.pop(b"body", None)
-    texts = {_text(name): _text(value) for name, value in found.items()}
+def _read(fields: dict[bytes, bytes], queue: str) -> tuple[Message, int | None]:
+    """The message of such fields, and when it expires."""
+    body = fields.pop(b"body", None)
+    texts = {_text(name): _text(value) for name, value in fields.items()}
     if body is None:  # of another program
-        message = foreign(json.dumps(texts).encode(), queue, "application/json")
-        return Leased(queue, token, message, count)
-    expires = number_in(texts.pop("expires", None))
-    return Leased(queue, token, message_of(texts, body, queue), count, expires)
+        return foreign(json.dumps(texts).encode(), queue, "application/json"), None
+    return message_of(texts, body, queue), number_in(texts.get("expires"))
 
 
 def _text(value: Any) -> str:

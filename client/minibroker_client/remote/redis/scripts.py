@@ -9,6 +9,20 @@ can be taken and removed. Source: redis.io, "Scripting with Lua" and "OOM error"
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
+import msgpack
+
+from ..driver import Leased
+
+
+def tokens_of(leases: Iterable[Leased]) -> bytes:
+    """The first argument of the steps that begin with `SETTLE`."""
+    columns = list(zip(*[each.token for each in leases], strict=True))
+    packed: bytes = msgpack.packb(columns, use_bin_type=False)
+    return packed
+
+
 # An answer has no more bytes than that, and a few messages: the server takes seconds for 100 MiB.
 NOW = """
 local room = 8388608
@@ -54,7 +68,22 @@ local function last_of(key)
 end
 """
 
-WAKE = NOW + _WAKE + "for _, key in ipairs(KEYS) do wake(key) end"
+# Leases are settled by their tokens, which come as one packed argument: the client takes longer to
+# write an argument than the server takes to ack. ARGV: tokens, then a delay or the time of a lease.
+SETTLE = """
+local tokens = cmsgpack.unpack(ARGV[1])
+local ids, owners, counts = tokens[1], tokens[2] or {}, tokens[3] or {}
+-- Calls `act` with each token; the places of those for which it says that the lease was lost.
+local function settle(act)
+    local lost = {}
+    for place = 1, #ids do
+        if not act(ids[place], owners[place], counts[place]) then lost[#lost + 1] = place - 1 end
+    end
+    return lost
+end
+"""
+
+WAKE = _WAKE + "for _, key in ipairs(KEYS) do wake(key) end"
 
 # KEYS: stream, returned (sorted set), delayed (sorted set), held (hash), wake (stream).
 # The owner '-' has what was given back; a delayed member is 'r:' and an id of that, or a new one.
@@ -66,14 +95,16 @@ local function give_back(id)
     local score = clock * 2048 + math.min(tonumber(number), 2047)
     redis.call('ZADD', KEYS[2], string.format('%.0f', score), id)
 end
-local function owner_of(id)
-    local row = redis.call('XPENDING', KEYS[1], group, id, id, 1)[1]
-    if row then return row[2], row[4] end
+-- The id, its owner, for how long, and how often it was handed out, which claiming counts.
+local function pending(id)
+    return redis.call('XPENDING', KEYS[1], group, id, id, 1)[1] or {}
 end
--- Who has it since when: the owner, and how often it was handed out, which claiming counts.
-local function token_of(id)
-    local owner, count = owner_of(id)
-    if owner then return owner .. ':' .. count, owner end
+-- A token is an id, the owner and that count.
+local function stands(row, owner, count) return row[2] == owner and row[4] == count end
+local function delete(ids)
+    if #ids == 0 then return end
+    redis.call('XACK', KEYS[1], group, unpack(ids))
+    redis.call('XDEL', KEYS[1], unpack(ids))
 end
 """
 
@@ -109,10 +140,30 @@ STREAM = {
     + """
         -- ARGV: consumer, how many, lease, whether to look for leases that have ended, and whether
         -- to count what is left.
-        local most, out, size_of_out = tonumber(ARGV[2]), {}, 0
+        local most, out, taken, size_of_out, before = tonumber(ARGV[2]), {}, 0, 0, {}
+        local function differ_in_body_only(fields, others)
+            if #fields ~= #others or fields[1] ~= 'body' or others[1] ~= 'body' then return end
+            for place = 3, #fields do
+                if fields[place] ~= others[place] then return end
+            end
+            return true
+        end
+        -- The answer has three values for an entry: its id, its fields, and how often it was handed
+        -- out. Where the other fields are those of the entry before, the body stands for them.
         local function add(got, count)
-            for _, value in ipairs(got[2]) do size_of_out = size_of_out + #value end
-            out[#out + 1] = {got[1], got[2], count}
+            local fields = got[2]
+            if differ_in_body_only(fields, before) then
+                fields = fields[2]
+                size_of_out = size_of_out + #fields
+            else
+                before = fields
+                for _, value in ipairs(fields) do size_of_out = size_of_out + #value end
+            end
+            local last = 3 * taken
+            out[last + 1] = got[1]
+            out[last + 2] = fields
+            out[last + 3] = count
+            taken = taken + 1
         end
         for _, id in ipairs(redis.call('ZRANGEBYSCORE', KEYS[3], '-inf', now, 'LIMIT', 0, 100)) do
             redis.call('ZREM', KEYS[3], id)
@@ -131,27 +182,27 @@ STREAM = {
             if got then add(got, count)
             else redis.call('XACK', KEYS[1], group, id) end -- somebody has deleted it
         end
-        while #out < most and size_of_out < room do
+        while taken < most and size_of_out < room do
             local id = redis.call('ZPOPMIN', KEYS[2])[1]
             if not id then break end
-            local owner, count = owner_of(id)
-            if owner == '-' then claim(id, count) end
+            local row = pending(id)
+            if row[2] == '-' then claim(id, row[4]) end
         end
-        if ARGV[4] == '1' and #out < most then
+        if ARGV[4] == '1' and taken < most then
             local idle = redis.call('XPENDING', KEYS[1], group, 'IDLE', ARGV[3], '-', '+', most)
             for _, row in ipairs(idle) do
-                if row[2] ~= '-' and #out < most and size_of_out < room then
+                if row[2] ~= '-' and taken < most and size_of_out < room then
                     claim(row[1], row[4])
                 end
             end
         end
-        while #out < most and size_of_out < room do
+        while taken < most and size_of_out < room do
             local read = redis.call('XREADGROUP', 'GROUP', group, ARGV[1],
-                'COUNT', math.min(most - #out, 20), 'STREAMS', KEYS[1], '>')
+                'COUNT', math.min(most - taken, 20), 'STREAMS', KEYS[1], '>')
             if not read then break end
             for _, got in ipairs(read[1][2]) do add(got, 0) end
         end
-        if #out > 0 then
+        if taken > 0 then
             -- Clients read one string much faster than a dozen for each message. Large bodies are
             -- not copied.
             if size_of_out < 1048576 then out = cmsgpack.pack(out) end
@@ -159,51 +210,41 @@ STREAM = {
         end
         return {out, until_due(KEYS[3]), last_of(KEYS[1]), last_of(KEYS[5])}
     """,
-    "ack": _STREAM_OWNER
+    "ack": SETTLE
+    + _STREAM_OWNER
     + """
-        -- ARGV: ids and tokens. The places of those that were lost.
-        local mine, lost, tokens = {}, {}, {}
         -- Most come in order, with nobody else's between them: asked for together.
-        for _, row in ipairs(redis.call('XPENDING', KEYS[1], group, ARGV[1], ARGV[#ARGV - 1],
-            #ARGV / 2)) do tokens[row[1]] = row[2] .. ':' .. row[4] end
-        for place = 1, #ARGV, 2 do
-            local token = tokens[ARGV[place]] or token_of(ARGV[place])
-            if token == ARGV[place + 1] then mine[#mine + 1] = ARGV[place]
-            else lost[#lost + 1] = (place - 1) / 2 end
+        local rows = redis.call('XPENDING', KEYS[1], group, ids[1], ids[#ids], #ids)
+        local mine, lost = {}, {}
+        for place = 1, #ids do
+            local id, row = ids[place], rows[place]
+            if not row or row[1] ~= id then row = pending(id) end
+            if stands(row, owners[place], counts[place]) then mine[#mine + 1] = id
+            else lost[#lost + 1] = place - 1 end
         end
-        if #mine > 0 then
-            redis.call('XACK', KEYS[1], group, unpack(mine))
-            redis.call('XDEL', KEYS[1], unpack(mine))
-        end
+        delete(mine)
         return lost
     """,
     "nack": NOW
+    + SETTLE
     + _WAKE
     + _STREAM_OWNER
     + """
-        -- ARGV: delay, then ids and tokens.
-        for place = 2, #ARGV, 2 do
-            if token_of(ARGV[place]) == ARGV[place + 1] then
-                local there = redis.call('XCLAIM', KEYS[1], group, '-', 0, ARGV[place], 'JUSTID')
-                if there[1] and ARGV[1] == '0' then give_back(ARGV[place])
-                elseif there[1] then
-                    redis.call('ZADD', KEYS[3], now + ARGV[1], 'r:' .. ARGV[place])
-                end
-            end
-        end
+        settle(function(id, owner, count)
+            if not stands(pending(id), owner, count) then return end
+            if not redis.call('XCLAIM', KEYS[1], group, '-', 0, id, 'JUSTID')[1] then return end
+            if ARGV[2] == '0' then give_back(id)
+            else redis.call('ZADD', KEYS[3], now + ARGV[2], 'r:' .. id) end
+        end)
         wake(KEYS[5])
     """,
-    "renew": _STREAM_OWNER
+    "renew": SETTLE
+    + _STREAM_OWNER
     + """
-        -- ARGV: lease, then ids and tokens. The places of those that were lost.
-        local lost = {}
-        for place = 2, #ARGV, 2 do
-            local token, owner = token_of(ARGV[place])
-            if token == ARGV[place + 1] then
-                redis.call('XCLAIM', KEYS[1], group, owner, 0, ARGV[place], 'JUSTID')
-            else lost[#lost + 1] = (place - 2) / 2 end
-        end
-        return lost
+        return settle(function(id, owner, count)
+            return stands(pending(id), owner, count)
+                and redis.call('XCLAIM', KEYS[1], group, owner, 0, id, 'JUSTID')
+        end)
     """,
     "size": _STREAM_SIZE + "return size()",
     "forget": """
@@ -224,16 +265,13 @@ STREAM = {
     + """
         local count, ids = 0, {}
         local function drop()
-            if #ids > 0 then
-                redis.call('XACK', KEYS[1], group, unpack(ids))
-                redis.call('XDEL', KEYS[1], unpack(ids))
-                count, ids = count + #ids, {}
-            end
+            delete(ids)
+            count, ids = count + #ids, {}
         end
         while true do
             local id = redis.call('ZPOPMIN', KEYS[2])[1]
             if not id then break end
-            if owner_of(id) == '-' then ids[#ids + 1] = id end
+            if pending(id)[2] == '-' then ids[#ids + 1] = id end
             if #ids == 500 then drop() end
         end
         drop()
@@ -247,6 +285,13 @@ STREAM = {
         return count
     """,
 }
+
+# A token of sorted sets is a message's number and its owner.
+_SORTED_LEASE = """
+local function end_lease(id, owner)
+    return redis.call('HGET', KEYS[7], id) == owner and redis.call('ZREM', KEYS[2], id)
+end
+"""
 
 # KEYS: ready (sorted set), leases (sorted set), delayed (sorted set), bodies, scores, counts,
 # owners (hashes), wake (stream).
@@ -293,45 +338,35 @@ SORTED = {
         if first < 0 or (second >= 0 and second < first) then first = second end
         return {out, first, '0-0', last_of(KEYS[8])}
     """,
-    "ack": """
-        -- ARGV: ids and owners. The places of those that were lost.
-        local lost = {}
-        for place = 1, #ARGV, 2 do
-            local id = ARGV[place]
-            if redis.call('HGET', KEYS[7], id) == ARGV[place + 1] then
-                redis.call('ZREM', KEYS[2], id)
-                for key = 4, 7 do redis.call('HDEL', KEYS[key], id) end
-            else lost[#lost + 1] = (place - 1) / 2 end
-        end
-        return lost
+    "ack": SETTLE
+    + _SORTED_LEASE
+    + """
+        return settle(function(id, owner)
+            if not end_lease(id, owner) then return false end
+            for key = 4, 7 do redis.call('HDEL', KEYS[key], id) end
+            return true
+        end)
     """,
     "nack": NOW
+    + SETTLE
     + _WAKE
+    + _SORTED_LEASE
     + """
-        -- ARGV: delay, then ids and owners.
-        for place = 2, #ARGV, 2 do
-            local id = ARGV[place]
-            if redis.call('HGET', KEYS[7], id) == ARGV[place + 1] then
-                redis.call('ZREM', KEYS[2], id)
-                redis.call('HDEL', KEYS[7], id)
-                if ARGV[1] == '0' then
-                    redis.call('ZADD', KEYS[1], redis.call('HGET', KEYS[5], id), id)
-                else redis.call('ZADD', KEYS[3], now + ARGV[1], id) end
-            end
-        end
+        settle(function(id, owner)
+            if not end_lease(id, owner) then return end
+            redis.call('HDEL', KEYS[7], id)
+            if ARGV[2] == '0' then redis.call('ZADD', KEYS[1], redis.call('HGET', KEYS[5], id), id)
+            else redis.call('ZADD', KEYS[3], now + ARGV[2], id) end
+        end)
         wake(KEYS[8])
     """,
     "renew": NOW
+    + SETTLE
+    + _SORTED_LEASE
     + """
-        -- ARGV: lease, then ids and owners. The places of those that were lost.
-        local lost = {}
-        for place = 2, #ARGV, 2 do
-            if redis.call('HGET', KEYS[7], ARGV[place]) == ARGV[place + 1] then
-                redis.call('ZREM', KEYS[2], ARGV[place])
-                redis.call('ZADD', KEYS[2], now + ARGV[1], ARGV[place])
-            else lost[#lost + 1] = (place - 2) / 2 end
-        end
-        return lost
+        return settle(function(id, owner)
+            return end_lease(id, owner) and redis.call('ZADD', KEYS[2], now + ARGV[2], id)
+        end)
     """,
     "size": NOW + _SORTED_SIZE + "return size()",
     "purge": """

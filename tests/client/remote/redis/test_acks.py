@@ -93,7 +93,7 @@ class Gone:
 
 def test_an_answer_that_a_lost_connection_owes_is_waited_for_once() -> None:
     acks = AckConnection(Gone(), LookupError)
-    acks.write(SimpleNamespace(sha="", script=""), [], SimpleNamespace(token=()))
+    acks.write(SimpleNamespace(sha="", script=""), [], [SimpleNamespace(token=())])
     with pytest.raises(ConnectionResetError):
         acks.finish()
     acks.finish()

@@ -74,8 +74,8 @@ def test_what_was_put_is_leased_as_it_was() -> None:
     fields = [each.encode() if isinstance(each, str) else each for each in command[3:]]
     _, arguments = in_sets.put(Outgoing("q", MESSAGE, 1234))
     for leased in (
-        stream.leased((b"1-0", fields, 2), "me"),
-        in_sets.leased((b"1", arguments[2], 2, b"me:3"), "me"),
+        *stream.leased([b"1-0", fields, 2, b"1-1", b"\xff", 2], "me"),
+        *in_sets.leased([(b"1", arguments[2], 2, b"me:3")], "me"),
     ):
         assert leased.message.properties == MESSAGE.properties
         assert (leased.message.exchange, leased.message.body) == ("e", b"\xff")
@@ -83,12 +83,12 @@ def test_what_was_put_is_leased_as_it_was() -> None:
 
 
 def test_an_entry_of_another_program_is_json_of_its_fields() -> None:
-    leased = layout().leased((b"1-0", [b"user", b"7", b"name", b"\xff"], 0), "me")
+    [leased] = layout().leased([b"1-0", [b"user", b"7", b"name", b"\xff"], 0], "me")
     assert json.loads(leased.message.body) == {"user": "7", "name": "\\xff"}
     assert leased.message.properties.content_type == "application/json"
     assert leased.message.routing_key == "q"
 
 
 def test_a_time_of_expiry_that_is_none_is_passed_over() -> None:
-    leased = layout().leased((b"1-0", [b"body", b"x", b"expires", b"soon"], 0), "me")
+    [leased] = layout().leased([b"1-0", [b"body", b"x", b"expires", b"soon"], 0], "me")
     assert (leased.message.body, leased.expires) == (b"x", None)

@@ -196,12 +196,12 @@ def test_the_time_to_live_travels_along() -> None:
     outgoing = Outgoing(Q, Message("", Q, Properties(), b""), expires=5)
     _, [command, key, text] = layout.put(outgoing)
     assert (command, key) == ("LPUSH", Q)
-    assert layout.leased([b"1:1:c", text.encode(), 0], "c").expires == 5
+    assert layout.leased([[b"1:1:c", text.encode(), 0]], "c")[0].expires == 5
 
 
 def test_a_count_of_kombus_is_a_redelivery() -> None:
     layout = ListLayout(Q, "mine", KombuNames())
     text = envelope_of(Message("", Q, Properties(), b""))
     given: Any = text.replace('"delivery_info": {', '"delivery_info": {"redelivered": true, ')
-    assert layout.leased([b"1:1:c", given.encode(), 0], "c").deliveries == 1
-    assert layout.leased([b"1:1:c", text.encode(), 3], "c").deliveries == 3
+    assert layout.leased([[b"1:1:c", given.encode(), 0]], "c")[0].deliveries == 1
+    assert layout.leased([[b"1:1:c", text.encode(), 3]], "c")[0].deliveries == 3

@@ -163,6 +163,19 @@ def test_an_entry_of_another_program_is_leased_from_a_stream(opened: Opened) -> 
     assert driver.ack([first, second]) == []
 
 
+def test_entries_that_are_leased_together_keep_their_own_fields(opened: Opened) -> None:
+    driver = opened()
+    declare(driver)
+    driver.put([outgoing(b"%d" % place, type=kind) for place, kind in enumerate("aab")])
+    for fields in ({"other": "x", "routing_key": "q", "type": "b"}, {"other": "y"}, {"body": "3"}):
+        driver.client.xadd(key(driver), fields)
+    driver.put([outgoing(b"", type="b")] * 2)
+    found = [(each.message.body[:10], each.message.properties.type) for each in lease(driver)]
+    foreign = (b'{"other": ', None)
+    assert found[:3] == [(b"0", "a"), (b"1", "a"), (b"2", "b")]
+    assert found[3:] == [foreign, foreign, (b"3", None), (b"", "b"), (b"", "b")]
+
+
 def test_what_another_program_deletes_is_gone_and_counts_for_nothing(opened: Opened) -> None:
     driver = opened()
     declare(driver)
