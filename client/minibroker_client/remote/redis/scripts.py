@@ -214,7 +214,11 @@ STREAM = {
     + _STREAM_OWNER
     + """
         -- Most come in order, with nobody else's between them: asked for together.
-        local rows = redis.call('XPENDING', KEYS[1], group, ids[1], ids[#ids], #ids)
+        local rows = redis.pcall('XPENDING', KEYS[1], group, ids[1], ids[#ids], #ids)
+        if rows.err then
+            if not string.find(rows.err, 'NOGROUP') then return rows end
+            return settle(function() return false end) -- the server was emptied
+        end
         local mine, lost = {}, {}
         for place = 1, #ids do
             local id, row = ids[place], rows[place]

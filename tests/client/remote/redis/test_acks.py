@@ -13,7 +13,7 @@ from minibroker_client.remote.driver import DriverError
 from minibroker_client.remote.redis.acks import AckConnection
 
 from ....forking import FORKS, in_a_child
-from .conftest import bodies, declare, end_leases, lease, put
+from .conftest import bodies, declare, empty, end_leases, lease, put
 
 if TYPE_CHECKING:
     from minibroker_client.remote.redis import RedisDriver
@@ -56,6 +56,18 @@ def test_a_server_that_forgot_the_scripts_has_the_ack_all_the_same(pair: Pair) -
     assert driver.ack([]) == []
     end_leases(driver)
     assert bodies(lease(driver)) == [b"3"]
+
+
+def test_an_ack_after_the_server_was_emptied_is_a_lost_lease_and_no_lost_connection(
+    pair: Pair,
+) -> None:
+    driver, _ = pair
+    put(driver, b"lost")
+    held = lease(driver)
+    empty(driver)
+    assert driver.write_ack(held) + driver.ack([]) == held
+    put(driver, b"new")
+    assert bodies(lease(driver)) == [b"new"]
 
 
 def test_a_lost_connection_is_noticed_before_an_ack_is_written(pair: Pair) -> None:
