@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import threading
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterator
+from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
@@ -15,10 +16,8 @@ from minibroker_client.bridge import BridgeLink
 
 from ..resilience.proxy import Proxy
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
 SECONDS = 100.0
+MakeLink = Callable[..., BridgeLink]
 
 
 def until(condition: Callable[[], object]) -> None:
@@ -86,7 +85,7 @@ def far() -> Iterator[Side]:
 
 
 @pytest.fixture
-def link(near: Side, far: Side) -> Callable[..., BridgeLink]:
+def link(near: Side, far: Side) -> MakeLink:
     """Make a link from `near` to `far`, which is quick to try again."""
 
     def made(**settings: Any) -> BridgeLink:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
@@ -11,17 +13,7 @@ import trustme
 from minibroker.server.tls import server_context
 from minibroker_client.bridge import Bridge
 
-from .conftest import until
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from pathlib import Path
-
-    from minibroker_client.bridge import BridgeLink
-
-    from .conftest import Side
-
-    MakeLink = Callable[..., BridgeLink]
+from .conftest import MakeLink, Side, until
 
 
 @pytest.fixture

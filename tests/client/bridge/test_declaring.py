@@ -2,25 +2,18 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 
 from minibroker.wire.amqp.spec import ExchangeDeclare, QueueDeclare
 from minibroker_client import Connection
-from minibroker_client.bridge import Bridge, BridgeLink, LinkError
+from minibroker_client.bridge import Bridge, LinkError
 from minibroker_client.bridge.connecting import in_directories
 from minibroker_client.bridge.link import sides
 
-from .conftest import until
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from pathlib import Path
-
-    from .conftest import Side
-
-    MakeLink = Callable[..., BridgeLink]
+from .conftest import MakeLink, Side, until
 
 
 def test_a_fresh_directory_gets_queue_exchange_and_bindings(

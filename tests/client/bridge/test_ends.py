@@ -1,31 +1,27 @@
-"""The two ends of a link, each by itself."""
+"""The source and the target of a link, each by itself; acks in any order."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from minibroker.model.gate import MEMORY
 from minibroker.wire.amqp.spec import QueueDelete
 from minibroker_client.bridge.ends import (
     EndFailed,
+    Receipts,
     SourceEnd,
     TargetBlocked,
     TargetEnd,
     UnfitMessage,
 )
 from minibroker_client.bridge.transforms import OutgoingMessage
+from minibroker_client.transport.base import Returned
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from minibroker_client.bridge import BridgeLink
-    from minibroker_client.transport.base import Returned
-
-    from .conftest import Side
-
-    MakeLink = Callable[..., BridgeLink]
+from .conftest import MakeLink, Side
 
 
 def outgoing(key: str = "q", **values: Any) -> OutgoingMessage:
@@ -205,3 +201,30 @@ def test_what_amqp_cannot_carry_is_unfit(far: Side, link: MakeLink) -> None:
         target.wait(0, 10)
         target.close()
     assert far.count() == 1
+
+
+@given(st.permutations(range(1, 9)), st.sets(st.integers(1, 8)), st.booleans())
+def test_each_settled_delivery_is_acked_once_and_no_other(
+    order: list[int], elsewhere: set[int], in_order: bool
+) -> None:
+    """As a broker counts: an ack of several is for all that are unsettled up to it."""
+    receipts, unacked, settled = Receipts(in_order), set(range(1, 9)), set[int]()
+    for tag in order:
+        rejected = tag in elsewhere and not in_order
+        settled.add(tag)
+        receipts.add(tag, ack=not rejected)
+        if rejected:
+            unacked.remove(tag)
+        up_to, single = receipts.take()
+        if up_to:
+            meant = {each for each in unacked if each <= up_to}
+            assert meant, "a broker refuses an ack that is for nothing"
+            assert meant <= settled
+            unacked -= meant
+        for each in single:
+            assert not in_order
+            unacked.remove(each)
+        assert receipts.settled == len(settled)
+        assert receipts.outstanding(8) == [each for each in range(1, 9) if each not in settled]
+        assert in_order or unacked == set(range(1, 9)) - settled
+    assert not unacked

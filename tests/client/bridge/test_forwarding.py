@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import threading
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
@@ -13,20 +14,13 @@ from minibroker import Broker
 from minibroker.model.gate import MEMORY
 from minibroker.model.profile import PROFILES
 from minibroker.wire.amqp.spec import ExchangeDeclare, QueueBind, QueueDeclare, QueueDelete
+from minibroker_client.bridge import BridgeLink
 from minibroker_client.bridge.forwarding import Forwarder
 from minibroker_client.bridge.transforms import HOPS
 from minibroker_client.transport.memory import MemoryChannel
 
-from .conftest import Side, until
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-    from minibroker_client.bridge import BridgeLink
-
-    from ..resilience.proxy import Proxy
-
-    MakeLink = Callable[..., BridgeLink]
+from ..resilience.proxy import Proxy
+from .conftest import MakeLink, Side, until
 
 NUMBERS = [b"%d" % number for number in range(300)]
 

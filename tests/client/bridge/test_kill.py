@@ -4,7 +4,9 @@ twice has the same message id. That of the bridge itself is in `tests/outages`.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -15,10 +17,6 @@ from minibroker_client.bridge import Bridge, BridgeLink
 from ...interop.needed import missing
 from ...interop.servers import RABBITMQ, AmqpServer, MiniBrokerServer, RabbitMQServer
 from .conftest import SECONDS, Side, until
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from pathlib import Path
 
 pytestmark = pytest.mark.integration
 BODIES = [b"%d" % number for number in range(3000)]

@@ -6,8 +6,9 @@ import logging
 import socket
 import threading
 import time
+from collections.abc import Iterator
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
@@ -19,18 +20,11 @@ from minibroker_client import Connection
 from minibroker_client.bridge import Bridge
 from minibroker_client.bridge.ends import TargetEnd
 from minibroker_client.bridge.forwarding import Forwarder
+from minibroker_client.bridge.transforms import OutgoingMessage
 
 from ..resilience.proxy import Proxy
-from .conftest import Side, until
+from .conftest import MakeLink, Side, until
 from .test_forwarding import NUMBERS, running
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-    from minibroker_client.bridge import BridgeLink
-    from minibroker_client.bridge.transforms import OutgoingMessage
-
-    MakeLink = Callable[..., BridgeLink]
 
 QUORUM = {"x-queue-type": "quorum", "x-delivery-limit": 2}
 

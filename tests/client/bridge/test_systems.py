@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import secrets
 from contextlib import ExitStack
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -13,12 +14,7 @@ from minibroker_client import Connection, Exchange, Queue
 from minibroker_client.bridge import Bridge, BridgeLink
 
 from ..remote.places import KINDS, place_of
-from .conftest import until
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from .conftest import Side
+from .conftest import Side, until
 
 BODIES = [b"%d" % number for number in range(100)]
 

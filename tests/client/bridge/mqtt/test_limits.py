@@ -6,7 +6,7 @@ import logging
 import threading
 import time
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
@@ -18,12 +18,9 @@ from minibroker_client.bridge.mqtt.client import MqttClient
 from minibroker_client.bridge.mqtt.settings import Settings
 from minibroker_client.transport.base import Listener
 
-from ..conftest import SECONDS, until
+from ..conftest import SECONDS, Side, until
 from .conftest import QUICK, address, address_of
 from .server import MqttServer
-
-if TYPE_CHECKING:
-    from ..conftest import Side
 
 
 def up(near: Side, server: MqttServer, **settings: Any) -> BridgeLink:

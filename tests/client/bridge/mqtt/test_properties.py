@@ -1,3 +1,5 @@
+"""AMQP's properties in the terms of MQTT 5, and back."""
+
 from __future__ import annotations
 
 from datetime import UTC, datetime

@@ -1,16 +1,15 @@
+"""The options of an end on MQTT, and the settings of a link that it refuses."""
+
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
 from minibroker_client.bridge import Bridge, BridgeLink, LinkError
-from minibroker_client.bridge.mqtt.settings import settings_of
+from minibroker_client.bridge.mqtt.settings import Settings, settings_of
 
 from .conftest import address, address_of
-
-if TYPE_CHECKING:
-    from minibroker_client.bridge.mqtt.settings import Settings
 
 URL = "mqtt://127.0.0.1:1/"
 

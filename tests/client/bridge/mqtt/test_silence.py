@@ -1,3 +1,5 @@
+"""When a silent server is asked, and when it is taken for lost."""
+
 from __future__ import annotations
 
 from minibroker_client.bridge.mqtt.client import AnswerTimeout

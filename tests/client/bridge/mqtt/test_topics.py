@@ -1,3 +1,5 @@
+"""Routing keys as topics, and back; topic filters."""
+
 from __future__ import annotations
 
 import pytest

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import subprocess
 import sys
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -13,17 +15,9 @@ from minibroker_client import Connection
 from minibroker_client.bridge import Bridge, BridgeLink
 
 from ....cli.served import environment
-from ..conftest import SECONDS, until
+from ..conftest import SECONDS, MakeLink, Side, until
 from ..test_kill import count
 from .conftest import QUICK, Roomy, Stranger, strangers
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from pathlib import Path
-
-    from ..conftest import Side
-
-    MakeLink = Callable[..., BridgeLink]
 
 BODIES = [b"%d" % number for number in range(600)]
 

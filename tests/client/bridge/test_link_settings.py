@@ -1,4 +1,4 @@
-"""What a link is told, and what it refuses."""
+"""The settings of a link: defaults, and those that are wrong, misspelled or do not go together."""
 
 from __future__ import annotations
 
@@ -8,13 +8,14 @@ from typing import Any
 import pytest
 
 from minibroker import Broker
-from minibroker_client.bridge.link import BridgeLink, LinkError
+from minibroker_client.bridge import BridgeLink, LinkError
 from minibroker_client.transport import register
 from minibroker_client.transport.base import Capabilities
 
 USUAL: dict[str, Any] = {
     "source": "memory://a", "queue": "q", "target": "memory://b", "exchange": "e",
 }  # fmt: skip
+NAMED = {**USUAL, "name": "up", "exchange": ""}
 
 
 def test_without_a_name_it_is_called_by_all_that_it_links() -> None:
@@ -105,3 +106,56 @@ def test_a_link_goes_back_when_it_leads_between_the_same_brokers() -> None:
         up = BridgeLink(**{**USUAL, "source": one, "target": two})
         assert up.goes_back(BridgeLink(**{**USUAL, "source": two, "target": one}))
         assert not up.goes_back(down)
+
+
+@pytest.mark.parametrize(
+    ("settings", "said"),
+    [
+        (
+            {"interval_start": 9, "interval_max": 5},
+            "interval_start is 9, more than interval_max (5)",
+        ),
+        ({"declare": False, "bindings": {"e": "k"}}, "declare is false, and bindings are to be"),
+        ({"queue_arguments": {"x-max-lenght": 1}}, "'x-max-lenght'; did you mean 'x-max-length'?"),
+        ({"queue_arguments": {"max_length": 1}}, "'max_length'; did you mean 'x-max-length'?"),
+        ({"queue_arguments": {"x-overflow": "reject"}}, "invalid arg 'x-overflow' for queue 'q'"),
+        ({"queue_arguments": {"x-queue-type": "stream"}}, "a stream keeps what is forwarded"),
+        (
+            {"queue_arguments": {"x-dead-letter-exchange": ""}, "unfit": "dead-letter"},
+            "dead letters come back into 'q'",
+        ),
+        ({"target_options": {"sssl": True}}, "to: unknown option 'sssl'; did you"),
+        ({"source_options": {"colour": 1}}, "from: unknown option 'colour'"),
+        (
+            {"target": "amqps://h/", "target_options": {"ssl": {"ca_cert": "x"}}},
+            "to: unknown TLS option 'ca_cert'; did you mean 'ca_certs'?",
+        ),
+    ],
+)
+def test_what_cannot_be_meant_is_refused_by_its_name(settings: dict[str, Any], said: str) -> None:
+    with pytest.raises(LinkError, match="^link 'up': ") as caught:
+        BridgeLink(**{**NAMED, **settings})
+    assert said in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"interval_max": 0.1},
+        {"queue_arguments": {"x-plugin": 1, "x-max-length": 9, "x-overflow": "drop-head"}},
+        {"target_options": {"lease": 9, "ssl": False}},
+        {
+            "queue_arguments": {
+                "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "unfit",
+            },
+            "unfit": "dead-letter",
+        },
+    ],
+)  # fmt: skip
+def test_what_has_a_meaning_is_taken(settings: dict[str, Any]) -> None:
+    assert BridgeLink(**{**NAMED, **settings}).name == "up"
+
+
+def test_a_misspelled_setting_is_told_with_the_one_that_was_meant() -> None:
+    with pytest.raises(TypeError, match="'confirm_windw'; did you mean 'confirm_window'"):
+        BridgeLink(**NAMED, confirm_windw=3)

@@ -2,22 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import pytest
 
 from minibroker.wire.amqp.spec import ExchangeDeclare, QueueBind, QueueDeclare
-from minibroker_client.bridge import Bridge, BridgeLink, LinkError
+from minibroker_client.bridge import Bridge, LinkError
 from minibroker_client.bridge.loops import with_opposites
 
-from .conftest import until
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from .conftest import Side
-
-    MakeLink = Callable[..., BridgeLink]
+from .conftest import MakeLink, Side, until
 
 
 def test_links_that_go_back_are_each_others_opposite(near: Side, far: Side, link: MakeLink) -> None:

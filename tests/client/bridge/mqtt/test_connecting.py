@@ -1,23 +1,29 @@
+"""A connection to an MQTT server: sessions, logins, TLS, and that only bridges may have one."""
+
 from __future__ import annotations
 
 import socket
 import ssl
 import threading
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
 
 import pytest
 import trustme
 
-from minibroker_client import exceptions
+from minibroker.wire.amqp.spec import ConfirmSelect, ExchangeDeclare
+from minibroker_client import Connection, exceptions
+from minibroker_client.bridge import BridgeLink, LinkError
+from minibroker_client.bridge.link import END
+from minibroker_client.bridge.mqtt import transport
 from minibroker_client.bridge.mqtt.client import MqttClient
 from minibroker_client.bridge.mqtt.settings import Settings
+from minibroker_client.transport import get_end, get_transport, is_end, known, memory
+from minibroker_client.transport.base import Listener
 
-from ..conftest import SECONDS
-from .conftest import Roomy, address
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from pathlib import Path
+from ..conftest import SECONDS, MakeLink
+from .conftest import Roomy, Stranger, address, address_of
 
 
 @pytest.fixture
@@ -147,3 +153,73 @@ def test_what_does_not_speak_mqtt_is_told(said: bytes) -> None:
 def test_nobody_there_is_told_with_the_url() -> None:
     with pytest.raises(OSError, match="cannot connect to mqtt://127.0.0.1:1/"):
         MqttClient(address("mqtt://127.0.0.1:1/"), Settings(side="to", client_id=""))
+
+
+NOBODY = Listener(lambda _: None, lambda _: None)
+
+
+def test_it_drains_until_nothing_comes(down: MakeLink, stranger: Stranger) -> None:
+    connection = transport.connect(address_of(down(), "from"))
+    inbox: list[Any] = []
+    connection.channel(NOBODY).consume("s/#", inbox.append)
+    stranger.publish("s/1", b"1", b"2")
+    while len(inbox) < 2:
+        connection.drain(SECONDS)
+    assert [each.message.body for each in inbox] == [b"1", b"2"]
+    with pytest.raises(TimeoutError, match="nothing came"):
+        connection.drain(0)
+    connection.heartbeat_check()
+    connection.close()
+    connection.close()
+    assert connection.closed
+
+
+def test_a_target_has_a_channel_that_confirms(up: MakeLink) -> None:
+    connection = transport.connect(address_of(up(), "to"))
+    channel = connection.channel(NOBODY)
+    channel.call(ConfirmSelect())
+    channel.call(ExchangeDeclare("amq.topic", passive=True))
+    number = channel.publish("", "a", b"x", channel.properties({}))
+    channel.wait_for_answers(0, SECONDS)
+    assert channel.answer(number)
+    connection.close()
+    assert channel.closed
+
+
+def test_nobody_but_a_link_connects(mosquitto: Roomy) -> None:
+    for use in (transport.connect, transport.check):
+        with pytest.raises(ValueError, match="is an end of a bridge only"):
+            use(address(mosquitto.url))
+
+
+ONLY = r"mqtts?:// is an end of a bridge only, see docs/bridges\.md"
+
+
+@pytest.mark.parametrize("scheme", ["mqtt", "mqtts"])
+def test_what_is_for_bridges_only_is_no_transport_for_anybody_else(scheme: str) -> None:
+    for use in (get_transport, lambda scheme: Connection(f"{scheme}://127.0.0.1/")):
+        with pytest.raises(ValueError, match=ONLY):
+            use(scheme)
+    with pytest.raises(ValueError, match=ONLY):
+        Connection(["memory://a", f"{scheme}://127.0.0.1/"])
+    assert scheme not in known()
+    assert is_end(scheme)
+    assert get_end(scheme).capabilities.confirms
+
+
+def test_a_link_connects_to_any_transport() -> None:
+    link = BridgeLink(source="memory://a", queue="q", target="mqtt://127.0.0.1/", exchange="")
+    assert get_end("memory") is memory.transport
+    source = link.source_connection()
+    assert END not in source.transport_options
+    assert link.target_connection().transport_options[END] == (link, "to")
+    with source:
+        assert source.connect().connected
+
+
+def test_each_url_of_several_is_looked_at() -> None:
+    urls = ["mqtt://127.0.0.1:1/", "mqtt://127.0.0.1:2/?retain=perhaps"]
+    with pytest.raises(LinkError, match="to: .*perhaps"):
+        BridgeLink(source="memory://a", queue="q", target=urls, exchange="")
+    with pytest.raises(LinkError, match="from: option retain"):
+        BridgeLink(source=urls, queue="q", target="memory://b", exchange="")

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -13,9 +14,6 @@ from minibroker_client.bridge import Bridge, BridgeLink, LinkError
 from minibroker_client.bridge.places import EndConnection, places_of
 
 from .conftest import until
-
-if TYPE_CHECKING:
-    from pathlib import Path
 
 
 def meet(one: Any, other: Any) -> bool:

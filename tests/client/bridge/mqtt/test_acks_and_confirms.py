@@ -1,3 +1,5 @@
+"""Acks and confirms of MQTT, as the ends of a link see them."""
+
 from __future__ import annotations
 
 from collections import deque
@@ -12,8 +14,8 @@ from minibroker_client.bridge.mqtt.adapter import SourceChannel, TargetChannel
 from minibroker_client.bridge.mqtt.settings import Settings
 
 
-class Wire:
-    """What a channel asks of a wire, written down."""
+class FakeClient:
+    """What a channel asks of its client, written down."""
 
     where = "mqtt://here/"
     is_mqtt5 = True
@@ -41,35 +43,35 @@ def message(identifier: int) -> Publish:
     return Publish("a/b", b"x", int(identifier > 0), False, identifier)
 
 
-def source() -> tuple[SourceChannel, Wire, list[Any]]:
-    wire: Any = Wire()
-    channel = SourceChannel(wire, Settings(side="from", client_id="c", topic_filter="a/#"))
+def source() -> tuple[SourceChannel, FakeClient, list[Any]]:
+    client: Any = FakeClient()
+    channel = SourceChannel(client, Settings(side="from", client_id="c", topic_filter="a/#"))
     inbox: list[Any] = []
-    wire.messages.append(message(7))  # some come before the answer to the subscription
+    client.messages.append(message(7))  # some come before the answer to the subscription
     channel.consume("a/#", inbox.append)
-    return channel, wire, inbox
+    return channel, client, inbox
 
 
-def target(**settings: Any) -> tuple[TargetChannel, Wire]:
-    wire: Any = Wire()
-    return TargetChannel(wire, Settings(side="to", client_id="", **settings)), wire
+def target(**settings: Any) -> tuple[TargetChannel, FakeClient]:
+    client: Any = FakeClient()
+    return TargetChannel(client, Settings(side="to", client_id="", **settings)), client
 
 
 def test_acks_go_in_the_order_of_arrival_and_not_for_what_comes_at_most_once() -> None:
-    channel, wire, inbox = source()
-    wire.messages.extend([message(8), message(0), message(9)])
+    channel, client, inbox = source()
+    client.messages.extend([message(8), message(0), message(9)])
     channel.look()
     assert [each.tag for each in inbox] == [1, 2, 3, 4]
     assert inbox[0].message.routing_key == "a.b"
     channel.ack(3, True)
     channel.ack(4, True)
-    assert wire.done == [("subscribe", "a/#"), ("ack", 7), ("ack", 8), ("ack", 9)]
+    assert client.done == [("subscribe", "a/#"), ("ack", 7), ("ack", 8), ("ack", 9)]
     assert channel.highest_tag == 4
 
 
 def test_what_tells_equal_messages_apart_is_the_packet_identifier() -> None:
-    channel, wire, inbox = source()
-    wire.messages.extend([message(7), message(8), message(0), message(0)])
+    channel, client, inbox = source()
+    client.messages.extend([message(7), message(8), message(0), message(0)])
     channel.look()
     first, again, other, *lost = [each.seq for each in inbox]
     assert first == again != other
@@ -84,21 +86,21 @@ def test_how_many_wait_at_the_server_is_not_known() -> None:
 
 
 def test_a_publish_is_confirmed_or_refused_by_its_number() -> None:
-    channel, wire = target(prefix="p")
+    channel, client = target(prefix="p")
     properties = channel.properties({"content_type": "t"})
     assert [channel.publish("", "a.b", b"x", properties) for _ in range(3)] == [1, 2, 3]
-    assert wire.done[0] == ("publish", 1, "p/a/b", b"x", False, {"content_type": "t"})
-    wire.answers.extend([(1, True, ""), (2, False, ""), (3, True, "")])
+    assert client.done[0] == ("publish", 1, "p/a/b", b"x", False, {"content_type": "t"})
+    client.answers.extend([(1, True, ""), (2, False, ""), (3, True, "")])
     assert channel.unconfirmed == 3
     channel.wait_for_answers(0, 1)
     assert [channel.answer(number) for number in (1, 2, 3, 1)] == [True, False, True, None]
 
 
 def test_what_is_refused_for_good_is_told_once_with_topic_and_reason() -> None:
-    channel, wire = target()
+    channel, client = target()
     for key in ("a.b", "full"):
         channel.publish("", key, b"", channel.properties({}))
-    wire.answers.extend([(1, False, "Not authorized (0x87)"), (2, False, "")])
+    client.answers.extend([(1, False, "Not authorized (0x87)"), (2, False, "")])
     channel.wait_for_answers(0, 1)
     assert [channel.answer(number) for number in (1, 2)] == [False, False]
     said = [channel.refusal(number) for number in (1, 2, 1)]
@@ -115,9 +117,9 @@ def test_an_answer_that_does_not_come_is_told() -> None:
 
 def test_a_message_is_retained_when_the_link_or_its_header_says_so() -> None:
     for settings, headers in (({"retain": True}, {}), ({}, {"x-mqtt-retain": True})):
-        channel, wire = target(**settings)
+        channel, client = target(**settings)
         channel.publish("", "a", b"", channel.properties({"headers": headers}))
-        assert wire.done == [("publish", 1, "a", b"", True, {})]
+        assert client.done == [("publish", 1, "a", b"", True, {})]
 
 
 def test_what_mqtt_cannot_do_is_refused_by_its_name() -> None:
