@@ -12,8 +12,8 @@ from minibroker.errors import AMQPError, InternalError, PublisherBlocked
 from minibroker.events import Cancelled, Confirmed
 from minibroker.model.queues import Entry
 
-from .looking import body_of, number_of
 from .model import Intent, Sent
+from .queue_contents import body_of, number_of
 from .topology import ALL, DEAD, LATER, QUEUES, RULES
 
 if TYPE_CHECKING:
@@ -187,7 +187,7 @@ class Client:
 
         intent = Intent()
         if self._ask(f"get from {name}{' without ack' * no_ack}", call, intent) and got is not None:
-            number = self.world.looking.recognise(got.entry)
+            number = self.world.reader.recognise(got.entry)
             self.world.tell(f"  it is {number}")
             if not no_ack:
                 self.held.append(got.entry)
@@ -216,7 +216,7 @@ class Client:
             except (TimeoutError, AMQPError):
                 break
             if isinstance(event, Entry):
-                self.world.looking.recognise(event)
+                self.world.reader.recognise(event)
                 self.held.append(event)
             elif isinstance(event, Confirmed):
                 self._confirmed(event)

@@ -20,8 +20,8 @@ from minibroker.storage.inspection import check
 from ..broker.described import accounted
 from ..storage.segments.faulty import CHANGING, FaultyFiles
 from .clients import Client, declare
-from .looking import Looking
 from .model import Model
+from .queue_contents import ContentsReader
 from .topology import ALL, DEAD, LATER, QUEUES, RULES
 from .turns import Abandoned, Turns
 
@@ -92,7 +92,7 @@ class World:
         self.how = ""
         """How the last life ended."""
         self.broker: Broker | None = None
-        self.looking: Looking
+        self.reader: ContentsReader
 
     # -- what clients ask for
 
@@ -119,7 +119,7 @@ class World:
         self.turns.still = True  # between a step and this look nobody else does anything
         try:
             with self.broker._lock:
-                self.model.look(self.looking.contents())
+                self.model.look(self.reader.contents())
         finally:
             self.turns.still = False
 
@@ -262,9 +262,9 @@ class World:
                 del self._values[each]
         self.broker.vhosts["/"].connections = InOrder()
         with self.broker._lock:
-            self.looking = Looking(self.broker, self.files, self._values)
+            self.reader = ContentsReader(self.broker, self.files, self._values)
             self.keep_time()
-            self.model.restart(self.looking.contents())
+            self.model.restart(self.reader.contents())
             self.watch(self.broker)
         self.tell(f"OPEN at {self.skew:+} s: {self.options}")
         self.heal()

@@ -1,4 +1,4 @@
-"""Records of a frame into a state. Facts other than messages: `test_facts`."""
+"""Records of a frame into a state. Facts other than messages: `test_fact_records`."""
 
 from __future__ import annotations
 

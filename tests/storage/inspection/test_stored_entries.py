@@ -8,9 +8,11 @@ from faulty import FaultyFiles
 from minibroker.storage.inspection.entries import (
     name_of_place,
     positions_by_entry,
+    reindex,
     stored_entries,
 )
 from minibroker.storage.inspection.salvage import SalvagedLog, salvage
+from minibroker.storage.inspection.scanner import LogScanner
 from minibroker.storage.journal import kinds
 from minibroker.storage.journal.messages import places_of
 
@@ -91,3 +93,21 @@ def test_where_entries_have_their_messages_is_known_by_place_and_number(whole: C
         assert seq in rows or (number, seq) in [each[1:3] for each in places_of(payload)]
     log.close()
     assert positions_by_entry(found.state, 0, 1) == {}
+
+
+# -- an index that is made again
+
+
+def test_every_message_is_found_again(whole: dict[str, bytes]) -> None:
+    name = sparse_of(whole)
+    (before,) = (
+        each for each in LogScanner(FaultyFiles(whole)).recovery.segments if each.name == name
+    )
+    files = FaultyFiles(damaged(whole, name, len(whole[name]) - 20))
+    found = salvage(files, checkpoint_of(whole))
+    (segment,) = found.scanner.recovery.unindexed
+    wanted = set(positions_by_entry(found.state, segment.base, segment.end).values())
+    assert reindex(files, segment, found.state) == len(wanted) > 0
+    for position in wanted:
+        assert segment.offset(position) == before.offset(position)
+    assert files.opened == []

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from ..storage.segments.faulty import FaultyFiles
 
-__all__ = ["FILLING", "Looking", "body_of", "number_of"]
+__all__ = ["FILLING", "ContentsReader", "body_of", "number_of"]
 
 TIME = re.compile(r"datetime\.datetime\([^)]*\)")
 FILLING = bytes(range(256)) * 32
@@ -44,7 +44,7 @@ def values_of(message: Message) -> tuple[Any, ...]:
     return message.exchange, message.routing_key, message.copies, properties, deaths
 
 
-class Looking:
+class ContentsReader:
     """Looks at one broker, from its opening on, without loading what is in pages again."""
 
     def __init__(

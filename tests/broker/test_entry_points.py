@@ -1,4 +1,4 @@
-"""`python -m minibroker`: its exit status and what it prints."""
+"""The ways into the package: `python -m minibroker`, and the names that it exports."""
 
 from __future__ import annotations
 
@@ -52,3 +52,17 @@ def test_it_runs_as_a_module_and_bears_a_reader_that_leaves() -> None:
     assert process.stderr.read() == b""
     process.stderr.close()
     assert process.wait(timeout=100) == 1
+
+
+# -- names, which are imported when they are wanted
+
+
+def test_every_public_name_can_be_had_and_listed() -> None:
+    assert set(minibroker.__all__) <= set(dir(minibroker))
+    for name in minibroker.__all__:
+        assert getattr(minibroker, name) is not None
+
+
+def test_a_name_that_there_is_not_is_refused_by_name() -> None:
+    with pytest.raises(AttributeError, match="module 'minibroker' has no attribute 'Borker'"):
+        minibroker.Borker  # noqa: B018 -- the look itself is tested

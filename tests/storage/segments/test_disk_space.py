@@ -1,13 +1,15 @@
-"""How large the files of a log are on disks of different sizes."""
+"""How large the files of a log are on disks of different sizes, and the room that is kept free."""
 
 from __future__ import annotations
 
+import errno
 from typing import TYPE_CHECKING
 
 import pytest
 
 from faulty import FaultyFiles
-from minibroker.storage.segments import SEGMENT_SIZE, DiskFileSystem, Sizes, room_of
+from minibroker.storage.segments import SEGMENT_SIZE, DiskFileSystem, Reserve, Sizes, room_of
+from minibroker.storage.segments.space import RESERVE_FILE
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -50,3 +52,45 @@ def test_a_file_system_need_not_tell_its_room() -> None:
             return {}
 
     assert room_of(Silent()) is None  # type: ignore[arg-type]  # nothing else is called
+
+
+# -- the reserve
+
+
+def test_the_room_is_taken_once_and_given_back() -> None:
+    files = FaultyFiles()
+    reserve = Reserve(files, 1000)
+    assert not reserve.held
+    assert reserve.hold()
+    assert reserve.hold()
+    assert files.list() == {RESERVE_FILE: 1000}
+    assert files.history.count(f"create {RESERVE_FILE}") == 1
+    reserve.release()
+    assert not reserve.held
+    assert files.list() == {}
+    assert files.opened == []
+
+
+@pytest.mark.parametrize("kind", ["create", "resize"])
+def test_a_disk_without_so_much_room_keeps_none_of_it_and_says_why(kind: str) -> None:
+    files = FaultyFiles()
+    reserve = Reserve(files, 1000)
+    files.fail(kinds={kind})
+    assert not reserve.hold()
+    assert not reserve.held
+    assert reserve.error is not None
+    assert reserve.error.errno == errno.ENOSPC
+    assert files.list() == {}
+    assert files.opened == []
+    assert reserve.hold()
+
+
+def test_a_disk_on_which_nothing_can_be_done_is_no_error_until_the_room_is_needed() -> None:
+    files = FaultyFiles()
+    reserve = Reserve(files, 1000)
+    reserve.hold()
+    files.fail(times=None)
+    with pytest.raises(OSError, match="No space left"):
+        reserve.release()
+    assert not reserve.held
+    assert not reserve.hold()

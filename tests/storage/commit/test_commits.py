@@ -1,4 +1,4 @@
-"""Commits, and what is confirmed by them. When the disk fails: `test_committer_failing`."""
+"""Commits, and what is confirmed by them. When the disk fails: `test_failing_commits`."""
 
 from __future__ import annotations
 
