@@ -529,9 +529,18 @@ class Channel:
     def _forget(self, tag: str) -> None:
         """A consumer was cancelled from here, or ended with its connection."""
         self._on_cancel.pop(tag, None)
-        for consumers in (self.consumers, self._missing, self.paused):
-            if tag in consumers:
-                self.connection.topology.consumer_left(consumers.pop(tag).queue)
+        started = (
+            self.consumers.pop(tag, None)
+            or self._missing.pop(tag, None)
+            or self.paused.pop(tag, None)
+        )
+        channels = self.connection.channels
+        if started is not None and not any(each._consumes_from(started.queue) for each in channels):
+            self.connection.topology.consumer_left(started.queue)
+
+    def _consumes_from(self, queue: str) -> bool:
+        consumers = self.consumers | self._missing | self.paused
+        return any(started.queue == queue for started in consumers.values())
 
     def _on_cancelled(self, tag: str) -> None:
         """The broker ended a consumer."""

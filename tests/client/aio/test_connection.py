@@ -219,6 +219,25 @@ def test_an_iterator_waits_for_a_queue_that_is_not_there_after_a_loss(
     within(test)
 
 
+def test_an_auto_delete_queue_comes_back_as_long_as_it_has_a_consumer_here(
+    proxy: Proxy, scheme: str
+) -> None:
+    async def test() -> None:
+        async with recovering(proxy, scheme) as connection:
+            channel, other = await connection.channel(), await connection.channel()
+            queue = await channel.declare_queue("q", auto_delete=True)
+            got: asyncio.Queue[Any] = asyncio.Queue()
+            tag = await queue.consume(got.put_nowait)
+            await other.cancel(await other.consume("q", print))
+            proxy.cut()
+            await channel.publish("", "q", b"x", mandatory=True)
+            assert (await got.get()).body == b"x"
+            await queue.cancel(tag)
+            assert not connection.topology.queues
+
+    within(test)
+
+
 def test_calls_wait_for_a_broker_that_is_away(proxy: Proxy, scheme: str) -> None:
     async def test() -> None:
         async with recovering(proxy, scheme) as connection:
