@@ -491,8 +491,8 @@ class Channel:
             wanted = no_ack
             raise
         self.consumers[given] = Started(queue, receive, no_ack, exclusive, arguments, prefetch)
-        self.connection.weigh()
         backlog.tag = given
+        self.connection.weigh()
         if on_cancel is not None:
             self._on_cancel[given] = on_cancel
         return given
@@ -649,10 +649,10 @@ class Channel:
     def resume(self, tag: str) -> None:
         """Start a consumer again, if it is paused."""
         if tag in self.paused:
-            self.connection.undoing.undo(self._resume(tag))
+            self.connection.undoing.undo(self._resume(tag, self.paused[tag].queue))
 
-    async def _resume(self, tag: str) -> None:
-        there = await self._succeeds(spec.QueueDeclare(self.paused[tag].queue, passive=True))
+    async def _resume(self, tag: str, queue: str) -> None:
+        there = await self._succeeds(spec.QueueDeclare(queue, passive=True))
         if tag not in self.paused:  # it was stopped, or lost, meanwhile
             return
         self.consumers[tag] = self.paused.pop(tag)

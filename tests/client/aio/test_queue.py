@@ -197,6 +197,26 @@ def test_who_rests_may_leave(run: Run) -> None:
 
 @NEIGHBOURS
 @pytest.mark.usefixtures("soon_full")
+def test_a_channel_may_be_closed_just_when_its_paused_consumer_has_room(run: Run) -> None:
+    async def test(connection: Connection) -> None:
+        told: list[dict[str, Any]] = []
+        asyncio.get_running_loop().set_exception_handler(lambda _, context: told.append(context))
+        queue = await full(connection, 50)
+        other = await connection.channel()
+        async with (await other.declare_queue("other")).iterator(), queue.iterator() as messages:
+            while not queue.channel.paused:
+                await asyncio.sleep(0.001)
+            await connection.undoing.finished()
+            while len(messages._messages) > 10:
+                await anext(messages)
+            await queue.channel.close()
+        assert told == []
+
+    run(test)
+
+
+@NEIGHBOURS
+@pytest.mark.usefixtures("soon_full")
 def test_who_rests_hears_that_its_queue_is_gone(run: Run) -> None:
     async def test(connection: Connection) -> None:
         queue = await crowded(connection, 100)
