@@ -695,10 +695,10 @@ class Channel:
         raw, prefetch = self.raw, self.consumers[tag].prefetch
         self._watched = False  # an error is for this consumer alone
         try:
-            if not await recovery.restart_consumer(self, tag, self.prefetch):
+            if await recovery.restart_consumer(self, tag, self.prefetch):
+                await recovery.change_prefetch(raw, prefetch, self.prefetch)
+            else:
                 await self._open_again()
-            elif self.prefetch is not None and prefetch not in {None, self.prefetch}:
-                await resolve(raw.call(self.prefetch))
         finally:
             self.opened()
 

@@ -185,9 +185,16 @@ async def reopened(channel: Any, transport: Any) -> None:
         if not await restart_consumer(channel, tag, prefetch):
             await reopened(channel, transport)  # that error closed it
             return
-        prefetch = started.prefetch or prefetch
-    if channel.prefetch not in {None, prefetch}:
-        await resolve(raw.call(channel.prefetch))
+        prefetch = started.prefetch
+    await change_prefetch(raw, prefetch, channel.prefetch)
+
+
+async def change_prefetch(raw: Any, old: spec.BasicQos | None, new: spec.BasicQos | None) -> None:
+    """Tell the broker another prefetch, if it is another one. None means no limit."""
+    if new is not None and new != old:
+        await resolve(raw.call(new))
+    elif new is None and old is not None and not old.global_:  # a global limit is for all
+        await resolve(raw.call(spec.BasicQos(0, 0, False)))
 
 
 async def restart_consumer(channel: Any, tag: str, prefetch: spec.BasicQos | None) -> bool:
@@ -196,8 +203,7 @@ async def restart_consumer(channel: Any, tag: str, prefetch: spec.BasicQos | Non
     If not, the channel is closed, and its method `missed` was called.
     """
     raw, started = channel.raw, channel.consumers[tag]
-    if started.prefetch not in {None, prefetch}:
-        await resolve(raw.call(started.prefetch))
+    await change_prefetch(raw, prefetch, started.prefetch)
     try:
         await resolve(raw.consume(
             started.queue, started.callback, tag=tag, no_ack=started.no_ack,

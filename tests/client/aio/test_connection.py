@@ -7,6 +7,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from minibroker_client import aio
+from minibroker_client.ahead import FEW
 from minibroker_client.exceptions import (
     AccessRefused,
     ConnectionLost,
@@ -234,6 +235,28 @@ def test_an_auto_delete_queue_comes_back_as_long_as_it_has_a_consumer_here(
             assert (await got.get()).body == b"x"
             await queue.cancel(tag)
             assert not connection.topology.queues
+
+    within(test)
+
+
+def test_the_limit_of_an_iterator_is_not_that_of_its_neighbours_after_a_loss(
+    proxy: Proxy, scheme: str
+) -> None:
+    async def test() -> None:
+        async with recovering(proxy, scheme) as connection:
+            channel = await connection.channel()
+            quorum = {"x-queue-type": "quorum"}
+            counting = await channel.declare_queue("counting", durable=True, arguments=quorum)
+            before, after = await channel.declare_queue("a"), await channel.declare_queue("b")
+            async with counting.iterator():
+                await before.consume(lambda _: None)
+                async with counting.iterator():
+                    proxy.cut()
+                    await after.consume(lambda _: None)
+                    for queue in (before, after):
+                        for _ in range(FEW + 1):
+                            await channel.publish("", queue.name, b"x")
+                        assert await queue.purge() == 0
 
     within(test)
 
