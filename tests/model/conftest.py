@@ -1,4 +1,4 @@
-"""The brokers of the tests of `broker`, and a queue."""
+"""The brokers of the tests of `broker`, a queue, and a queue for dead letters."""
 
 from __future__ import annotations
 
@@ -19,3 +19,12 @@ def q(channel: Channel) -> Channel:
     """`channel`, with a queue `q`."""
     channel.declare_queue("q")
     return channel
+
+
+@pytest.fixture
+def dead(channel: Channel) -> str:
+    """A fanout exchange `dlx`, with a queue `dead`."""
+    channel.declare_exchange("dlx", "fanout")
+    channel.declare_queue("dead", durable=True)
+    channel.bind_queue("dead", "dlx")
+    return "dlx"

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 from collections import Counter
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING
 
 import pytest
 
+from minibroker import Properties
 from minibroker.errors import PreconditionFailed
 from minibroker.model.exchanges import Binding
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from minibroker.model.channel import Channel
     from minibroker.model.exchanges import Exchange
     from minibroker.wire.fields import FieldValue, Table
 
@@ -203,3 +205,108 @@ def test_only_the_first_of_several_keys_is_hashed(
     assert [matched(exchange, key, "copy") for key in KEYS[:50]] == [
         matched(exchange, key) for key in KEYS[:50]
     ]
+
+
+# -- through a channel
+
+
+NOON = datetime(2026, 11, 23, 12, tzinfo=UTC)
+
+
+def is_reached(channel: Channel, exchange: str, key: str, **properties: object) -> bool:
+    """Whether a message gets into the queue `q`, which is empty then."""
+    channel.publish(exchange, key, b"", Properties().replace(**properties))
+    return channel.purge_queue("q") == 1
+
+
+def counts(channel: Channel, queues: list[str]) -> list[int]:
+    """How many messages lay in each queue; they are empty then."""
+    return [channel.purge_queue(queue) for queue in queues]
+
+
+HASHES = "x-consistent-hash"
+QUEUES = ["q1", "q2", "q3"]
+
+
+def declare_hash(channel: Channel, weights: list[str], arguments: Table | None = None) -> None:
+    channel.declare_exchange("x", HASHES, arguments=arguments)
+    for queue, weight in zip(QUEUES, weights, strict=False):
+        channel.declare_queue(queue)
+        channel.bind_queue(queue, "x", weight)
+
+
+@pytest.mark.semantics(54)
+def test_each_message_goes_to_one_queue_the_same_for_the_same_key(channel: Channel) -> None:
+    declare_hash(channel, ["1", "1", "1"])
+    for number in range(300):
+        channel.publish("x", f"key {number}", b"")
+    first = counts(channel, QUEUES)
+    assert sum(first) == 300
+    assert min(first) > 50
+    for number in range(20):
+        for _ in range(3):
+            channel.publish("x", f"key {number}", b"")
+        assert sorted(counts(channel, QUEUES)) == [0, 0, 3]
+
+
+@pytest.mark.semantics(54)
+def test_a_queue_gets_messages_by_the_weight_of_its_binding(channel: Channel) -> None:
+    declare_hash(channel, ["1", "2", "7"])
+    for number in range(1000):
+        channel.publish("x", f"key {number}", b"")
+    one, two, seven = counts(channel, QUEUES)
+    assert 60 < one < 140
+    assert 150 < two < 250
+    assert 640 < seven < 760
+
+
+@pytest.mark.semantics(54)
+@pytest.mark.parametrize("key", ["0", "-1", "a", "", "1.5", "1 "])
+def test_a_weight_is_an_integer_from_1(channel: Channel, key: str) -> None:
+    channel.declare_queue("q")
+    channel.declare_exchange("x", HASHES)
+    with pytest.raises(PreconditionFailed, match="The binding key must be"):
+        channel.bind_queue("q", "x", key)
+    assert not is_reached(channel, "x", "k")
+    channel.bind_queue("q", "x", "10")
+    assert is_reached(channel, "x", "k")
+
+
+@pytest.mark.semantics(54)
+def test_a_header_may_be_hashed_instead_of_the_routing_key(channel: Channel) -> None:
+    declare_hash(channel, ["1", "1", "1"], {"hash-header": "customer"})
+    for number in range(60):
+        channel.publish("x", str(number), b"", Properties(headers={"customer": "ann"}))
+    assert sorted(counts(channel, QUEUES)) == [0, 0, 60]
+    for number in range(60):
+        channel.publish("x", "same", b"", Properties(headers={"customer": str(number)}))
+    assert 0 not in counts(channel, QUEUES)
+
+
+@pytest.mark.semantics(54)
+@pytest.mark.parametrize("name", ["message_id", "correlation_id", "timestamp"])
+def test_a_property_may_be_hashed_instead_of_the_routing_key(channel: Channel, name: str) -> None:
+    declare_hash(channel, ["1", "1", "1"], {"hash-property": name})
+
+    def hashed(number: int) -> Properties:
+        value = NOON + timedelta(seconds=number) if name == "timestamp" else str(number)
+        return Properties().replace(**{name: value})
+
+    for number in range(60):
+        channel.publish("x", str(number), b"", hashed(0))
+    assert sorted(counts(channel, QUEUES)) == [0, 0, 60]
+    for number in range(60):
+        channel.publish("x", "same", b"", hashed(number))
+    assert 0 not in counts(channel, QUEUES)
+
+
+@pytest.mark.semantics(54)
+def test_header_and_property_together_are_refused_and_so_are_other_properties(
+    channel: Channel,
+) -> None:
+    both = {"hash-header": "customer", "hash-property": "message_id"}
+    with pytest.raises(PreconditionFailed, match="mutually exclusive"):
+        channel.declare_exchange("x", HASHES, arguments=both)
+    with pytest.raises(PreconditionFailed, match="Unsupported property: app_id"):
+        channel.declare_exchange("x", HASHES, arguments={"hash-property": "app_id"})
+    channel.declare_exchange("x", HASHES)

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from typing import TYPE_CHECKING
 
 import pytest
 
+from minibroker import Properties
 from minibroker.errors import PreconditionFailed
 from minibroker.model.exchanges import Binding
 from minibroker.wire.fields import FarTimestamp
@@ -18,6 +19,7 @@ from ...header_values import VALUES, matching
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from minibroker.model.channel import Channel
     from minibroker.model.exchanges import Exchange
     from minibroker.wire.fields import FieldValue, Table
 
@@ -151,3 +153,149 @@ def test_destinations_come_once_per_binding_and_not_per_key(
     bind(exchange, a, "", {"n": 1})
     bind(exchange, b, "k", {"n": 1})
     assert matched(exchange, "k", "l", headers={"n": 1}) == ["b", "a", "b"]
+
+
+# -- through a channel
+
+
+NOON = datetime(2026, 11, 23, 12, tzinfo=UTC)
+
+
+def is_reached(channel: Channel, exchange: str, key: str, **properties: object) -> bool:
+    """Whether a message gets into the queue `q`, which is empty then."""
+    channel.publish(exchange, key, b"", Properties().replace(**properties))
+    return channel.purge_queue("q") == 1
+
+
+def matches(channel: Channel, arguments: Table, headers: Table | None) -> bool:
+    """Whether a binding with these arguments takes a message with these headers."""
+    channel.declare_queue("q")
+    channel.bind_queue("q", "amq.headers", "", arguments)
+    found = is_reached(channel, "amq.headers", "any key", headers=headers)
+    channel.unbind_queue("q", "amq.headers", "", arguments)
+    return found
+
+
+@pytest.mark.semantics(49)
+@pytest.mark.parametrize("mode", [{}, {"x-match": "all"}])
+def test_all_headers_of_a_binding_must_match_by_default(channel: Channel, mode: Table) -> None:
+    wanted: Table = {**mode, "a": 1, "b": "x"}
+    assert matches(channel, wanted, {"a": 1, "b": "x"})
+    assert matches(channel, wanted, {"a": 1, "b": "x", "c": 5})
+    assert not matches(channel, wanted, {"a": 1})
+    assert not matches(channel, wanted, {"a": 1, "b": "y"})
+    assert not matches(channel, wanted, {})
+    assert not matches(channel, wanted, None)
+
+
+@pytest.mark.semantics(49)
+def test_one_header_is_enough_where_the_binding_says_any(channel: Channel) -> None:
+    wanted: Table = {"x-match": "any", "a": 1, "b": "x"}
+    assert matches(channel, wanted, {"a": 1})
+    assert matches(channel, wanted, {"a": 2, "b": "x"})
+    assert not matches(channel, wanted, {"a": 2, "c": "x"})
+    assert not matches(channel, wanted, None)
+
+
+@pytest.mark.semantics(49)
+def test_names_that_begin_with_x_count_only_where_the_binding_says_so(channel: Channel) -> None:
+    for mode in ("all", "any"):
+        plain: Table = {"x-match": mode, "a": 1, "x-b": 2}
+        assert matches(channel, plain, {"a": 1})
+        assert not matches(channel, plain, {"x-b": 2})
+    assert matches(channel, {"x-match": "all-with-x", "a": 1, "x-b": 2}, {"a": 1, "x-b": 2})
+    assert not matches(channel, {"x-match": "all-with-x", "a": 1, "x-b": 2}, {"a": 1})
+    assert matches(channel, {"x-match": "any-with-x", "a": 1, "x-b": 2}, {"x-b": 2})
+    assert not matches(channel, {"x-match": "any-with-x", "x-b": 2}, {"x-b": 3})
+
+
+@pytest.mark.semantics(49)
+@pytest.mark.parametrize(
+    ("value", "text"),
+    [
+        (
+            "some",
+            'Invalid x-match field value <<"some">>; expected all, any, all-with-x, or any-with-x',
+        ),
+        (5, "Invalid x-match field type signedint (value 5); expected longstr"),
+        (True, "Invalid x-match field type bool (value true); expected longstr"),
+        (None, "Invalid x-match field type void (value undefined); expected longstr"),
+    ],
+)
+def test_another_kind_of_match_is_refused_when_binding(
+    channel: Channel, value: FieldValue, text: str
+) -> None:
+    channel.declare_queue("q")
+    with pytest.raises(PreconditionFailed) as caught:
+        channel.bind_queue("q", "amq.headers", "", {"x-match": value})
+    assert str(caught.value) == text
+    with pytest.raises(PreconditionFailed):
+        channel.bind_exchange("amq.direct", "amq.match", "", {"x-match": value})
+    channel.bind_queue("q", "amq.direct", "", {"x-match": value})  # means nothing there
+
+
+SAME: list[tuple[FieldValue, FieldValue]] = [
+    (1, 1),
+    ("1", "1"),
+    (1.5, 1.5),
+    (1, 1.0),
+    (True, True),
+    (b"a", b"a"),
+    ("a", b"a"),
+    (NOON, NOON + timedelta(milliseconds=999)),
+    ([1, "a"], (1, "a")),
+    ({"a": [None]}, {"a": [None]}),
+    (Decimal("1.5"), Decimal("1.5")),
+]
+OTHER: list[tuple[FieldValue, FieldValue]] = [
+    (1, "1"),
+    ("1", 1),
+    (1, True),
+    (False, 0),
+    (["a"], [b"a"]),
+    (1, None),
+    ([1], [1, 2]),
+    ([1], ["1"]),
+    ({"a": 1}, {"a": True}),
+    (NOON, NOON + timedelta(seconds=1)),
+]
+
+
+@pytest.mark.semantics(49)
+def test_values_are_the_same_when_their_content_is(channel: Channel) -> None:
+    for mode in ("all", "any"):
+        for wanted, there in SAME:
+            assert matches(channel, {"x-match": mode, "h": wanted}, {"h": there})
+        for wanted, there in OTHER:
+            assert not matches(channel, {"x-match": mode, "h": wanted}, {"h": there})
+
+
+@pytest.mark.semantics(49)
+@pytest.mark.parametrize("mode", ["all", "any"])
+def test_a_void_value_asks_only_for_the_header_to_be_there(channel: Channel, mode: str) -> None:
+    wanted = {"x-match": mode, "h": None}
+    values: list[FieldValue] = [1, "", False, None, []]
+    for there in values:
+        assert matches(channel, wanted, {"h": there})
+    assert not matches(channel, wanted, {"g": None})
+    assert not matches(channel, wanted, None)
+
+
+@pytest.mark.semantics(49)
+def test_a_binding_that_asks_for_nothing_takes_all_or_nothing(channel: Channel) -> None:
+    headers: list[Table | None] = [{"a": 1}, {}, None]
+    for each in headers:
+        assert matches(channel, {}, each)
+        assert matches(channel, {"x-match": "all"}, each)
+        assert matches(channel, {"x-match": "all", "x-only": 1}, each)
+        assert not matches(channel, {"x-match": "any"}, each)
+        assert not matches(channel, {"x-match": "any", "x-only": 1}, {"x-only": 1})
+
+
+@pytest.mark.semantics(49)
+def test_the_routing_key_means_nothing_to_a_headers_exchange(channel: Channel) -> None:
+    channel.declare_queue("q")
+    channel.bind_queue("q", "amq.match", "k", {"a": 1})
+    assert is_reached(channel, "amq.match", "other", headers={"a": 1})
+    assert not is_reached(channel, "amq.match", "k", headers={"a": 2})
+    assert is_reached(channel, "amq.match", "k", headers={"a": 1})

@@ -8,13 +8,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from minibroker import PROFILES, Broker, Properties
 from minibroker.errors import PreconditionFailed
-from minibroker.model.exchanges import (
-    Binding,
-    ExchangeDeclaration,
-    FanoutExchange,
-    TopicExchange,
-)
+from minibroker.model.exchanges import Binding, ExchangeDeclaration, FanoutExchange, TopicExchange
 from minibroker.model.host import Host
 from minibroker.model.message import Message
 from minibroker.model.profile import get_profile
@@ -24,6 +20,7 @@ from minibroker.wire.properties import PLAIN
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from minibroker.model.channel import Channel
     from minibroker.model.exchanges import Exchange
 
 VHOST = VHost("/", Host(lambda: 0, str))
@@ -199,3 +196,67 @@ def test_the_trie_matches_what_the_specification_says_also_after_unbinding(
         gone = bound.pop(data.draw(st.integers(0, len(bound) - 1)))
         assert topic.unbind(gone.destination, gone.routing_key, {})
         topic._check()
+
+
+# -- through a channel
+
+
+def is_reached(channel: Channel, exchange: str, key: str, **properties: object) -> bool:
+    """Whether a message gets into the queue `q`, which is empty then."""
+    channel.publish(exchange, key, b"", Properties().replace(**properties))
+    return channel.purge_queue("q") == 1
+
+
+TOPICS: list[tuple[str, list[str], list[str]]] = [
+    ("a.#", ["a", "a.b", "a.b.c", "a."], ["ab", "b.a", "", ".a"]),
+    ("#.a", ["a", "b.a", "c.b.a", ".a"], ["ab", "a.b", ""]),
+    ("*.b", ["a.b", ".b"], ["b", "a.a.b", "b.", ""]),
+    ("*", ["a"], ["", "a.b", "."]),
+    ("#", ["", "a", "a.b", "."], []),
+    ("", [""], ["a", "."]),
+    ("a..b", ["a..b"], ["a.b", "a...b"]),
+    ("a.*.b", ["a.x.b", "a..b"], ["a.b", "a.x.y.b"]),
+    ("a.#.b", ["a.b", "a.x.b", "a..b", "a.x.y.b"], ["a", "b", "ab"]),
+    ("*.*", [".", "a.b", "a."], ["", "a", ".."]),
+    ("#.#", ["", "a", "a.b"], []),
+    ("*.#", ["a", "a.b", "."], [""]),
+    ("#.*.#", ["a", "a.b", "a.b.c"], [""]),
+    ("a*", ["a*"], ["ab", "a"]),
+    ("a#", ["a#"], ["a", "a.b"]),
+    ("A", ["A"], ["a"]),
+    ("ä.*", ["ä.ö"], ["a.ö"]),
+]
+
+
+@pytest.mark.semantics(48)
+@pytest.mark.parametrize(("pattern", "matching", "others"), TOPICS)
+def test_a_topic_pattern_matches_words_between_dots(
+    channel: Channel, pattern: str, matching: list[str], others: list[str]
+) -> None:
+    channel.declare_queue("q")
+    channel.bind_queue("q", "amq.topic", pattern)
+    for _ in range(2):  # the second time from memory
+        assert [key for key in matching if not is_reached(channel, "amq.topic", key)] == []
+        assert [key for key in others if is_reached(channel, "amq.topic", key)] == []
+
+
+@pytest.mark.semantics(45)
+@pytest.mark.parametrize("profile", PROFILES)
+def test_more_than_two_hashes_in_a_binding_key_are_refused_from_4_3(
+    make_broker: Callable[..., Broker], profile: str
+) -> None:
+    channel = make_broker(profile=profile).connect().channel()
+    channel.declare_queue("q", durable=True)
+    channel.declare_exchange("x", "topic")
+    for key in ("#.a.#", "#.#", "a#.b#.c#"):
+        channel.bind_queue("q", "amq.topic", key)
+    for key in ("#.a.#.b.#", "#.#.#"):
+        if profile == "rabbitmq-4.3":
+            with pytest.raises(PreconditionFailed, match="more than 2 '#' words"):
+                channel.bind_queue("q", "amq.topic", key)
+            with pytest.raises(PreconditionFailed, match="more than 2 '#' words"):
+                channel.bind_exchange("x", "amq.topic", key)
+        else:
+            channel.bind_queue("q", "amq.topic", key)
+            channel.bind_exchange("x", "amq.topic", key)
+    channel.bind_queue("q", "amq.direct", "#.#.#")  # a key like any other

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from minibroker.errors import CommandInvalid, FrameInvalid, SyntaxInvalid
 from minibroker.wire.amqp import decode_method, encode_method, spec
-from minibroker.wire.amqp.spec import BY_ID, LAYOUTS
+from minibroker.wire.amqp.spec import BY_ID, LAYOUTS, method_name
 
 from .records import domains, records
 from .strategies import TABLES, carried, damaged
@@ -79,3 +79,22 @@ def test_any_bytes_are_a_method_or_refused(data: bytes) -> None:
     except (FrameInvalid, SyntaxInvalid, CommandInvalid):
         return
     assert list(decode_method(encode_method(method))) == list(method)
+
+
+def test_each_record_is_found_by_its_ids_and_listed() -> None:
+    assert {ids[:2]: record for record, ids in LAYOUTS.items()} == BY_ID
+    assert {record.__name__ for record in LAYOUTS} <= set(dir(spec))
+    assert len(BY_ID) == 66
+
+
+def test_the_name_of_a_method_is_that_of_its_record() -> None:
+    for record, (class_id, method_id, layout) in LAYOUTS.items():
+        name = method_name(class_id, method_id)
+        assert name.replace("-", "").replace(".", "") == record.__name__.lower()
+        carried = [word for word, reserved in layout._fields if not reserved]
+        assert len(carried) == len(record._fields)  # type: ignore[attr-defined]  # a NamedTuple
+
+
+def test_a_method_that_there_is_not_is_named_by_its_ids() -> None:
+    assert method_name(60, 40) == "basic.publish"
+    assert method_name(1, 2) == "1.2"

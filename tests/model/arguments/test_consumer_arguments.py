@@ -1,0 +1,138 @@
+"""From a consumer's arguments to its settings."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING
+
+import pytest
+
+from minibroker.errors import InternalError, PreconditionFailed
+from minibroker.model.arguments import ConsumerSettings, parse_consumer
+from minibroker.model.profile import Profile, get_profile
+
+if TYPE_CHECKING:
+    from minibroker.model.arguments import QueueKind
+    from minibroker.wire.fields import FieldValue, Table
+
+V4_2, V4_3 = get_profile("rabbitmq-4.2"), get_profile("rabbitmq-4.3")
+
+
+def parse(
+    arguments: Table | None, kind: QueueKind = "classic", profile: Profile = V4_2
+) -> ConsumerSettings:
+    return parse_consumer(arguments, "q", "/", kind, profile)
+
+
+def refusal(key: str, value: FieldValue, kind: QueueKind = "classic") -> str:
+    with pytest.raises(PreconditionFailed) as caught:
+        parse({key: value}, kind, V4_3)
+    return str(caught.value)
+
+
+@pytest.mark.parametrize("arguments", [None, {}, {"x-mine": [1]}])
+def test_a_consumer_without_arguments_has_the_defaults(
+    arguments: dict[str, FieldValue] | None,
+) -> None:
+    assert parse(arguments) == ConsumerSettings(0, None, None)
+
+
+@pytest.mark.semantics(80)
+@pytest.mark.parametrize("priority", [10, -10, 0, 2**40])
+def test_a_priority_is_any_integer(priority: int) -> None:
+    assert parse({"x-priority": priority}).priority == priority
+
+
+@pytest.mark.parametrize(
+    ("value", "name"),
+    [("1", "longstr"), ({}, "table"), ([], "array"), (None, "void"), (1.0, "double"),
+     (True, "bool")],
+)  # fmt: skip
+def test_a_priority_of_another_type_is_refused(value: FieldValue, name: str) -> None:
+    assert refusal("x-priority", value) == (
+        f"invalid arg 'x-priority' for queue 'q' in vhost '/': \"expected integer, got {name}\""
+    )
+
+
+@pytest.mark.semantics(87)
+def test_a_consumer_of_a_quorum_queue_may_have_a_timeout_of_its_own_from_4_3_on() -> None:
+    own: Table = {"x-consumer-timeout": 60_000}
+    assert parse(own, kind="quorum", profile=V4_3).timeout == 60_000
+    assert parse(own, kind="quorum").timeout is None
+    assert parse(own, kind="classic").timeout is None
+    with pytest.raises(PreconditionFailed, match="queue type rabbit_classic_queue") as caught:
+        parse(own, kind="classic", profile=V4_3)
+    assert caught.value.log_text.endswith("; the profile rabbitmq-4.2 takes it")
+    assert refusal("x-consumer-timeout", -1, "quorum").endswith("{value_negative,-1}")
+    assert refusal("x-consumer-timeout", "1", "quorum").endswith('"expected integer, got longstr"')
+
+
+@pytest.mark.parametrize(
+    ("value", "offset"),
+    [
+        ("first", "first"),
+        ("last", "last"),
+        ("next", "next"),
+        (0, 0),
+        (5_000, 5_000),
+        (datetime(2026, 1, 1, tzinfo=UTC), datetime(2026, 1, 1, tzinfo=UTC)),
+        ("1h", timedelta(hours=1)),
+        ("7D", timedelta(days=7)),
+    ],
+)
+def test_a_stream_is_read_from_a_name_a_number_a_time_or_so_long_ago(
+    value: FieldValue, offset: object
+) -> None:
+    settings = parse({"x-stream-offset": value}, kind="stream")
+    assert settings.stream_offset == offset
+
+
+@pytest.mark.parametrize(
+    ("value", "term"),
+    [("5x", '{longstr,<<"5x">>}'), ("0m", '{longstr,<<"0m">>}')],
+)
+def test_an_offset_that_is_no_age_is_refused(value: FieldValue, term: str) -> None:
+    assert refusal("x-stream-offset", value, "stream") == (
+        "invalid arg 'x-stream-offset' for queue 'q' in vhost '/': "
+        f"{{invalid_stream_offset_arg,{term}}}"
+    )
+
+
+@pytest.mark.parametrize("value", ["soon", "", "m", True, 1.5, None, [1], {}, b"first"])
+def test_an_offset_without_a_number_ends_the_connection_as_in_rabbitmq(value: FieldValue) -> None:
+    with pytest.raises(InternalError, match="x-stream-offset of queue 'q' in vhost '/' is no"):
+        parse({"x-stream-offset": value}, kind="stream")
+
+
+@pytest.mark.parametrize(
+    ("kind", "key", "value"),
+    [
+        ("stream", "x-priority", 1),
+        ("classic", "x-stream-offset", "first"),
+        ("quorum", "x-stream-offset", "nonsense"),
+        ("quorum", "x-cancel-on-ha-failover", True),
+    ],
+)
+def test_an_argument_for_another_kind_of_queue_is_refused(
+    kind: QueueKind, key: str, value: FieldValue
+) -> None:
+    assert refusal(key, value, kind) == (
+        f"invalid arg '{key}' for queue 'q' in vhost '/' of queue type rabbit_{kind}_queue"
+    )
+
+
+def test_whether_a_consumer_fails_over_is_true_or_false() -> None:
+    assert refusal("x-cancel-on-ha-failover", 1, "classic").endswith(
+        "{unacceptable_type,signedint}"
+    )
+
+
+def test_up_to_3_13_every_consumer_may_name_its_credit() -> None:
+    credit: Table = {"x-credit": {"credit": 1, "drain": False}}
+    parse(credit, kind="quorum", profile=get_profile("rabbitmq-3.13"))
+    assert "rabbit_quorum_queue" in refusal("x-credit", credit["x-credit"], "quorum")
+
+
+def test_settings_of_another_virtual_host_say_so() -> None:
+    with pytest.raises(PreconditionFailed, match="queue 'q' in vhost 'v'"):
+        parse_consumer({"x-priority": "1"}, "q", "v", "classic", V4_2)

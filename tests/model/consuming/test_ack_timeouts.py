@@ -1,0 +1,523 @@
+"""Deliveries that are never acked (87)."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+import pytest
+
+from minibroker import PROFILES
+from minibroker.errors import PreconditionFailed
+from minibroker.events import Cancelled, ChannelClosed
+from minibroker.model.ack_timeouts import CHECKS, AckTimeouts, timeout_of
+from minibroker.model.queues import Entry
+from minibroker.model.timers import Timers
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from minibroker import Broker, ManualClock
+    from minibroker.broker.local import LocalConnection
+    from minibroker.model.channel import Channel
+
+pytestmark = pytest.mark.semantics(87)
+NEWEST = "rabbitmq-4.3"
+CLOSING = [name for name in PROFILES if name != NEWEST]
+QUORUM = {"x-queue-type": "quorum"}
+
+
+def events(connection: LocalConnection) -> list[object]:
+    """What lies in the outbox besides deliveries; it is empty then."""
+    items = list(connection.outbox)
+    connection.outbox.clear()
+    return [item for item in items if not isinstance(item, Entry)]
+
+
+def closing(connection: LocalConnection) -> str:
+    """Why the one channel was closed."""
+    (event,) = events(connection)
+    assert isinstance(event, ChannelClosed)
+    assert isinstance(event.error, PreconditionFailed)
+    assert event.channel.closed
+    return str(event.error)
+
+
+def consuming(channel: Channel, messages: int = 1, **consumer: int) -> Channel:
+    """`channel`, with a queue `q` and a consumer of its messages."""
+    channel.declare_queue("q")
+    for _ in range(messages):
+        channel.publish("", "q", b"")
+    arguments = {f"x-{name.replace('_', '-')}": value for name, value in consumer.items()}
+    channel.consume("q", tag="tag", arguments=arguments)
+    return channel
+
+
+def ready(connection: LocalConnection) -> int:
+    return connection.channel().declare_queue("q", passive=True).message_count
+
+
+@pytest.mark.parametrize("profile", CLOSING)
+def test_a_channel_is_closed_half_an_hour_after_a_delivery_that_is_not_acked(
+    make_broker: Callable[..., Broker], clock: ManualClock, profile: str
+) -> None:
+    connection = make_broker(profile=profile).connect()
+    consuming(connection.channel(7))
+    clock.advance("30m")
+    assert closing(connection) == (
+        "delivery acknowledgement on channel 7 timed out. Timeout value used: 1800000 ms. "
+        "This timeout value can be configured, see consumers doc guide to learn more"
+    )
+    answer = connection.channel().get("q")
+    assert answer is not None
+    assert answer.entry.redelivered
+
+
+@pytest.mark.parametrize("way", ["ack", "nack", "reject"])
+def test_a_delivery_that_is_settled_in_time_is_in_time(
+    connection: LocalConnection, channel: Channel, clock: ManualClock, way: str
+) -> None:
+    channel.declare_queue("q")
+    channel.publish("", "q", b"")
+    channel.get("q")
+    clock.advance("29m59s")
+    getattr(channel, way)(1)
+    clock.advance("10h")
+    assert events(connection) == []
+    assert not channel.closed
+
+
+def test_each_delivery_has_its_own_half_hour(
+    connection: LocalConnection, channel: Channel, clock: ManualClock
+) -> None:
+    consuming(channel)
+    for tag in range(1, 20):
+        clock.advance("20m")
+        channel.publish("", "q", b"")
+        channel.ack(tag)
+    assert events(connection) == []
+    clock.advance("29m")
+    assert not channel.closed
+    clock.advance("2m")  # a delivery may overstay by a thirtieth
+    assert "timed out" in closing(connection)
+
+
+def test_a_settled_delivery_in_front_hides_no_other(
+    connection: LocalConnection, channel: Channel, clock: ManualClock
+) -> None:
+    consuming(channel, messages=3)
+    clock.advance("20m")
+    channel.ack(1)
+    channel.ack(3)
+    clock.advance("11m")
+    assert "timed out" in closing(connection)
+    assert ready(connection) == 1
+
+
+def test_get_is_a_delivery_and_one_without_acks_is_none(
+    connection: LocalConnection, channel: Channel, clock: ManualClock
+) -> None:
+    other = connection.channel()
+    consuming(channel)
+    channel.ack(1)
+    channel.cancel("tag")
+    other.consume("q", no_ack=True)
+    channel.publish("", "q", b"")
+    clock.advance("1h")
+    assert events(connection) == []
+    other.close()
+    channel.publish("", "q", b"")
+    channel.get("q")
+    clock.advance("31m")
+    assert "timed out" in closing(connection)
+
+
+def test_up_to_4_2_a_consumer_has_no_timeout_of_its_own(
+    connection: LocalConnection, channel: Channel, clock: ManualClock
+) -> None:
+    consuming(channel, consumer_timeout=60_000)
+    clock.advance("29m")
+    assert events(connection) == []
+    clock.advance("2m")
+    assert "Timeout value used: 1800000 ms." in closing(connection)
+
+
+def test_a_queue_may_have_a_timeout_for_its_consumers(
+    connection: LocalConnection, channel: Channel, clock: ManualClock
+) -> None:
+    channel.declare_queue("q", arguments={"x-consumer-timeout": 60_000})
+    channel.declare_queue("r")
+    for queue in ("q", "r"):
+        channel.publish("", queue, b"")
+    channel.consume("r")
+    clock.advance("2m")
+    assert events(connection) == []
+    channel.get("q")
+    clock.advance("62s")
+    assert "Timeout value used: 60000 ms." in closing(connection)
+
+
+def test_a_queue_that_was_empty_at_first_has_its_timeout_all_the_same(
+    connection: LocalConnection, channel: Channel, clock: ManualClock
+) -> None:
+    channel.declare_queue("q", arguments={"x-consumer-timeout": 60_000})
+    assert channel.get("q") is None
+    channel.declare_queue("r")
+    channel.consume("r")
+    for queue in ("r", "q"):
+        channel.publish("", queue, b"")
+    channel.ack(1)
+    channel.get("q")
+    clock.advance("62s")
+    assert "Timeout value used: 60000 ms." in closing(connection)
+
+
+def test_a_policy_may_give_queues_a_timeout(
+    broker: Broker, connection: LocalConnection, channel: Channel, clock: ManualClock
+) -> None:
+    broker.set_policy("timeout", "^q$", {"consumer-timeout": 60_000}, apply_to="queues")
+    consuming(channel)
+    clock.advance("62s")
+    assert "Timeout value used: 60000 ms." in closing(connection)
+
+
+def test_the_timeout_of_a_consumer_goes_before_that_of_its_queue(
+    newest: Channel, clock: ManualClock
+) -> None:
+    arguments = {**QUORUM, "x-consumer-timeout": 60_000}
+    newest.declare_queue("r", durable=True, arguments=arguments)
+    for queue in ("q", "r", "r"):
+        newest.publish("", queue, b"")
+    newest.consume("r", tag="longer", arguments={"x-consumer-timeout": 120_000})
+    newest.consume("q", tag="shorter", arguments={"x-consumer-timeout": 30_000})
+    clock.advance("32s")
+    assert list(newest.consumers) == ["longer"]
+    clock.advance("87s")
+    assert list(newest.consumers) == ["longer"]
+    clock.advance("5s")
+    assert not newest.consumers
+
+
+def test_the_timeout_of_all_consumers_can_be_set(
+    make_broker: Callable[..., Broker], clock: ManualClock
+) -> None:
+    profile = replace(PROFILES["rabbitmq-4.2"], consumer_timeout=1_000)
+    connection = make_broker(profile=profile).connect()
+    consuming(connection.channel())
+    clock.advance("1034ms")
+    assert "Timeout value used: 1000 ms." in closing(connection)
+
+
+def test_a_shorter_timeout_that_comes_later_is_looked_after(
+    connection: LocalConnection, channel: Channel, clock: ManualClock
+) -> None:
+    consuming(channel)
+    clock.advance("1m")
+    channel.declare_queue("r", arguments={"x-consumer-timeout": 1_000})
+    channel.publish("", "r", b"")
+    channel.consume("r")
+    clock.advance("1100ms")
+    assert "Timeout value used: 1000 ms." in closing(connection)
+
+
+def test_other_channels_live_on(connection: LocalConnection, clock: ManualClock) -> None:
+    slow, other = connection.channel(), connection.channel()
+    consuming(slow)
+    clock.advance("31m")
+    assert "timed out" in closing(connection)
+    assert not connection.closed
+    assert other.get("q") is not None
+
+
+def test_settling_in_a_transaction_is_settling(
+    connection: LocalConnection, channel: Channel, clock: ManualClock
+) -> None:
+    channel.tx_select()
+    channel.declare_queue("q")
+    connection.channel().publish("", "q", b"")
+    channel.get("q")
+    channel.ack(1)
+    clock.advance("2h")
+    assert events(connection) == []
+    channel.tx_rollback()
+    clock.advance("2h")
+    assert "timed out" in closing(connection)
+
+
+# -- RabbitMQ 4.3
+
+
+@pytest.fixture
+def newest(make_broker: Callable[..., Broker]) -> Channel:
+    """A channel with a quorum queue `q` and a classic queue `c`, a message in each."""
+    channel = make_broker(profile=NEWEST).connect().channel()
+    channel.declare_queue("q", durable=True, arguments=QUORUM)
+    channel.declare_queue("c", durable=True)
+    for queue in ("q", "c"):
+        channel.publish("", queue, b"")
+    return channel
+
+
+def test_rabbitmq_4_3_cancels_the_consumer_of_a_quorum_queue(
+    newest: Channel, clock: ManualClock
+) -> None:
+    connection = newest.connection
+    newest.consume("q", tag="slow")
+    newest.consume("c", tag="other")
+    assert len(connection.outbox) == 2
+    clock.advance("31m")
+    # What goes back is no delivery any more, even if nobody has looked at it yet.
+    delivery, cancelled = connection.outbox
+    assert isinstance(delivery, Entry)
+    assert delivery.queue.name == "c"
+    assert cancelled == Cancelled(newest, "slow")
+    assert not newest.closed
+    assert list(newest.consumers) == ["other"]
+    taken = newest.get("q")
+    assert taken is not None
+    assert taken.entry.redelivered
+    newest.ack(taken.entry.tag)
+
+
+def test_rabbitmq_4_3_passes_the_messages_to_another_consumer(
+    newest: Channel, clock: ManualClock
+) -> None:
+    connection = newest.connection
+    newest.consume("q", tag="slow")
+    connection.outbox.clear()
+    connection.channel().consume("q", tag="quick")
+    clock.advance("31m")
+    cancelled, entry = connection.outbox
+    assert cancelled == Cancelled(newest, "slow")
+    assert isinstance(entry, Entry)
+    assert entry.consumer is not None
+    assert entry.consumer.tag == "quick"
+    assert entry.redelivered
+
+
+def test_rabbitmq_4_3_lets_consumers_of_classic_queues_take_their_time(
+    newest: Channel, clock: ManualClock
+) -> None:
+    newest.consume("c")
+    newest.get("c")
+    newest.connection.outbox.clear()
+    clock.advance("100h")
+    assert not newest.connection.outbox
+    assert not newest.closed
+
+
+# -- when a channel watches
+
+
+HALF_AN_HOUR = "31m"
+
+
+@pytest.fixture
+def q(channel: Channel) -> Channel:
+    """`channel`, with three messages in a queue `q`."""
+    channel.declare_queue("q")
+    for body in (b"1", b"2", b"3"):
+        channel.publish("", "q", body)
+    return channel
+
+
+def test_the_watch_goes_on_as_long_as_something_is_unacked(q: Channel, clock: ManualClock) -> None:
+    q.get("q")
+    clock.advance("20m")
+    q.get("q")
+    q.ack(1)
+    clock.advance("20m")
+    q.ack(2)
+    assert q.timeouts.running
+    clock.advance("2m")
+    assert not q.timeouts.running
+    q.consume("q")
+    assert q.timeouts.running
+    assert not q.watches
+    clock.advance(HALF_AN_HOUR)
+    assert q.closed
+
+
+def test_what_a_rollback_brings_back_is_watched_again(q: Channel, clock: ManualClock) -> None:
+    q.tx_select()
+    q.get("q")
+    q.ack(1)
+    clock.advance(HALF_AN_HOUR)
+    assert not q.timeouts.running
+    q.tx_rollback()
+    clock.advance(HALF_AN_HOUR)
+    assert q.closed
+
+
+@pytest.mark.parametrize(
+    ("consumer", "queue", "expected"),
+    [(None, None, 1_800_000), (None, 5_000, 5_000), (7_000, 5_000, 7_000), (0, None, 0)],
+)
+def test_a_timeout_is_that_of_the_consumer_or_of_the_queue_or_of_the_profile(
+    make_broker: Callable[..., Broker], consumer: int | None, queue: int | None, expected: int
+) -> None:
+    channel = make_broker(profile="rabbitmq-4.3").connect().channel()
+    of_queue = {} if queue is None else {"x-consumer-timeout": queue}
+    channel.declare_queue("q", durable=True, arguments={"x-queue-type": "quorum", **of_queue})
+    arguments = {} if consumer is None else {"x-consumer-timeout": consumer}
+    tag = channel.consume("q", arguments=arguments)
+    started = channel.consumers[tag]
+    assert timeout_of(started.queue, started) == expected
+    assert timeout_of(started.queue, None) == (queue or 1_800_000)
+
+
+def test_the_newest_profile_cancels_the_consumer_instead(
+    make_broker: Callable[..., Broker], clock: ManualClock
+) -> None:
+    connection = make_broker(profile="rabbitmq-4.3").connect()
+    channel = connection.channel()
+    for queue, kind in (("classic", "classic"), ("quorum", "quorum")):
+        channel.declare_queue(queue, durable=True, arguments={"x-queue-type": kind})
+        channel.publish("", queue, b"")
+        channel.consume(queue, tag=queue)
+    clock.advance(HALF_AN_HOUR)
+    assert list(channel.consumers) == ["classic"]
+    delivery, cancelled = connection.outbox
+    assert isinstance(delivery, Entry)
+    assert cancelled == Cancelled(channel, "quorum")
+    channel.get("quorum")
+    clock.advance(HALF_AN_HOUR)  # there is no consumer to cancel
+    assert channel.closed
+
+
+# -- the age of deliveries, from a few notes
+
+
+STEP = 10
+TIMEOUT = STEP * CHECKS
+
+
+@pytest.fixture
+def deliveries(channel: Channel) -> dict[int, Entry]:
+    """Five real deliveries by tag, 1 to 5."""
+    channel.declare_queue("q")
+    for _ in range(5):
+        channel.publish("", "q", b"")
+        channel.get("q")
+    return dict(channel.unacked)
+
+
+def same_for_all(entry: Entry) -> int | None:
+    return TIMEOUT
+
+
+class Watch:
+    """Timeouts with their timers; `checked` are the times at which they were looked at."""
+
+    def __init__(self) -> None:
+        self.timers = Timers()
+        self.timeouts = AckTimeouts()
+        self.checked: list[int] = []
+
+    def watch(self, now: int, last_tag: int, timeout: int = TIMEOUT) -> None:
+        self.timeouts.watch(self.timers, now, last_tag, timeout, self.checked.append)
+
+
+@pytest.fixture
+def watched() -> Watch:
+    return Watch()
+
+
+def test_the_first_delivery_starts_the_watch(watched: Watch) -> None:
+    assert not watched.timeouts.running
+    watched.watch(1000, 1)
+    assert watched.timeouts.running
+    assert watched.timers.next == 1000 + STEP
+    watched.watch(1005, 2)
+    assert watched.timers.next == 1000 + STEP
+    watched.timers.run_due(1000 + STEP)
+    assert watched.checked == [1000 + STEP]
+
+
+def test_a_shorter_timeout_is_looked_at_more_often_and_a_longer_one_no_less(
+    watched: Watch,
+) -> None:
+    watched.watch(1000, 1)
+    watched.watch(1001, 2, TIMEOUT * 2)
+    assert watched.timers.next == 1000 + STEP
+    watched.watch(1002, 3, TIMEOUT // 2)
+    assert watched.timers.next == 1002 + STEP // 2
+
+
+def test_the_shortest_step_is_a_millisecond(watched: Watch) -> None:
+    watched.watch(1000, 1, 0)
+    assert watched.timers.next == 1001
+
+
+def test_a_delivery_is_as_old_as_the_first_note_that_includes_it(
+    watched: Watch, deliveries: dict[int, Entry]
+) -> None:
+    watched.watch(1000, 1)
+    watched.timeouts.note(1010, 2, 1)
+    watched.timeouts.note(1020, 2, 1)
+    watched.timeouts.note(1030, 4, 1)
+
+    def overdue(now: int) -> int | None:
+        found = watched.timeouts.overdue(now, deliveries, same_for_all)
+        if found is None:
+            return None
+        entry, timeout = found
+        assert timeout == TIMEOUT
+        return entry.tag
+
+    assert overdue(1000 + TIMEOUT - 1) is None
+    for tag, noted in ((1, 1000), (2, 1010), (3, 1030), (4, 1030)):
+        assert overdue(noted + TIMEOUT - 1) is None
+        assert overdue(noted + TIMEOUT) == tag
+        del deliveries[tag]
+    assert overdue(10_000) is None  # 5 came after the last note
+    assert list(watched.timeouts.notes) == [(1000, 1), (1010, 2), (1030, 4)]
+
+
+def test_deliveries_without_a_timeout_are_passed_over(
+    watched: Watch, deliveries: dict[int, Entry]
+) -> None:
+    watched.watch(1000, 5)
+
+    def only_the_third(entry: Entry) -> int | None:
+        return TIMEOUT if entry.tag == 3 else None
+
+    assert watched.timeouts.overdue(1000 + TIMEOUT - 1, deliveries, only_the_third) is None
+    found = watched.timeouts.overdue(1000 + TIMEOUT, deliveries, only_the_third)
+    assert found == (deliveries[3], TIMEOUT)
+
+
+def test_notes_of_settled_deliveries_are_forgotten(watched: Watch) -> None:
+    watched.watch(1000, 1)
+    watched.timeouts.note(1010, 2, 1)
+    watched.timeouts.note(1020, 9, 3)
+    assert list(watched.timeouts.notes) == [(1020, 9)]
+    assert watched.timers.next == 1020 + STEP
+
+
+def test_stopping_forgets_everything(watched: Watch) -> None:
+    watched.timeouts.stop()
+    watched.watch(1000, 1)
+    watched.timeouts.stop()
+    assert not watched.timeouts.running
+    assert watched.timers.next is None
+    watched.watch(2000, 2, TIMEOUT * 2)
+    assert watched.timers.next == 2000 + STEP * 2
+
+
+def test_time_in_which_the_machine_slept_does_not_count(
+    watched: Watch, deliveries: dict[int, Entry]
+) -> None:
+    timeouts = watched.timeouts
+    watched.watch(1000, 5)
+    timeouts.pass_over(1000 + STEP)
+    timeouts.note(1000 + STEP, 5, 1)
+    awake = 1000 + 2 * STEP + 1_000_000
+    timeouts.pass_over(awake)
+    assert timeouts.overdue(awake, deliveries, same_for_all) is None
+    timeouts.note(awake, 5, 1)
+    rest = awake + TIMEOUT - 2 * STEP
+    timeouts._due = rest  # as if it had been looked at in between
+    timeouts.pass_over(rest)
+    assert timeouts.overdue(rest - 1, deliveries, same_for_all) is None
+    assert timeouts.overdue(rest, deliveries, same_for_all) == (deliveries[1], TIMEOUT)

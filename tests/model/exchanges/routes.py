@@ -1,0 +1,37 @@
+"""Which queues a message reaches."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from minibroker import Properties
+from minibroker.events import Returned
+
+from ..helpers import taken
+
+if TYPE_CHECKING:
+    from minibroker.broker.local import LocalConnection
+    from minibroker.model.channel import Channel
+    from minibroker.wire.fields import FieldValue
+
+
+REPLY = "amq.rabbitmq.reply-to"
+
+
+def make(channel: Channel, *queues: str) -> None:
+    for queue in queues:
+        channel.declare_queue(queue)
+
+
+def reached(channel: Channel, exchange: str, key: str, **properties: FieldValue) -> list[str]:
+    """The queues that a message reaches, one name per copy."""
+    names = sorted(channel.vhost.queues)
+    channel.publish(exchange, key, b"", Properties(**properties))  # type: ignore[arg-type]  # by name
+    return [name for name in names for _ in taken(channel, name)]
+
+
+def returned(connection: LocalConnection) -> list[str]:
+    """The routing keys of the messages that came back."""
+    items = list(connection.outbox)
+    connection.outbox.clear()
+    return [item.message.routing_key for item in items if isinstance(item, Returned)]

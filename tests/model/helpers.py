@@ -1,0 +1,82 @@
+"""What a connection was told, and what is ready, in short."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from minibroker.events import Returned
+from minibroker.model.queues import Entry
+
+if TYPE_CHECKING:
+    from minibroker.broker.local import LocalConnection
+    from minibroker.model.channel import Channel
+    from minibroker.model.message import Message
+
+
+def told(connection: LocalConnection) -> list[object]:
+    """All that lies in the outbox, which is empty then."""
+    items: list[object] = list(connection.outbox)
+    connection.outbox.clear()
+    return items
+
+
+def entries(connection: LocalConnection) -> list[Entry]:
+    """The deliveries in the outbox, which is empty then."""
+    return [item for item in told(connection) if isinstance(item, Entry)]
+
+
+def delivered(connection: LocalConnection) -> list[str]:
+    """The bodies of those deliveries, as text."""
+    return [entry.message.body.decode() for entry in entries(connection)]
+
+
+def delivered_bodies(connection: LocalConnection) -> list[bytes]:
+    """The bodies of those deliveries."""
+    return [entry.message.body for entry in entries(connection)]
+
+
+def returned_bodies(channel: Channel) -> list[bytes]:
+    """The bodies of what came back unroutable; the outbox is empty then."""
+    return [item.message.body for item in told(channel.connection) if isinstance(item, Returned)]
+
+
+def turns(connection: LocalConnection) -> str:
+    """Who got the deliveries in the outbox, by consumer tag."""
+    found = entries(connection)
+    return "".join(entry.consumer.tag for entry in found if entry.consumer is not None)
+
+
+def publish(channel: Channel, count: int, queue: str = "q") -> None:
+    for number in range(count):
+        channel.publish("", queue, b"%d" % number)
+
+
+def ready(channel: Channel, queue: str = "q") -> int:
+    return channel.declare_queue(queue, passive=True).message_count
+
+
+def next_message(channel: Channel, queue: str = "q") -> Message:
+    """The head of a queue, taken out."""
+    answer = channel.get(queue, no_ack=True)
+    assert answer is not None
+    return answer.entry.message
+
+
+def taken(channel: Channel, queue: str = "q") -> list[Message]:
+    """All that is ready, in order, taken out."""
+    messages = []
+    while (answer := channel.get(queue, no_ack=True)) is not None:
+        messages.append(answer.entry.message)
+    return messages
+
+
+def drained(channel: Channel, queue: str = "q") -> list[bytes]:
+    """The bodies of all that is ready, in order, taken out."""
+    return [message.body for message in taken(channel, queue)]
+
+
+def rejected(channel: Channel, queue: str = "q") -> None:
+    """Take the head of a queue, and reject it."""
+    answer = channel.get(queue)
+    assert answer is not None
+    channel.reject(answer.entry.tag, requeue=False)

@@ -1,0 +1,289 @@
+"""When publishers have to wait: the memory alarm, and the gate that tells them."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+
+from minibroker import Broker, Message
+from minibroker.errors import PublisherBlocked
+from minibroker.events import Blocked
+from minibroker.model.alarm import ENTRY_BYTES, Alarm
+from minibroker.model.gate import BEHIND, DISK, MEMORY, Gate
+from minibroker.model.queues import Entry
+from minibroker.wire.properties import PLAIN
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from minibroker.model.queues import BaseQueue
+
+
+class Watched:
+    """A gate, and what was said of it."""
+
+    def __init__(self) -> None:
+        self.told: list[str | None] = []
+        self.failures: list[str] = []
+        self.interrupts = 0
+        self.gate = Gate(self.told.append, self._failed, waiting=self)
+
+    def _failed(self, what: str, error: Exception) -> None:
+        self.failures.append(f"{what}: {error}")
+
+    def wait_for(self, predicate: Callable[[], bool], timeout: float | None = None) -> bool:
+        return predicate()
+
+    def notify_all(self) -> None:
+        self.interrupts += 1
+
+
+@pytest.fixture
+def watched() -> Watched:
+    return Watched()
+
+
+def test_it_is_on_while_there_is_a_reason(watched: Watched) -> None:
+    gate = watched.gate
+    assert not gate.on
+    gate.shut(MEMORY, lambda: "much")
+    gate.shut(DISK, lambda: "little")
+    gate.open(MEMORY)
+    assert gate.on
+    gate._check()
+    gate.open(DISK)
+    assert not gate.on
+    gate._check()
+    assert watched.interrupts == 1
+
+
+def test_connections_hear_of_each_change_of_the_words_once(watched: Watched) -> None:
+    gate = watched.gate
+    gate.shut(MEMORY, lambda: "a")
+    gate.shut(MEMORY, lambda: "b")
+    gate.shut(DISK, lambda: "c")
+    gate.open(MEMORY)
+    gate.open(DISK)
+    assert watched.told == ["low on memory", "low on memory & disk", "low on disk", None]
+
+
+def test_that_the_log_is_behind_makes_publishers_wait_and_nobody_hears_of_it(
+    watched: Watched,
+) -> None:
+    gate = watched.gate
+    gate.shut(BEHIND, lambda: "4 bytes wait")
+    assert (gate.on, gate.words, gate.detail) == (True, None, "4 bytes wait")
+    gate.open(BEHIND)
+    assert (watched.told, watched.interrupts) == ([], 1)
+
+
+def test_opening_for_a_reason_that_there_is_not_changes_nothing(watched: Watched) -> None:
+    watched.gate.shut(DISK, lambda: "full")
+    watched.gate.open(MEMORY)
+    assert watched.gate.on
+    assert (watched.told, watched.interrupts) == (["low on disk"], 0)
+
+
+def test_the_detail_says_everything_as_it_is_when_somebody_asks(watched: Watched) -> None:
+    gate = watched.gate
+    used = [1]
+    gate.shut(MEMORY, lambda: f"{used[0]} bytes")
+    gate.shut(BEHIND, lambda: "behind")
+    used[0] = 2
+    assert gate.detail == "low on memory: 2 bytes; behind"
+
+
+def test_by_itself_a_gate_tells_and_stops_nobody() -> None:
+    gate = Gate()
+    gate.shut(DISK, lambda: "full")
+    gate.wait(None, lambda: False)
+    gate.open(DISK)
+    assert not gate.on
+
+
+# -- who cannot wait in a thread
+
+
+def test_who_asked_is_called_once_when_publishing_may_go_on(watched: Watched) -> None:
+    gate = watched.gate
+    called: list[str] = []
+    gate.shut(MEMORY, lambda: "")
+    gate.shut(BEHIND, lambda: "")
+    gate.when_open(lambda: called.append("one"))
+    gate.when_open(lambda: called.append("other"))
+    gate.open(MEMORY)
+    assert called == []
+    gate.open(BEHIND)
+    assert called == ["one", "other"]
+    gate.shut(MEMORY, lambda: "")
+    gate.open(MEMORY)
+    assert called == ["one", "other"]
+
+
+def test_who_asks_twice_is_called_once_and_who_is_gone_not_at_all(watched: Watched) -> None:
+    gate = watched.gate
+    called: list[str] = []
+
+    def twice() -> None:
+        called.append("twice")
+
+    def gone() -> None:
+        called.append("gone")
+
+    gate.shut(DISK, lambda: "")
+    gate.when_open(twice)
+    gate.when_open(gone)
+    gate.when_open(twice)
+    gate.forget(gone)
+    gate.forget(gone)
+    gate.open(DISK)
+    assert called == ["twice"]
+
+
+def test_who_is_called_may_shut_the_gate_and_ask_again(watched: Watched) -> None:
+    gate = watched.gate
+    called: list[bool] = []
+
+    def publishes() -> None:
+        called.append(gate.on)
+        if len(called) < 3:
+            gate.shut(MEMORY, lambda: "")
+            gate.when_open(publishes)
+
+    gate.shut(MEMORY, lambda: "")
+    gate.when_open(publishes)
+    for _ in range(5):
+        gate.open(MEMORY)
+    assert called == [False] * 3
+    gate._check()
+
+
+def test_what_lasts_is_not_worth_waiting_for(watched: Watched) -> None:
+    gate, woken = watched.gate, list[str]()
+    gate.shut(MEMORY, lambda: "a")
+    assert gate.holds
+    gate.when_open(lambda: woken.append("woken"))
+    gate.shut(DISK, lambda: "b", lasting=True)
+    gate._check()
+    assert (gate.on, gate.holds, woken, watched.interrupts) == (True, False, ["woken"], 1)
+    gate.shut(DISK, lambda: "c")  # it may pass after all
+    assert gate.holds
+    gate.shut(DISK, lambda: "b", lasting=True)
+    gate.open(DISK)
+    assert (gate.on, gate.holds) == (True, True)
+    gate.open(MEMORY)
+    assert (gate.on, gate.holds) == (False, False)
+    gate._check()
+
+
+def test_one_publisher_that_cannot_be_told_holds_up_no_other(watched: Watched) -> None:
+    def fail() -> None:
+        raise ZeroDivisionError("on purpose")
+
+    gate, told = watched.gate, watched.failures
+    gate.shut(MEMORY, lambda: "")
+    gate.when_open(fail)
+    gate.when_open(lambda: told.append("another one"))
+    gate.open(MEMORY)
+    assert told == ["telling a publisher to go on: on purpose", "another one"]
+
+
+# -- the memory alarm
+
+
+class Publishers:
+    """What an alarm tells."""
+
+    def __init__(self, limit: int) -> None:
+        self.told: list[bool] = []
+        self.alarm = Alarm(limit, self.told.append)
+
+
+def entries(broker: Broker, body: bytes, places: int) -> list[Entry]:
+    """A message in so many queues."""
+    channel = broker.connect().channel()
+    message = Message("", "", PLAIN, body)
+    names = [channel.declare_queue().queue for _ in range(places)]
+    queues: list[BaseQueue] = [broker.vhosts["/"].queues[name] for name in names]
+    return [Entry(queue, message, 1) for queue in queues]
+
+
+def test_a_body_counts_once_in_however_many_queues_it_lies(broker: Broker) -> None:
+    alarm = Publishers(10**6).alarm
+    three = entries(broker, bytes(1000), 3)
+    for entry in three:
+        alarm.entered(entry)
+    assert alarm.used == 1000 + 3 * ENTRY_BYTES
+    alarm.left(three[0])
+    assert alarm.used == 1000 + 2 * ENTRY_BYTES
+    alarm._check()
+    alarm.left(three[1])
+    alarm.left(three[2])
+    assert alarm.used == 0
+    assert not alarm.places
+    alarm._check()
+
+
+def test_it_goes_off_above_the_limit_and_ends_at_it(broker: Broker) -> None:
+    limit = 100 + ENTRY_BYTES
+    publishers = Publishers(limit)
+    (first,) = entries(broker, bytes(100), 1)
+    (second,) = entries(broker, b"", 1)
+    publishers.alarm.entered(first)
+    assert publishers.told == []
+    publishers.alarm.entered(second)
+    assert publishers.told == [True]
+    publishers.alarm._check()
+    publishers.alarm.left(second)
+    assert publishers.told == [True, False]
+    assert not publishers.alarm.on
+    publishers.alarm._check()
+
+
+def test_it_tells_once_however_far_above_the_limit(broker: Broker) -> None:
+    publishers = Publishers(0)
+    several = entries(broker, bytes(10), 3)
+    for entry in several:
+        publishers.alarm.entered(entry)
+    for entry in several:
+        publishers.alarm.left(entry)
+    assert publishers.told == [True, False]
+
+
+def test_a_broker_counts_what_comes_and_goes(make_broker: Callable[..., Broker]) -> None:
+    broker = make_broker(memory_limit=10**6)
+    connection = broker.connect()
+    channel = connection.channel()
+    channel.declare_queue("q", arguments={"x-max-length": 2})
+    channel.declare_queue("r")
+    channel.declare_exchange("both", "fanout")
+    channel.bind_queue("q", "both")
+    channel.bind_queue("r", "both")
+    for _ in range(3):
+        channel.publish("both", "", bytes(1000))
+    assert broker.memory_used == 3 * 1000 + 5 * ENTRY_BYTES
+    got = channel.get("r")
+    assert got is not None
+    channel.nack(got.entry.tag)
+    channel.purge_queue("r")
+    assert broker.memory_used == 2 * 1000 + 2 * ENTRY_BYTES
+    channel.consume("q", no_ack=True)
+    assert broker.memory_used == 0
+
+
+def test_a_publisher_waits_while_the_broker_is_over_its_limit(
+    make_broker: Callable[..., Broker],
+) -> None:
+    broker = make_broker(memory_limit=1000, blocked_timeout=0)
+    connection = broker.connect()
+    channel = connection.channel()
+    channel.declare_queue("q")
+    channel.publish("", "q", bytes(1000))
+    assert list(connection.outbox) == [Blocked("low on memory")]
+    for timeout in (None, 0):
+        with pytest.raises(PublisherBlocked):
+            channel.publish("", "q", b"", timeout=timeout)
+    channel.purge_queue("q")
+    channel.publish("", "q", b"")
+    assert channel.declare_queue("q", passive=True).message_count == 1

@@ -1,0 +1,191 @@
+"""The order in which ready entries go out, against lists that are sorted anew each time."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from minibroker import PLAIN, Message, Properties
+from minibroker.model.queues.entry import Entry, KeptEntry
+from minibroker.model.queues.ready import Fifo, Levels, TwoLevels
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from minibroker import Broker
+    from minibroker.model.queues.ready import Ready
+
+NOWHERE: Any = None
+STEPS = st.lists(
+    st.one_of(
+        st.tuples(st.just("append"), st.none() | st.integers(0, 12)),
+        st.tuples(st.just("take"), st.just(None)),
+        st.tuples(st.just("put back"), st.integers(0, 3)),
+    ),
+    max_size=60,
+)
+
+
+def entry(seq: int, priority: int | None = None) -> Entry:
+    """An entry whose queue does not matter."""
+    message = Message("", "", Properties(priority=priority), b"%d" % seq)
+    return Entry(NOWHERE, message, seq)
+
+
+def level(entry: Entry, top: int, default: int = 0) -> int:
+    """The priority that counts."""
+    priority = entry.message.properties.priority
+    return default if priority is None else min(priority, top)
+
+
+ORIGINAL_PLACES: dict[str, tuple[Callable[[], Ready], Callable[[Entry], tuple[int, int]]]] = {
+    "fifo": (Fifo, lambda entry: (0, entry.seq)),
+    "levels": (lambda: Levels(9), lambda entry: (-level(entry, 9), entry.seq)),
+}
+
+
+@pytest.mark.parametrize("kind", ORIGINAL_PLACES)
+@given(steps=STEPS)
+def test_what_comes_back_goes_to_its_original_place(
+    kind: str, steps: list[tuple[str, int | None]]
+) -> None:
+    make, order = ORIGINAL_PLACES[kind]
+    ready, model, out, seq = make(), list[Entry](), list[Entry](), 0
+    for step, number in steps:
+        if step == "append":
+            seq += 1
+            new = entry(seq, number)
+            ready.append(new)
+            model.append(new)
+        elif step == "take":
+            taken = ready.take()
+            assert taken is (model.pop(0) if model else None)
+            if taken is not None:
+                out.append(taken)
+        elif out:
+            assert number is not None
+            back = out.pop(number % len(out))
+            ready.put_back(back)
+            model.append(back)
+        model.sort(key=order)
+        ready._check()
+        assert len(ready) == len(model)
+        assert ready.head() is (model[0] if model else None)
+        assert list(ready) == model
+    assert ready.clear() == model
+    assert len(ready) == 0
+    assert ready.take() is None
+
+
+@pytest.mark.parametrize("make", [lambda: Levels(31, 4, back_first=True), TwoLevels])
+@given(steps=STEPS)
+def test_of_a_quorum_queue_nothing_is_lost_and_what_came_back_goes_first(
+    make: Callable[[], Ready], steps: list[tuple[str, int | None]]
+) -> None:
+    ready, inside, back, out, seq = make(), set[Entry](), list[Entry](), list[Entry](), 0
+    for step, number in steps:
+        if step == "append":
+            seq += 1
+            ready.append(new := entry(seq, number))
+            inside.add(new)
+        elif step == "take":
+            head = ready.head()
+            taken = ready.take()
+            assert taken is head
+            if taken is None:
+                assert not inside
+                continue
+            assert not back or taken in back
+            back = [other for other in back if other is not taken]
+            inside.remove(taken)
+            out.append(taken)
+        elif out:
+            returned = out.pop()
+            ready.put_back(returned)
+            inside.add(returned)
+            back.append(returned)
+        ready._check()
+        assert set(ready) == inside
+        assert len(ready) == len(inside)
+    assert set(ready.clear()) == inside
+    assert ready.head() is None
+
+
+def test_two_high_ones_go_before_a_normal_one() -> None:
+    ready = TwoLevels()
+    for seq in range(1, 7):
+        ready.append(entry(seq, 9))
+    for seq in range(7, 10):
+        ready.append(entry(seq, 0))
+    taken = [ready.take() for _ in range(9)]
+    assert [each.seq for each in taken if each is not None] == [1, 2, 7, 3, 4, 8, 5, 6, 9]
+
+
+def test_a_missing_priority_is_the_default_and_one_above_the_top_is_the_top() -> None:
+    ready = Levels(31, 4, back_first=True)
+    for seq, priority in enumerate([None, 3, 4, 31, 200], 1):
+        ready.append(entry(seq, priority))
+    assert [each.seq for each in ready] == [4, 5, 1, 3, 2]
+
+
+def test_giving_back_many_one_by_one_keeps_their_order() -> None:
+    ready = Fifo()
+    entries = [entry(seq) for seq in range(1, 1001)]
+    for each in entries:
+        ready.append(each)
+    taken = [ready.take() for _ in range(900)]
+    for back in reversed(taken):
+        assert back is not None
+        ready.put_back(back)
+    assert list(ready) == entries
+
+
+@pytest.mark.parametrize(
+    "kind", [Fifo, lambda: Levels(9), lambda: Levels(9, back_first=True), TwoLevels]
+)
+def test_what_is_taken_over_goes_out_in_its_order_and_new_ones_behind(
+    kind: Callable[[], Ready],
+) -> None:
+    ready = kind()
+    ready.adopt(0, [entry(3), entry(5)])
+    ready._check()
+    assert len(ready) == 2
+    ready.append(entry(6))
+    ready.put_back(entry(2))
+    assert [each.seq for each in ready] == [2, 3, 5, 6]
+
+
+# -- entries
+
+
+MESSAGE = Message("x", "k", PLAIN, b"body")
+
+
+def test_an_entry_is_new_and_never_expires_unless_it_is_kept(broker: Broker) -> None:
+    broker.connect().channel().declare_queue("q")
+    queue = broker.vhosts["/"].queues["q"]
+    plain = Entry(queue, MESSAGE, 7)
+    assert (plain.redelivered, plain.expires, plain.deliveries) == (False, None, 0)
+    kept = KeptEntry(queue, MESSAGE, 7, expires=5, redelivered=True, deliveries=2)
+    assert (kept.redelivered, kept.expires, kept.deliveries) == (True, 5, 2)
+    assert kept.message is plain.message
+    assert repr(plain) == ("<Entry 7 of queue 'q': <Message exchange='x' routing_key='k' 4 bytes>>")
+
+
+def test_a_delivery_stays_what_it_was_when_it_is_requeued(broker: Broker) -> None:
+    connection = broker.connect()
+    channel = connection.channel()
+    channel.declare_queue("q")
+    channel.publish("", "q", b"")
+    first = channel.get("q")
+    assert first is not None
+    channel.nack(first.entry.tag)
+    again = channel.get("q")
+    assert again is not None
+    assert again.entry is not first.entry
+    assert (first.entry.redelivered, first.entry.tag) == (False, 1)
+    assert (again.entry.redelivered, again.entry.tag) == (True, 2)
+    assert again.entry.message is first.entry.message

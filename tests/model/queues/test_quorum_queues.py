@@ -1,0 +1,360 @@
+"""Quorum queues: how they count deliveries, when they give up, and how they retry (73, 74)."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+
+from minibroker import PROFILES
+from minibroker.model.queues import Entry
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from minibroker import Broker, ManualClock
+    from minibroker.model.channel import Channel, GetOk
+    from minibroker.wire.fields import FieldValue
+
+NEWEST = "rabbitmq-4.3"
+BEFORE_4_3 = [name for name in PROFILES if name != NEWEST]
+
+
+@pytest.fixture
+def declared(make_broker: Callable[..., Broker]) -> Callable[..., Channel]:
+    """`declared(profile, **arguments)`: a channel with a quorum queue `q` and a message in it."""
+
+    def declare(profile: str, **arguments: FieldValue) -> Channel:
+        channel = make_broker(profile=profile).connect().channel()
+        table: dict[str, FieldValue] = {"x-queue-type": "quorum"}
+        table.update({f"x-{name.replace('_', '-')}": value for name, value in arguments.items()})
+        channel.declare_queue("q", durable=True, arguments=table)
+        channel.publish("", "q", b"")
+        return channel
+
+    return declare
+
+
+def got(channel: Channel) -> GetOk:
+    answer = channel.get("q")
+    assert answer is not None
+    return answer
+
+
+def delivered(channel: Channel) -> Entry:
+    (entry,) = channel.connection.outbox
+    channel.connection.outbox.clear()
+    assert isinstance(entry, Entry)
+    return entry
+
+
+# -- 73: x-delivery-count
+
+
+@pytest.mark.semantics(73)
+@pytest.mark.parametrize("profile", BEFORE_4_3)
+@pytest.mark.parametrize("method", ["nack", "reject"])
+def test_a_push_shows_the_delivery_count_from_the_second_time_on(
+    declared: Callable[..., Channel], profile: str, method: str
+) -> None:
+    channel = declared(profile)
+    channel.consume("q")
+    for headers in ({}, {"x-delivery-count": 1}, {"x-delivery-count": 2}):
+        entry = delivered(channel)
+        assert entry.message.headers == headers
+        assert entry.redelivered is bool(headers)
+        getattr(channel, method)(entry.tag)
+
+
+@pytest.mark.semantics(73)
+@pytest.mark.parametrize("profile", BEFORE_4_3)
+def test_get_shows_the_delivery_count_from_0_on(
+    declared: Callable[..., Channel], profile: str
+) -> None:
+    channel = declared(profile)
+    for count in range(3):
+        answer = got(channel)
+        assert answer.entry.message.headers == {"x-delivery-count": count}
+        channel.nack(answer.entry.tag)
+
+
+@pytest.mark.semantics(73)
+@pytest.mark.parametrize("profile", PROFILES)
+def test_the_end_of_a_channel_and_recover_count_as_failed_deliveries(
+    declared: Callable[..., Channel], profile: str
+) -> None:
+    channel = declared(profile)
+    got(channel)
+    channel.recover()
+    taker = channel.connection.channel()
+    assert got(taker).entry.message.headers["x-delivery-count"] == 1
+    taker.close()
+    assert got(channel).entry.message.headers["x-delivery-count"] == 2
+
+
+@pytest.mark.semantics(73)
+def test_in_rabbitmq_4_3_a_nack_only_counts_as_acquired(declared: Callable[..., Channel]) -> None:
+    channel = declared(NEWEST)
+    first = got(channel)
+    assert first.entry.message.headers == {"x-delivery-count": 0, "x-acquired-count": 0}
+    channel.nack(first.entry.tag)
+    second = got(channel)
+    assert second.entry.message.headers == {"x-delivery-count": 0, "x-acquired-count": 1}
+    assert second.entry.redelivered
+    channel.reject(second.entry.tag)
+    channel.consume("q")
+    pushed = delivered(channel)
+    assert pushed.message.headers == {"x-delivery-count": 1, "x-acquired-count": 2}
+    channel.nack(pushed.tag)
+    assert delivered(channel).message.headers == {"x-delivery-count": 1, "x-acquired-count": 3}
+
+
+@pytest.mark.semantics(73)
+def test_the_counts_are_added_to_the_headers_of_the_message(
+    declared: Callable[..., Channel],
+) -> None:
+    channel = declared("rabbitmq-4.2")
+    assert got(channel).entry.message.properties.headers == {"x-delivery-count": 0}
+    channel.recover()
+    channel.delete_queue("q")
+
+
+# -- 74: the delivery limit
+
+
+def deliveries(channel: Channel, most: int, method: str = "reject") -> int:
+    """How often the message comes before the queue gives it up, or so many times."""
+    for count in range(most):
+        answer = channel.get("q")
+        if answer is None:
+            return count
+        getattr(channel, method)(answer.entry.tag)
+    return most
+
+
+@pytest.mark.semantics(74)
+@pytest.mark.parametrize(
+    ("profile", "times"),
+    [
+        ("rabbitmq-3.10", 50),
+        ("rabbitmq-3.13", 50),
+        ("rabbitmq-4.2", 21),
+        ("rabbitmq-4.3", 21),
+    ],
+)
+def test_the_default_limit_is_20_from_4_0_on(
+    declared: Callable[..., Channel], profile: str, times: int
+) -> None:
+    assert deliveries(declared(profile), 50) == times
+
+
+@pytest.mark.semantics(74)
+@pytest.mark.parametrize("profile", PROFILES)
+@pytest.mark.parametrize("limit", [0, 2])
+def test_a_message_is_delivered_once_more_than_the_limit(
+    declared: Callable[..., Channel], profile: str, limit: int
+) -> None:
+    assert deliveries(declared(profile, delivery_limit=limit), 50) == limit + 1
+
+
+@pytest.mark.semantics(74)
+@pytest.mark.parametrize("profile", PROFILES)
+def test_a_limit_of_minus_1_is_none(declared: Callable[..., Channel], profile: str) -> None:
+    assert deliveries(declared(profile, delivery_limit=-1), 50) == 50
+
+
+@pytest.mark.semantics(73, 74)
+def test_in_rabbitmq_4_3_nacks_never_reach_the_limit(declared: Callable[..., Channel]) -> None:
+    assert deliveries(declared(NEWEST, delivery_limit=2), 50, "nack") == 50
+
+
+@pytest.mark.semantics(74)
+@pytest.mark.parametrize("profile", PROFILES)
+def test_what_is_over_the_limit_is_dead_lettered(
+    declared: Callable[..., Channel], profile: str
+) -> None:
+    channel = declared(
+        profile, delivery_limit=2, dead_letter_exchange="", dead_letter_routing_key="dead"
+    )
+    channel.declare_queue("dead", durable=True)
+    channel.consume("q")
+    for headers in ({}, {"x-delivery-count": 1}, {"x-delivery-count": 2}):
+        entry = delivered(channel)
+        assert entry.message.headers.get("x-delivery-count") == headers.get("x-delivery-count")
+        channel.reject(entry.tag)
+    assert not channel.connection.outbox
+    answer = channel.get("dead")
+    assert answer is not None
+    deaths = answer.entry.message.headers["x-death"]
+    assert isinstance(deaths, list)
+    (death,) = deaths
+    assert isinstance(death, dict)
+    assert (death["reason"], death["queue"], death["count"]) == ("delivery_limit", "q", 1)
+
+
+# -- retries and the order of what comes back
+
+
+@pytest.fixture
+def with_dead_letters(make_broker: Callable[..., Broker]) -> Callable[..., Channel]:
+    """`declared(profile, **arguments)`: a channel, a quorum queue `q`, and a queue `dead`."""
+
+    def declare(profile: str, **arguments: FieldValue) -> Channel:
+        channel = make_broker(profile=profile).connect().channel()
+        channel.declare_queue("dead", durable=True)
+        table: dict[str, FieldValue] = {
+            "x-queue-type": "quorum",
+            "x-dead-letter-exchange": "",
+            "x-dead-letter-routing-key": "dead",
+        }
+        table.update({f"x-{name.replace('_', '-')}": value for name, value in arguments.items()})
+        channel.declare_queue("q", durable=True, arguments=table)
+        return channel
+
+    return declare
+
+
+def handed_out(channel: Channel) -> Entry:
+    """The next delivery."""
+    item = channel.connection.outbox.popleft()
+    assert isinstance(item, Entry)
+    return item
+
+
+def test_a_message_is_shared_unchanged_though_deliveries_show_their_counts(
+    with_dead_letters: Callable[..., Channel],
+) -> None:
+    channel = with_dead_letters("rabbitmq-4.2")
+    channel.publish("", "q", b"body")
+    channel.consume("q")
+    first = handed_out(channel)
+    channel.nack(first.tag)
+    second = handed_out(channel)
+    assert first.message.headers == {}
+    assert second.message.headers == {"x-delivery-count": 1}
+    channel.reject(second.tag, requeue=False)
+    dead = channel.get("dead", no_ack=True)
+    assert dead is not None
+    assert "x-delivery-count" not in dead.entry.message.headers
+
+
+@pytest.mark.parametrize(
+    ("kind", "method", "waits"),
+    [
+        ("all", "nack", True),
+        ("all", "reject", True),
+        ("returned", "nack", True),
+        ("returned", "reject", False),
+        ("failed", "nack", False),
+        ("failed", "reject", True),
+        ("disabled", "nack", False),
+    ],
+)
+@pytest.mark.semantics("113b")
+def test_a_delayed_retry_waits_longer_each_time_up_to_its_limit(
+    with_dead_letters: Callable[..., Channel],
+    clock: ManualClock,
+    kind: str,
+    method: str,
+    waits: bool,
+) -> None:
+    arguments: dict[str, FieldValue] = {"delayed_retry_type": kind}
+    if kind != "disabled":
+        arguments |= {"delayed_retry_min": 1000, "delayed_retry_max": 2500}
+    channel = with_dead_letters("rabbitmq-4.3", **arguments)
+    channel.publish("", "q", b"body")
+    got = channel.get("q")
+    assert got is not None
+    getattr(channel, method)(got.entry.tag, requeue=True)
+    if waits:
+        assert channel.get("q") is None
+        clock.advance("999ms")
+        assert channel.get("q") is None
+        clock.advance("1ms")
+    again = channel.get("q")
+    assert again is not None
+    assert again.entry.redelivered
+
+
+def test_purging_takes_what_waits_for_its_retry_too(
+    with_dead_letters: Callable[..., Channel], clock: ManualClock
+) -> None:
+    channel = with_dead_letters(
+        "rabbitmq-4.3", delayed_retry_type="all", delayed_retry_min=1000, delayed_retry_max=9000
+    )
+    for body in (b"1", b"2"):
+        channel.publish("", "q", body)
+    got = channel.get("q")
+    assert got is not None
+    channel.reject(got.entry.tag)
+    assert channel.purge_queue("q") == 2
+    clock.advance("1m")
+    assert channel.get("q") is None
+
+
+def held_five(channel: Channel) -> None:
+    """1 to 5 are unacked, 6 and 7 ready."""
+    for number in range(1, 8):
+        channel.publish("", "q", b"%d" % number)
+    for _ in range(5):
+        assert channel.get("q") is not None
+
+
+def order(channel: Channel) -> str:
+    """What is ready, in order."""
+    bodies = []
+    while (answer := channel.get("q", no_ack=True)) is not None:
+        bodies.append(answer.entry.message.body)
+    return b"".join(bodies).decode()
+
+
+@pytest.mark.semantics(71)
+@pytest.mark.parametrize(
+    ("profile", "limit", "singly", "multiple", "recovered"),
+    [
+        # Observed on RabbitMQ 3.10.8: without a limit they go behind what is ready, with one
+        # before it, and in both cases in the order in which they came back.
+        ("rabbitmq-3.10", None, "6742", "6712345", "6712345"),
+        ("rabbitmq-3.10", 10, "4267", "1234567", "1234567"),
+        ("rabbitmq-4.2", None, "4267", "1234567", "1234567"),
+        ("rabbitmq-4.2", -1, "6742", "6712345", "6712345"),
+        ("rabbitmq-4.3", None, "4267", "1234567", "1234567"),
+    ],
+)
+def test_what_is_returned_stands_in_the_order_of_returning(
+    with_dead_letters: Callable[..., Channel],
+    profile: str,
+    limit: int | None,
+    singly: str,
+    multiple: str,
+    recovered: str,
+) -> None:
+    arguments = {} if limit is None else {"delivery_limit": limit}
+    channel = with_dead_letters(profile, **arguments)
+    held_five(channel)
+    channel.nack(4)
+    channel.nack(2)
+    assert order(channel) == singly
+    channel.ack(0, multiple=True)
+    held_five(channel)
+    channel.nack(0, multiple=True)
+    assert order(channel) == multiple
+    held_five(channel)
+    channel.recover()
+    assert order(channel) == recovered
+
+
+@pytest.mark.semantics(71)
+@pytest.mark.parametrize("profile", ["rabbitmq-3.10", "rabbitmq-4.2", "rabbitmq-4.3"])
+def test_what_a_lost_channel_held_goes_first_in_the_order_of_loss(
+    with_dead_letters: Callable[..., Channel], profile: str
+) -> None:
+    observer = with_dead_letters(profile)
+    for number in range(1, 8):
+        observer.publish("", "q", b"%d" % number)
+    even, odd = observer.connection.channel(), observer.connection.channel()
+    for taker in (odd, even, odd, even, odd, even):
+        assert taker.get("q") is not None
+    even.close()
+    odd.close()
+    assert order(observer) == "2461357"

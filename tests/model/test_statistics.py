@@ -1,0 +1,199 @@
+"""What is counted of messages, and who is told of each entry."""
+
+from __future__ import annotations
+
+import pytest
+
+from minibroker import Broker, ManualClock, Properties
+from minibroker.model.counts import channel_counts, exchange_counts, queue_counts, vhost_counts
+from minibroker.model.message import Message
+from minibroker.model.queues import Entry
+from minibroker.model.queues.ledgers import both
+from minibroker.wire.properties import PLAIN
+
+
+@pytest.fixture
+def broker():
+    with Broker(clock=ManualClock()) as broker:
+        yield broker
+        broker._check()
+
+
+@pytest.fixture
+def channel(broker):
+    return broker.connect().channel()
+
+
+def counts(broker, name="q"):
+    found = queue_counts([broker.vhosts["/"].queues[name]])
+    return {name: count for name, count in found.items() if count}
+
+
+def publish(channel, count, key="q"):
+    for _ in range(count):
+        channel.publish("", key, b"x", Properties(delivery_mode=2))
+
+
+@pytest.mark.parametrize("kind", ["classic", "quorum"])
+def test_deliveries_are_counted_by_how_they_were_taken(broker, channel, kind):
+    channel.declare_queue("q", durable=True, arguments={"x-queue-type": kind})
+    publish(channel, 9)
+    for _ in range(2):
+        channel.ack(channel.get("q").entry.tag)
+    channel.get("q", no_ack=True)
+    assert counts(broker) == {"get": 2, "get_no_ack": 1, "deliver_get": 3, "ack": 2}
+    other = channel.connection.channel()
+    other.consume("q", no_ack=True)
+    assert counts(broker)["deliver_no_ack"] == 6
+    assert counts(broker)["deliver_get"] == 9
+    assert channel.get("q") is None
+    assert counts(broker)["get_empty"] == 1
+
+
+@pytest.mark.parametrize("kind", ["classic", "quorum"])
+def test_what_comes_back_is_redelivered_when_it_goes_out_again(broker, channel, kind):
+    channel.declare_queue("q", durable=True, arguments={"x-queue-type": kind})
+    publish(channel, 2)
+    channel.get("q")
+    channel.get("q")
+    channel.nack(0, multiple=True)
+    assert "redeliver" not in counts(broker)
+    channel.get("q")
+    assert counts(broker)["redeliver"] == 1
+
+
+def test_what_leaves_without_a_delivery_is_none(broker, channel):
+    channel.declare_queue("q", arguments={"x-max-length": 3, "x-message-ttl": 1000})
+    publish(channel, 5)
+    channel.get("q")
+    channel.reject(1, requeue=False)
+    broker.clock.advance(2)
+    publish(channel, 1)
+    channel.purge_queue("q")
+    assert counts(broker) == {"get": 1, "deliver_get": 1}
+
+
+def test_a_stream_counts_what_each_reader_got(broker, channel):
+    channel.declare_queue("q", durable=True, arguments={"x-queue-type": "stream"})
+    publish(channel, 2)
+    for _ in range(2):
+        reader = channel.connection.channel()
+        reader.qos(5)
+        reader.consume("q", arguments={"x-stream-offset": "first"})
+    assert counts(broker) == {"deliver": 4, "deliver_get": 4}
+    assert broker.vhosts["/"].queues["q"].entered == 2
+
+
+def test_an_exchange_counts_what_came_in_and_went_out(broker, channel):
+    for name in ("a", "b"):
+        channel.declare_queue(name)
+        channel.bind_queue(name, "amq.fanout")
+    channel.publish("amq.fanout", "", b"x")
+    channel.publish("amq.direct", "nowhere", b"x")
+    exchanges = broker.vhosts["/"].exchanges
+    assert exchange_counts(exchanges["amq.fanout"]) == {"publish_in": 1, "publish_out": 2}
+    assert exchange_counts(exchanges["amq.direct"]) == {"publish_in": 1, "publish_out": 0}
+
+
+def test_a_channel_counts_answers_to_its_publishes(channel):
+    channel.confirm_select()
+    channel.declare_queue("q")
+    publish(channel, 2)
+    publish(channel, 1, "nowhere")
+    channel.publish("", "nowhere", b"x", mandatory=True)
+    assert channel_counts(channel) == {
+        "publish": 4,
+        "confirm": 4,
+        "return_unroutable": 1,
+        "drop_unroutable": 1,
+        "deliver_no_ack": 0,
+        "get": 0,
+        "get_no_ack": 0,
+        "deliver_get": 0,
+    }
+
+
+def test_a_channel_tells_deliveries_apart_unless_only_some_of_its_consumers_ack(channel):
+    channel.declare_queue("q")
+    publish(channel, 5)
+    channel.get("q")
+    channel.get("q", no_ack=True)
+    channel.consume("q", tag="acks")
+    found = channel_counts(channel)
+    assert {name: found[name] for name in ("deliver", "get", "get_no_ack", "deliver_get")} == {
+        "deliver": 3,
+        "get": 1,
+        "get_no_ack": 1,
+        "deliver_get": 5,
+    }
+    channel.consume("q", no_ack=True)
+    assert {"deliver", "deliver_no_ack"}.isdisjoint(channel_counts(channel))
+
+
+def test_what_is_gone_still_counts(broker, channel):
+    channel.declare_exchange("e")
+    channel.declare_queue("q")
+    channel.bind_queue("q", "e", "")
+    channel.publish("e", "", b"x")
+    channel.ack(channel.get("q").entry.tag)
+    before = vhost_counts(broker.vhosts["/"])
+    assert (before["publish"], before["ack"]) == (1, 1)
+    channel.delete_queue("q")
+    channel.delete_exchange("e")
+    channel.close()
+    assert vhost_counts(broker.vhosts["/"]) == before
+
+
+def test_messages_of_an_earlier_run_were_not_delivered_in_this_one(tmp_path):
+    for expected in ({}, {"get": 1, "deliver_get": 1, "ack": 1}):
+        with Broker(data=tmp_path) as broker, broker.connect() as connection:
+            channel = connection.channel()
+            channel.declare_queue("q", durable=True)
+            if expected:
+                channel.ack(channel.get("q").entry.tag)
+            assert counts(broker) == expected
+            publish(channel, 3)
+
+
+# -- two ledgers told as one
+
+
+class Told:
+    """A ledger that writes down what it hears."""
+
+    def __init__(self, name: str, heard: list[tuple[str, str]]) -> None:
+        self.name = name
+        self.heard = heard
+
+    def entered(self, entry: Entry) -> None:
+        self.heard.append((self.name, "entered"))
+
+    def handed(self, entry: Entry) -> None:
+        self.heard.append((self.name, "handed"))
+
+    def left(self, entry: Entry) -> None:
+        self.heard.append((self.name, "left"))
+
+
+def test_where_there_is_one_it_is_that_one_and_where_there_is_none_none() -> None:
+    ledger = Told("a", [])
+    assert both(ledger, None) is ledger
+    assert both(None, ledger) is ledger
+    assert both(None, None) is None
+
+
+def test_both_are_told_and_of_an_entry_that_enters_the_second_first() -> None:
+    heard: list[tuple[str, str]] = []
+    ledger = both(Told("counts", heard), Told("keeps", heard))
+    assert ledger is not None
+    entry = Entry(None, Message("", "", PLAIN, b""), 1)  # type: ignore[arg-type]  # nobody looks
+    ledger.entered(entry)
+    ledger.handed(entry)
+    ledger.left(entry)
+    assert heard[:2] == [("keeps", "entered"), ("counts", "entered")]
+    assert sorted(heard[2:]) == [
+        ("counts", "handed"),
+        ("counts", "left"),
+        ("keeps", "handed"),
+        ("keeps", "left"),
+    ]

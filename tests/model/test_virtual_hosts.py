@@ -1,0 +1,73 @@
+"""Virtual hosts, with a broker around them and without one."""
+
+from __future__ import annotations
+
+from itertools import count
+
+import pytest
+
+from minibroker import Broker, Properties
+from minibroker.errors import ConnectionForced, NotAllowed
+from minibroker.model.connection import Connection
+from minibroker.model.host import Host, NoGuard
+from minibroker.model.vhost import VHost
+
+
+def test_the_model_runs_without_a_lock_and_with_a_number_as_time() -> None:
+    time = [1000]
+    names = count(1)
+    host = Host(lambda: time[0], lambda: str(next(names)))
+    connection = Connection(VHost("/", host))
+    channel = connection.channel()
+    queue = channel.declare_queue(arguments={"x-message-ttl": 50}).queue
+    assert queue == "amq.gen-1"
+    channel.publish("", queue, b"late")
+    assert host.timers.next == 1050
+    time[0] = 1050
+    host.timers.run_due(1050)
+    assert channel.get(queue) is None
+    connection.vhost._check()
+
+
+def test_no_guard_lets_everybody_in() -> None:
+    guard = NoGuard()
+    assert guard.acquire()
+    guard.release()
+    with guard as entered:
+        assert entered is guard
+
+
+def test_two_hosts_share_nothing() -> None:
+    one, two = (Host(lambda: 0, str) for _ in range(2))
+    assert one.timers is not two.timers
+    assert one.vhosts is not two.vhosts
+    assert one.limits is not two.limits
+
+
+DELAYED = {"x-delayed-type": "fanout"}
+
+
+# -- the end
+
+
+def test_a_virtual_host_that_is_deleted_takes_everything_along(broker: Broker) -> None:
+    broker.add_vhost("v")
+    connection = broker.connect("v")
+    channel = connection.channel()
+    channel.declare_exchange("mine", "x-delayed-message", arguments=DELAYED)
+    channel.declare_queue("q", exclusive=True)
+    channel.declare_queue("p", arguments={"x-expires": 1000})
+    channel.bind_queue("p", "mine")
+    channel.publish("mine", "", b"", Properties(headers={"x-delay": 1000}))
+    channel.consume("q")
+    broker.delete_vhost("v")
+    assert connection.closed
+    assert "v" not in broker.vhosts
+    assert broker.next_deadline() is None
+    with pytest.raises(ConnectionForced):
+        connection.channel()
+    with pytest.raises(NotAllowed, match="vhost v not found"):
+        broker.connect("v")
+    broker.add_vhost("v")
+    assert "mine" not in broker.vhosts["v"].exchanges
+    assert not broker.vhosts["v"].queues
