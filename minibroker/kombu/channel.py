@@ -116,50 +116,18 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
 
         `timeout` is in seconds, for a broker that takes no message now. Raises MessageNacked.
         """
-        connection = self.connection
-        if connection is not None and connection.confirm_publish:
-            self._publish_confirmed(
-                connection, msg, exchange, routing_key, mandatory, confirm_timeout or timeout
-            )
-            return
-        self._publish(msg, exchange, routing_key, mandatory, immediate, timeout)
-
-    def _publish(
-        self,
-        msg: Any,
-        exchange: str,
-        routing_key: str,
-        mandatory: bool,
-        immediate: bool = False,
-        timeout: float | None = None,
-    ) -> int:
         body = body_of(msg)  # first: it may set the content encoding
-        return self.call(
-            (BASIC, 40),
-            self.inner.publish,
-            exchange,
-            routing_key,
-            body,
-            record_of(msg.properties),
-            mandatory,
-            timeout,
-            immediate,
-        )
-
-    def _publish_confirmed(
-        self,
-        connection: Connection,
-        msg: Any,
-        exchange: str,
-        routing_key: str,
-        mandatory: bool,
-        timeout: float | None,
-    ) -> None:
+        message = exchange, routing_key, body, record_of(msg.properties), mandatory
+        connection = self.connection
+        if connection is None or not connection.confirm_publish:
+            self.call((BASIC, 40), self.inner.publish, *message, timeout, immediate)
+            return
         if not self.inner.confirms:
             self.confirm_select()
+        timeout = confirm_timeout or timeout
         outstanding = self._outstanding
         with self.inner.guard:  # no other thread may deal with the confirm before it is awaited
-            tag = self._publish(msg, exchange, routing_key, mandatory, timeout=timeout)
+            tag = self.call((BASIC, 40), self.inner.publish, *message, timeout, immediate)
             outstanding[tag] = None
         try:
             connection.drain_until(lambda: outstanding[tag] is not None, timeout)

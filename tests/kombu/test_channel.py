@@ -170,7 +170,12 @@ def test_a_publish_waits_no_longer_than_its_timeout_for_a_broker_out_of_memory()
         channel.basic_publish(message(channel), "", "q", timeout=0.001)
 
 
-def test_immediate_is_refused_and_ends_the_connection(connection: Any, channel: Any) -> None:
+@pytest.mark.parametrize("kind", ["connection", "confirming"])
+def test_immediate_is_refused_and_ends_the_connection(
+    request: pytest.FixtureRequest, kind: str
+) -> None:
+    connection = request.getfixturevalue(kind)
+    channel = connection.channel()
     with pytest.raises(exceptions.AMQPNotImplementedError):
         channel.basic_publish(message(channel), "", "q", immediate=True)
     assert not connection.connected
