@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from ..common.lazily import asked_for
 from . import shared_names as shared_names  # before processes are forked that have to see them
-from .known import make_known
+from .registration import make_known
 
 if TYPE_CHECKING:
     from .brokers import broker, reset, use

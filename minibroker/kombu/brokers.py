@@ -18,18 +18,19 @@ from weakref import WeakSet
 from ..broker.broker import Broker
 from ..common.urls import read_url
 from ..errors import ConnectionForced, NotAllowed
-from .shared_names import SharedNames, names
+from .shared_names import SharedNames, names, why_not_here
 
 if TYPE_CHECKING:
     from .connection import Connection
 
+BrokerT = TypeVar("BrokerT", bound=Broker)
 HERE = frozenset({"", "localhost"})
 """What Kombu writes where there is no name, and so the name of the broker without one."""
 
 
 @dataclass(slots=True)
 class Address:
-    """What was asked for."""
+    """What a URL says: the name of a broker, a virtual host, a user."""
 
     name: str
     vhost: str
@@ -57,9 +58,6 @@ def address_of(client: Any) -> Address:
     return Address(plain_name(host), vhost or "/", user or "guest")
 
 
-BrokerT = TypeVar("BrokerT", bound=Broker)
-
-
 class Brokers:
     """Brokers by name. Thread-safe, and says so where a process was forked away from them."""
 
@@ -85,7 +83,7 @@ class Brokers:
             if found is None or found.closed:
                 process = self._names.process_of(name)
                 if process is not None:
-                    raise NotAllowed(elsewhere(process))
+                    raise NotAllowed(why_not_here(process))
                 found = self._made[name] = Broker()
                 self._names.add(name)
             return found
@@ -131,7 +129,7 @@ class Brokers:
             each.close()
 
     def connected(self, connection: Connection) -> None:
-        """Somebody is connected."""
+        """Note a connection, which is closed when its name comes to mean another broker."""
         with self._lock:
             self._connections.add(connection)
 
@@ -144,15 +142,6 @@ class Brokers:
         for connection in self._connections:
             connection.elsewhere = parent
         self._connections = WeakSet()
-
-
-def elsewhere(parent: int) -> str:
-    """What is wrong in a child, and what to do."""
-    return (
-        f"the broker is in the memory of process {parent}, from which this one ({os.getpid()}) was "
-        "forked: let processes share a broker by serving it, server = broker.listen(port=0), and "
-        "connect to server.url"
-    )
 
 
 brokers = Brokers(names)

@@ -9,48 +9,26 @@ from __future__ import annotations
 import logging
 from collections import defaultdict
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
-from ..errors import MiniBrokerError, NotImplementedByBroker
+from ..errors import AMQPError, ChannelException, MiniBrokerError
 from ..events import Cancelled, ChannelClosed, Confirmed, Returned
+from ..model.channel import Channel as Inner
 from ..model.method_table import call
 from ..model.queues.entry import Entry
 from ..wire.amqp import spec
-from .values import (
-    amqp,
-    amqp_protocol,
-    base,
-    body_of,
-    exceptions,
-    gone,
-    message_of,
-    pyamqp,
-    record_of,
-    table_of,
-    translated,
-)
-
-if TYPE_CHECKING:
-    from ..model.channel import Channel as Inner
-    from ..model.message import Message
-    from .connection import Connection
-    from .values import Method
-
-    Heard = Cancelled | ChannelClosed | Confirmed | Returned
+from . import conversions
+from .connection import Connection
+from .conversions import base, body_of, exceptions, ids_of, message_of, record_of, table_of
 
 T = TypeVar("T")
 logger = logging.getLogger(__name__)
-
-CHANNEL = 20
-BASIC = 60
-CONFIRM = 85
-TX = 90
 
 
 class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
     """One channel. Any thread may publish and settle on it."""
 
-    Message = pyamqp.Message
+    Message = conversions.pyamqp.Message
 
     def __init__(self, connection: Connection, inner: Inner) -> None:
         self.connection: Connection | None = connection
@@ -70,16 +48,38 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         """Whether it may be used."""
         return self.connection is not None and not self.inner.closed
 
-    def call(self, method: Method, function: Callable[..., T], *args: Any, **kwargs: Any) -> T:
+    def call(self, method: type, function: Callable[..., T], *args: Any, **kwargs: Any) -> T:
         """Call the broker; an error closes what AMQP closes for it, and is raised as py-amqp's."""
         connection = self.connection
         if connection is None:
-            raise gone("connection")
+            raise conversions.already_closed("connection")
         connection.ensure_here()
         try:
             return function(*args, **kwargs)
         except MiniBrokerError as error:
-            raise connection.failed(error, method, self) from error
+            raise self._failed(connection, error, method) from error
+
+    def _failed(self, connection: Connection, error: MiniBrokerError, method: type) -> Any:
+        """What to raise for an error of the broker, after closing what AMQP closes for it."""
+        if connection.inner.closed:
+            return connection.gone()
+        inner = self.inner
+        if inner.closed:  # by the broker itself: why, unless somebody has heard that already
+            ends = connection.take(lambda it: isinstance(it, ChannelClosed) and it.channel is inner)
+            if not ends:
+                return conversions.already_closed("channel")
+            self._reopen()
+            return conversions.as_amqp_error(ends[0].error)
+        if isinstance(error, ChannelException):
+            inner.close()
+            self._reopen()
+        elif isinstance(error, AMQPError):
+            connection.fail()
+        return conversions.as_amqp_error(error, method)
+
+    def ask(self, method: spec.MethodRecord) -> Any:
+        """Have the broker do what a method says; its answer. Raises as `call`."""
+        return self.call(type(method), call, self.inner, method)
 
     # -- publishing
 
@@ -93,7 +93,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         properties: Mapping[str, Any] | None = None,
     ) -> Any:
         """A message as `basic_publish` takes it."""
-        return amqp.Message(
+        return conversions.amqp.Message(
             body,
             priority=priority,
             content_type=content_type,
@@ -120,14 +120,14 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         message = exchange, routing_key, body, record_of(msg.properties), mandatory
         connection = self.connection
         if connection is None or not connection.confirm_publish:
-            self.call((BASIC, 40), self.inner.publish, *message, timeout, immediate)
+            self.call(spec.BasicPublish, self.inner.publish, *message, timeout, immediate)
             return
         if not self.inner.confirms:
             self.confirm_select()
         timeout = confirm_timeout or timeout
         outstanding = self._outstanding
         with self.inner.guard:  # no other thread may deal with the confirm before it is awaited
-            tag = self.call((BASIC, 40), self.inner.publish, *message, timeout, immediate)
+            tag = self.call(spec.BasicPublish, self.inner.publish, *message, timeout, immediate)
             outstanding[tag] = None
         try:
             connection.drain_until(lambda: outstanding[tag] is not None, timeout)
@@ -140,34 +140,33 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
 
     def confirm_select(self, nowait: bool = False) -> None:
         """confirm.select: `events["basic_ack"]` and `events["basic_nack"]` hear the confirms."""
-        self.call((CONFIRM, 10), self.inner.confirm_select)
+        self.ask(spec.ConfirmSelect())
 
     def tx_select(self) -> None:
         """tx.select."""
-        self.call((TX, 10), self.inner.tx_select)
+        self.ask(spec.TxSelect())
 
     def tx_commit(self) -> None:
         """tx.commit."""
-        self.call((TX, 20), self.inner.tx_commit)
+        self.ask(spec.TxCommit())
 
     def tx_rollback(self) -> None:
         """tx.rollback."""
-        self.call((TX, 30), self.inner.tx_rollback)
+        self.ask(spec.TxRollback())
 
     # -- what comes
 
-    def heard(self, event: Heard) -> None:
+    def handle(self, event: Cancelled | ChannelClosed | Confirmed | Returned) -> None:
         """Deal with an event of the broker about this channel."""
         if isinstance(event, Confirmed):
             self._confirmed(event)
         elif isinstance(event, Returned):
             self._returned(event)
         elif isinstance(event, Cancelled):
-            self.cancelled(event.consumer_tag)
+            self._cancelled(event.consumer_tag)
         else:
-            assert self.connection is not None
-            self.begin_again(self.connection.inner.channel(self.channel_id))
-            raise translated(event.error) from event.error
+            self._reopen()
+            raise conversions.as_amqp_error(event.error) from event.error
 
     def _confirmed(self, event: Confirmed) -> None:
         for tag in list(self._outstanding):
@@ -177,9 +176,8 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
             callback(event.tag, event.multiple)
 
     def _returned(self, event: Returned) -> None:
-        method = (BASIC, 50)
         error: Exception = exceptions.error_for_code(
-            event.reply_code, event.reply_text, method, exceptions.ChannelError
+            event.reply_code, event.reply_text, ids_of(spec.BasicReturn), exceptions.ChannelError
         )
         callbacks = self.events.get("basic_return")
         if not callbacks:
@@ -190,14 +188,9 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
 
     # -- for Kombu
 
-    def prepare_queue_arguments(
-        self, arguments: Mapping[str, Any] | None, **kwargs: Any
-    ) -> Mapping[str, Any] | None:
+    def prepare_queue_arguments(self, arguments: Mapping[str, Any] | None, **kwargs: Any) -> Any:
         """The arguments of a queue with Kombu's `expires`, `max_priority` and so on among them."""
-        prepared: Mapping[str, Any] | None = base.to_rabbitmq_queue_arguments(
-            arguments or {}, **kwargs
-        )
-        return prepared
+        return base.to_rabbitmq_queue_arguments(arguments or {}, **kwargs)
 
     def message_to_python(self, raw_message: Any) -> Any:
         """Kombu's message for one that was received."""
@@ -208,11 +201,11 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
     def flow(self, active: bool) -> None:
         """channel.flow: RabbitMQ knows no way to stop."""
         if not active:
-            self.call((CHANNEL, 20), _refuse_to_stop)
+            self.ask(spec.ChannelFlow(active=False))
 
-    def begin_again(self, inner: Inner) -> None:
-        """Go on with another channel of the broker, which has closed the one before."""
-        self.inner = inner
+    def _reopen(self) -> None:
+        """Go on with another channel of the broker, as py-amqp does when its own was closed."""
+        self.inner = self.inner.connection.channel(self.channel_id)
 
     def close(self) -> None:
         """channel.close. Closing twice does nothing."""
@@ -251,14 +244,14 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
             raise ValueError("a consumer that is started with nowait needs a consumer tag")
         with self.inner.guard:  # nothing is delivered before its callback is there
             tag = self.call(
-                (BASIC, 20),
+                spec.BasicConsume,
                 self.inner.consume,
                 queue,
                 tag=consumer_tag,
                 no_ack=no_ack,
                 exclusive=exclusive,
                 arguments=table_of(arguments),
-                callback=self.delivered,
+                callback=self._delivered,
             )
             self.callbacks[tag] = callback
             if on_cancel is not None:
@@ -272,9 +265,9 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         connection = self.connection
         if connection is None:
             return
-        self.call((BASIC, 30), self.inner.cancel, consumer_tag)
+        self.call(spec.BasicCancel, self.inner.cancel, consumer_tag)
         for entry in connection.take(lambda item: self._is_for(item, consumer_tag)):
-            self.delivered(entry)
+            self._delivered(entry)
         self._forget(consumer_tag)
 
     def _is_for(self, item: Any, tag: str) -> bool:
@@ -287,7 +280,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         self.callbacks.pop(tag, None)
         return self.cancel_callbacks.pop(tag, None)
 
-    def delivered(self, entry: Entry) -> None:
+    def _delivered(self, entry: Entry) -> None:
         """A delivery is dealt with. One that nobody wants any more goes back to its queue."""
         consumer = entry.consumer
         if consumer is None or consumer.channel is not self.inner:
@@ -300,22 +293,22 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         if not consumer.no_ack:
             self.basic_reject(entry.tag, requeue=True)
 
-    def cancelled(self, tag: str) -> None:
+    def _cancelled(self, tag: str) -> None:
         """The broker has ended a consumer."""
         on_cancel = self._forget(tag)
         if on_cancel is None:
-            raise exceptions.ConsumerCancelled(tag, (BASIC, 30))
+            raise exceptions.ConsumerCancelled(tag, ids_of(spec.BasicCancel))
         on_cancel(tag)
 
     def basic_get(self, queue: str = "", no_ack: bool = False) -> Any:
         """basic.get: a message, or None when none is ready."""
-        got = self.call((BASIC, 70), self.inner.get, queue, no_ack)
+        got = self.call(spec.BasicGet, self.inner.get, queue, no_ack)
         if got is None:
             return None
         return self._received(got.entry, {"message_count": got.message_count})
 
     def _received(self, entry: Entry, more: dict[str, Any]) -> Any:
-        message: Message = entry.message
+        message = entry.message
         made = message_of(message, self.auto_decode)
         made.channel = self
         made.delivery_info = {
@@ -331,28 +324,23 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
 
     def basic_ack(self, delivery_tag: int, multiple: bool = False) -> None:
         """basic.ack."""
-        self.call((BASIC, 80), self.inner.ack, delivery_tag, multiple)
+        self.call(spec.BasicAck, self.inner.ack, delivery_tag, multiple)
 
     def basic_reject(self, delivery_tag: int, requeue: bool) -> None:
         """basic.reject."""
-        self.call((BASIC, 90), self.inner.reject, delivery_tag, requeue)
+        self.call(spec.BasicReject, self.inner.reject, delivery_tag, requeue)
 
     def basic_recover(self, requeue: bool = False) -> None:
         """basic.recover."""
-        self.call((BASIC, 110), self.inner.recover, requeue)
+        self.ask(spec.BasicRecover(requeue))
 
     def basic_recover_async(self, requeue: bool = False) -> None:
         """basic.recover-async."""
-        self.call((BASIC, 100), self.inner.recover, requeue)
+        self.ask(spec.BasicRecoverAsync(requeue))
 
     def basic_qos(self, prefetch_size: int, prefetch_count: int, a_global: bool) -> None:
         """basic.qos."""
-        self.call((BASIC, 10), self.inner.qos, prefetch_count, a_global, prefetch_size)
-
-    def ask(self, method: spec.MethodRecord) -> Any:
-        """Have the broker do what a method says; its answer."""
-        class_id, method_id, _ = spec.LAYOUTS[type(method)]
-        return self.call((class_id, method_id), call, self.inner, method)
+        self.ask(spec.BasicQos(prefetch_size, prefetch_count, a_global))
 
     # -- exchanges
 
@@ -367,12 +355,8 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         arguments: Mapping[str, Any] | None = None,
     ) -> None:
         """exchange.declare."""
-        table = table_of(arguments) or {}
-        self.ask(
-            spec.ExchangeDeclare(
-                exchange, type, passive, durable, auto_delete, nowait=nowait, arguments=table
-            )
-        )
+        flags = passive, durable, auto_delete
+        self.ask(spec.ExchangeDeclare(exchange, type, *flags, arguments=table_of(arguments)))
 
     def exchange_delete(self, exchange: str, if_unused: bool = False, nowait: bool = False) -> None:
         """exchange.delete."""
@@ -387,8 +371,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         arguments: Mapping[str, Any] | None = None,
     ) -> None:
         """exchange.bind."""
-        table = table_of(arguments) or {}
-        self.ask(spec.ExchangeBind(destination, source, routing_key, nowait, table))
+        self.ask(spec.ExchangeBind(destination, source, routing_key, nowait, table_of(arguments)))
 
     def exchange_unbind(
         self,
@@ -399,8 +382,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         arguments: Mapping[str, Any] | None = None,
     ) -> None:
         """exchange.unbind."""
-        table = table_of(arguments) or {}
-        self.ask(spec.ExchangeUnbind(destination, source, routing_key, nowait, table))
+        self.ask(spec.ExchangeUnbind(destination, source, routing_key, nowait, table_of(arguments)))
 
     # -- queues
 
@@ -415,11 +397,9 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         arguments: Mapping[str, Any] | None = None,
     ) -> Any:
         """queue.declare: its name, how many are ready, how many consume; None with `nowait`."""
-        table = table_of(arguments) or {}
-        declared = self.ask(
-            spec.QueueDeclare(queue, passive, durable, exclusive, auto_delete, nowait, table)
-        )
-        return None if nowait else amqp_protocol.queue_declare_ok_t(*declared)
+        flags = passive, durable, exclusive, auto_delete, nowait
+        declared = self.ask(spec.QueueDeclare(queue, *flags, table_of(arguments)))
+        return None if nowait else conversions.amqp_protocol.queue_declare_ok_t(*declared)
 
     def queue_bind(
         self,
@@ -430,7 +410,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         arguments: Mapping[str, Any] | None = None,
     ) -> None:
         """queue.bind."""
-        self.ask(spec.QueueBind(queue, exchange, routing_key, nowait, table_of(arguments) or {}))
+        self.ask(spec.QueueBind(queue, exchange, routing_key, nowait, table_of(arguments)))
 
     def queue_unbind(
         self,
@@ -441,7 +421,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         arguments: Mapping[str, Any] | None = None,
     ) -> None:
         """queue.unbind."""
-        self.ask(spec.QueueUnbind(queue, exchange, routing_key, table_of(arguments) or {}))
+        self.ask(spec.QueueUnbind(queue, exchange, routing_key, table_of(arguments)))
 
     def queue_purge(self, queue: str = "", nowait: bool = False) -> int | None:
         """queue.purge: how many were ready; None with `nowait`."""
@@ -449,16 +429,8 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         return None if nowait else purged.message_count
 
     def queue_delete(
-        self,
-        queue: str = "",
-        if_unused: bool = False,
-        if_empty: bool = False,
-        nowait: bool = False,
+        self, queue: str = "", if_unused: bool = False, if_empty: bool = False, nowait: bool = False
     ) -> int | None:
         """queue.delete: how many were ready; None with `nowait`."""
         deleted = self.ask(spec.QueueDelete(queue, if_unused, if_empty, nowait))
         return None if nowait else deleted.message_count
-
-
-def _refuse_to_stop() -> None:
-    raise NotImplementedByBroker("active=false")

@@ -9,47 +9,63 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, Protocol, cast
 
-from ..errors import AMQPError, ChannelException, ConnectionForced, MiniBrokerError
-from ..events import Blocked, ChannelClosed, Unblocked
+from ..broker.broker import Broker
+from ..broker.local import LocalConnection
+from ..errors import ConnectionForced, MiniBrokerError
+from ..events import Blocked, Cancelled, ChannelClosed, Confirmed, Returned, Unblocked
+from ..model.channel import Channel as Inner
+from ..model.connection import Event
 from ..model.queues.entry import Entry
-from .brokers import elsewhere
-from .channel import Channel
-from .values import exceptions, gone, translated
+from .conversions import already_closed, as_amqp_error, exceptions
+from .shared_names import why_not_here
 
-if TYPE_CHECKING:
-    from ..broker.broker import Broker
-    from ..broker.local import LocalConnection
-    from ..model.channel import Channel as Inner
-    from ..model.connection import Event
-    from .values import Method
+
+class OpenChannel(Protocol):
+    """What a connection needs of its channels: see `channel.Channel`."""
+
+    inner: Inner
+
+    def handle(self, event: Cancelled | ChannelClosed | Confirmed | Returned) -> None:
+        """Deal with an event of the broker about this channel."""
+
+    def collect(self) -> None:
+        """The connection is closed."""
 
 
 class Connection:
     """One connection. One thread at a time should drain it; any may publish and settle.
 
     `client` is the `kombu.Connection` that it is of, which Kombu wants to find here.
+    `make_channel` wraps a channel of the broker.
     """
 
     heartbeat = 0
 
     def __init__(
-        self, inner: LocalConnection, broker: Broker, name: str, options: dict[str, Any]
+        self,
+        client: Any,
+        inner: LocalConnection,
+        broker: Broker,
+        name: str,
+        make_channel: Callable[[Connection, Inner], OpenChannel],
     ) -> None:
+        options = client.transport_options or {}
         self.inner = inner
         self.broker = broker
         self.broker_name = name
-        self.client: Any = None
+        self.client = client
         self.confirm_publish: bool = bool(options.get("confirm_publish"))
         self.on_blocked: Callable[[str], object] | None = options.get("on_blocked")
         self.on_unblocked: Callable[[], object] | None = options.get("on_unblocked")
-        self.channels: dict[int, Channel] = {}
+        self.channels: dict[int, OpenChannel] = {}
         self.elsewhere: int | None = None
         """The process that has the broker, if this one was forked from it."""
         profile = broker.profile
         self.server_properties = {"product": profile.product, "version": profile.version}
         self._arrived = threading.Condition(cast("threading.RLock", inner.vhost.guard))
+        self._make_channel = make_channel
         self._pipe: Pipe | None = None
         self._noticed = False
         inner.wake = self._woken
@@ -68,54 +84,30 @@ class Connection:
         self._noticed = not any(channel.inner.consumers for channel in self.channels.values())
         self.inner.close(reason)
 
-    def gone(self) -> Exception:
+    def gone(self) -> Any:
         """What to raise for anything done after it was closed."""
         self._noticed = True
-        return gone("connection")
+        return already_closed("connection")
 
-    # -- channels
+    def fail(self) -> None:
+        """Close it for an error that is being raised, which AMQP closes a connection for."""
+        self._noticed = True
+        self.inner.close()
 
-    def channel(self, channel_id: int | None = None) -> Channel:
+    def channel(self, channel_id: int | None = None) -> OpenChannel:
         """Open a channel."""
         self.ensure_here()
         try:
             inner = self.inner.channel(channel_id)
         except MiniBrokerError as error:
             raise self.gone() from error
-        made = self.channels[inner.number] = Channel(self, inner)
+        made = self.channels[inner.number] = self._make_channel(self, inner)
         return made
-
-    def failed(self, error: MiniBrokerError, method: Method, channel: Channel) -> Exception:
-        """What to raise for an error of the broker, after closing what AMQP closes for it.
-
-        py-amqp opens a channel again that the broker has closed; so does this.
-        """
-        self.ensure_here()
-        if self.inner.closed:
-            return self.gone()
-        if channel.inner.closed:
-            return self._ended(channel)
-        if isinstance(error, ChannelException):
-            channel.inner.close()
-            channel.begin_again(self.inner.channel(channel.channel_id))
-        elif isinstance(error, AMQPError):
-            self._noticed = True
-            self.inner.close()
-        return translated(error, method)
-
-    def _ended(self, channel: Channel) -> Exception:
-        """Why the broker closed a channel by itself, which nobody has looked at yet."""
-        closed = channel.inner
-        ends = self.take(lambda item: isinstance(item, ChannelClosed) and item.channel is closed)
-        if not ends:
-            return gone("channel")
-        channel.begin_again(self.inner.channel(channel.channel_id))
-        return translated(cast("ChannelClosed", ends[0]).error)
 
     def ensure_here(self) -> None:
         """Raises amqp.exceptions.NotAllowed in a child of the process that has the broker."""
         if self.elsewhere is not None:
-            raise exceptions.NotAllowed(elsewhere(self.elsewhere))
+            raise exceptions.NotAllowed(why_not_here(self.elsewhere))
 
     # -- what comes
 
@@ -164,7 +156,7 @@ class Connection:
             self._calm()
             if inner.closed:
                 self._noticed = True
-                raise translated(inner.ended_by())
+                raise as_amqp_error(inner.ended_by())
             raise TimeoutError(f"nothing arrived within {timeout} seconds")
 
     def take(self, wanted: Callable[[Any], bool]) -> list[Any]:
@@ -186,15 +178,11 @@ class Connection:
             if self.on_unblocked is not None:
                 self.on_unblocked()
         elif item is not None:
-            channel = self._channel_of(item.channel)
-            if channel is not None:
-                channel.heard(item)
+            channel = self.channels.get(item.channel.number)
+            if channel is not None and channel.inner is item.channel:
+                channel.handle(item)
         with self._arrived:
             self._arrived.notify_all()  # somebody may wait for what was dealt with here
-
-    def _channel_of(self, inner: Inner) -> Channel | None:
-        channel = self.channels.get(inner.number)
-        return channel if channel is not None and channel.inner is inner else None
 
     # -- an event loop
 
@@ -214,12 +202,13 @@ class Connection:
                 pipe.write()
         loop.add_reader(pipe.fileno(), callback, *args)
 
-    def unwatch(self, loop: Any) -> None:
-        """Stop that."""
+    def unwatch(self, loop: Any = None) -> None:
+        """Stop that; without a hub the pipe is only closed."""
         with self._arrived:
             pipe, self._pipe = self._pipe, None
         if pipe is not None:
-            loop.remove_reader(pipe.fileno())
+            if loop is not None:
+                loop.remove_reader(pipe.fileno())
             pipe.close()
 
     def _calm(self) -> None:
@@ -235,10 +224,7 @@ class Connection:
         self.collect()
         if self.elsewhere is None:
             self.inner.close()
-            with self._arrived:
-                pipe, self._pipe = self._pipe, None
-            if pipe is not None:
-                pipe.close()
+            self.unwatch()
 
     def collect(self) -> None:
         """Forget the channels, and tell the broker nothing: what a forked child may do."""

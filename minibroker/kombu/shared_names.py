@@ -57,6 +57,15 @@ class SharedNames:
         forks.tell(self)
 
 
+def why_not_here(parent: int) -> str:
+    """What is wrong in a child, and what to do."""
+    return (
+        f"the broker is in the memory of process {parent}, from which this one ({os.getpid()}) was "
+        "forked: let processes share a broker by serving it, server = broker.listen(port=0), and "
+        "connect to server.url"
+    )
+
+
 def _memory() -> memoryview:
     """Memory that a forked child shares; nothing where there are no forks."""
     return memoryview(mmap.mmap(-1, SIZE) if hasattr(os, "fork") else b"").cast("Q")

@@ -3,17 +3,28 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ..common.advice import nearest, warn_user
 from ..errors import AMQPError
 from ..version import __version__
+from ..wire.amqp import spec
 from .brokers import address_of, brokers
-from .connection import Connection
-from .values import base, pyamqp, text, translated
+from .channel import Channel
+from .connection import Connection, OpenChannel
+from .conversions import as_amqp_error, base, pyamqp, text
 
-if TYPE_CHECKING:
-    from .channel import Channel
+OWN_CHOICE = (3, 3), (4, 0)
+"""Since the first of these versions, and until the last, RabbitMQ's `global` of qos was its own."""
+LONGEST_SLEEP = 0.1
+"""Seconds for which a loop sleeps at most. A worker of Celery that is told to end looks for that
+when its loop wakes, which no socket does here: with a task whose time has not come that took 10 s.
+"""
+OPTIONS = frozenset({
+    "callback", "confirm_publish", "connect_retries_timeout", "connect_timeout", "errback",
+    "interval_max", "interval_start", "interval_step", "max_retries", "on_blocked", "on_unblocked",
+})  # fmt: skip
+"""The transport options that are read here, and those that Kombu reads itself."""
 
 
 class Management(base.Management):  # type: ignore[misc]  # Kombu has no type hints
@@ -37,32 +48,12 @@ class Management(base.Management):  # type: ignore[misc]  # Kombu has no type hi
             ]
 
 
-OWN_CHOICE = (3, 3), (4, 0)
-"""Since the first of these versions, and until the last, RabbitMQ's `global` of qos was its own."""
-
-LOOK = 0.1
-"""Seconds for which a loop sleeps at most. A worker of Celery that is told to end looks for that
-when its loop wakes, which no socket does here: with a task whose time has not come that took 10 s.
-"""
-
-
-OPTIONS = frozenset({
-    "callback", "confirm_publish", "connect_retries_timeout", "connect_timeout", "errback",
-    "interval_max", "interval_start", "interval_step", "max_retries", "on_blocked", "on_unblocked",
-})  # fmt: skip
-"""The transport options that are read here, and those that Kombu reads itself."""
-
-
-def _tell_of_misspelled(options: Mapping[str, Any]) -> None:
+def _warn_of_misspelled(options: Mapping[str, Any]) -> None:
     """Warn of options that are like one of these; others are for other transports of Kombu."""
     for name in options:
         like = None if name in OPTIONS else nearest(name, OPTIONS)
         if like is not None:
             warn_user(f"no transport reads the option {name!r}; did you mean {like!r}?")
-
-
-def _nothing() -> None:
-    """What a loop is woken for."""
 
 
 class Transport(base.Transport):  # type: ignore[misc]  # Kombu has no type hints
@@ -71,6 +62,7 @@ class Transport(base.Transport):  # type: ignore[misc]  # Kombu has no type hint
     Errors are those of py-amqp, so that what was written for `amqp://` catches them.
     """
 
+    Management = Management
     default_port: int | None = None
     connection_errors = pyamqp.Transport.connection_errors
     channel_errors = pyamqp.Transport.channel_errors
@@ -81,7 +73,7 @@ class Transport(base.Transport):  # type: ignore[misc]  # Kombu has no type hint
     """By which Celery knows that priorities, delays and mandatory publishes are RabbitMQ's."""
     driver_name = "minibroker"
 
-    _looking: Any = None
+    _waker: Any = None
 
     implements = base.Transport.implements.extend(
         asynchronous=True,
@@ -100,20 +92,18 @@ class Transport(base.Transport):  # type: ignore[misc]  # Kombu has no type hint
         Raises amqp.exceptions.NotAllowed for a virtual host that is not there, or not for this
         user, and in a child of the process that has the broker.
         """
-        options = self.client.transport_options or {}
-        _tell_of_misspelled(options)
+        _warn_of_misspelled(self.client.transport_options or {})
         address = address_of(self.client)
         try:
             broker = brokers.find(address.name)
             inner = broker.connect(address.vhost, address.user)
         except AMQPError as error:
-            raise translated(error, (10, 40)) from error
-        made = Connection(inner, broker, address.name, options)
-        made.client = self.client
+            raise as_amqp_error(error, spec.ConnectionOpen) from error
+        made = Connection(self.client, inner, broker, address.name, Channel)
         brokers.connected(made)
         return made
 
-    def create_channel(self, connection: Connection) -> Channel:
+    def create_channel(self, connection: Connection) -> OpenChannel:
         """Open a channel."""
         return connection.channel()
 
@@ -144,17 +134,17 @@ class Transport(base.Transport):  # type: ignore[misc]  # Kombu has no type hint
     def register_with_event_loop(self, connection: Connection, loop: Any) -> None:
         """Let a hub of Kombu deal with what comes."""
         connection.watch(loop, self.on_readable, connection, loop)
-        self._stop_looking()
-        self._looking = loop.call_repeatedly(LOOK, _nothing)
+        self._stop_waking()
+        self._waker = loop.call_repeatedly(LONGEST_SLEEP, lambda: None)
 
     def unregister_from_event_loop(self, connection: Connection, loop: Any) -> None:
         """Stop that."""
         connection.unwatch(loop)
-        self._stop_looking()
+        self._stop_waking()
 
-    def _stop_looking(self) -> None:
-        if self._looking is not None:
-            self._looking.cancel()
+    def _stop_waking(self) -> None:
+        if self._waker is not None:
+            self._waker.cancel()
 
     # -- about the broker
 
@@ -163,7 +153,3 @@ class Transport(base.Transport):  # type: ignore[misc]  # Kombu has no type hint
         first, last = OWN_CHOICE
         version = text.version_string_as_tuple(connection.server_properties["version"])
         return not first <= tuple(version) < last
-
-    def get_manager(self, *args: Any, **kwargs: Any) -> Management:
-        """What looks into the broker."""
-        return Management(self)

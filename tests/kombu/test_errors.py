@@ -6,7 +6,8 @@ from typing import Any
 import pytest
 
 from minibroker import errors
-from minibroker.kombu.values import gone, translated
+from minibroker.kombu.conversions import already_closed, as_amqp_error
+from minibroker.wire.amqp import spec
 
 exceptions: Any = import_module("amqp.exceptions")
 transport: Any = import_module("kombu.transport.pyamqp").Transport
@@ -20,7 +21,7 @@ BY_CODE = [
 
 @pytest.mark.parametrize("kind", BY_CODE, ids=[kind.__name__ for kind in BY_CODE])
 def test_each_error_has_its_exception_with_code_and_text(kind: type[errors.AMQPError]) -> None:
-    made: Any = translated(kind("why"), (50, 10))
+    made: Any = as_amqp_error(kind("why"), spec.QueueDeclare)
     assert made.reply_code == kind.reply_code
     assert made.reply_text == f"{kind.reply_name} - why"
     assert made.method_name == "Queue.declare"
@@ -32,6 +33,6 @@ def test_each_error_has_its_exception_with_code_and_text(kind: type[errors.AMQPE
 
 def test_kombu_retries_what_the_broker_could_not_take() -> None:
     for error in (errors.PublisherBlocked("full"), errors.LogError("disk"), None):
-        made = gone("connection") if error is None else translated(error)
+        made = already_closed("connection") if error is None else as_amqp_error(error)
         assert isinstance(made, transport.recoverable_connection_errors)
-    assert "timed out: full" in str(translated(errors.PublisherBlocked("full")))
+    assert "timed out: full" in str(as_amqp_error(errors.PublisherBlocked("full")))

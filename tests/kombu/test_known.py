@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 import minibroker.kombu
-from minibroker.kombu.known import CLASS, NAMES, make_known
+from minibroker.kombu.registration import CLASS, NAMES, make_known
 
 table: Any = import_module("kombu.transport")
 

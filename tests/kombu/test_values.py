@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from minibroker import Message, Properties
-from minibroker.kombu.values import body_of, message_of, record_of, table_of
+from minibroker.kombu.conversions import body_of, message_of, record_of, table_of
 from minibroker.wire.fields import FarTimestamp
 
 amqp: Any = import_module("amqp")
@@ -114,5 +114,5 @@ def test_a_body_is_text_where_its_encoding_says_so() -> None:
 
 
 def test_no_table_is_no_table() -> None:
-    assert table_of(None) is None
+    assert table_of(None) == {}
     assert table_of({}) == {}

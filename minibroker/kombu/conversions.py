@@ -1,9 +1,9 @@
-"""What is used of Kombu and py-amqp: their errors, messages and tables for those of the broker.
+"""Converts errors, messages and tables between py-amqp's forms and the broker's.
 
-They come without type hints: here all of it is `Any`. What is handed over is a copy either way:
-publisher, broker and consumers share a process, and each may change what it got. Values arrive as
-py-amqp would give them to their consumer: naive datetimes in UTC, lists for tuples, text for bytes
-that are text.
+Kombu and py-amqp have no type hints: here all of it is `Any`. What is handed over is a copy either
+way: publisher, broker and consumers share a process, and each may change what it got. Values arrive
+as py-amqp would give them to their consumer: naive datetimes in UTC, lists for tuples, text for
+bytes that are text.
 """
 
 from __future__ import annotations
@@ -11,15 +11,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any
 
 from ..errors import AMQPError, ChannelException, MiniBrokerError, PublisherBlocked
-from ..wire.amqp import encode_properties
+from ..model.message import Message
+from ..wire.amqp import encode_properties, spec
 from ..wire.fields import FarTimestamp
 from ..wire.properties import FIELDS, Properties
-
-if TYPE_CHECKING:
-    from ..model.message import Message
 
 amqp: Any = import_module("amqp")
 exceptions: Any = import_module("amqp.exceptions")
@@ -28,14 +26,17 @@ base: Any = import_module("kombu.transport.base")
 pyamqp: Any = import_module("kombu.transport.pyamqp")
 text: Any = import_module("kombu.utils.text")
 
-
-Method: TypeAlias = tuple[int, int]
-"""Class and method of AMQP, as py-amqp numbers them in its errors."""
-
-NONE = (0, 0)
+HEADERS = "application_headers"
+"""What py-amqp calls the property `headers`."""
+PLAIN = tuple(name for name in FIELDS if name not in {"headers", "timestamp"})
 
 
-def translated(error: MiniBrokerError, method: Method = NONE) -> Exception:
+def ids_of(method: type[spec.MethodRecord] | None) -> tuple[int, int]:
+    """Class and method, as py-amqp numbers them in its errors."""
+    return (0, 0) if method is None else spec.LAYOUTS[method][:2]
+
+
+def as_amqp_error(error: MiniBrokerError, method: type[spec.MethodRecord] | None = None) -> Any:
     """The exception of py-amqp for one of the broker; `method` is what it was an answer to.
 
     Where nobody answers, because the broker is out of memory or cannot write its log, it is what
@@ -44,37 +45,26 @@ def translated(error: MiniBrokerError, method: Method = NONE) -> Exception:
     if isinstance(error, AMQPError):
         soft = isinstance(error, ChannelException)
         other = exceptions.ChannelError if soft else exceptions.ConnectionError
-        found: Exception = exceptions.error_for_code(
-            error.reply_code, error.reply_text, method, other
-        )
-        return found
-    blocked = isinstance(error, PublisherBlocked)
-    kind = "basic_publish: timed out: " if blocked else ""
-    lost: Exception = exceptions.RecoverableConnectionError(f"{kind}{error}")
-    return lost
+        return exceptions.error_for_code(error.reply_code, error.reply_text, ids_of(method), other)
+    kind = "basic_publish: timed out: " if isinstance(error, PublisherBlocked) else ""
+    return exceptions.RecoverableConnectionError(f"{kind}{error}")
 
 
-def gone(what: str) -> Exception:
+def already_closed(what: str) -> Any:
     """What py-amqp raises for anything done on a connection or channel that is closed."""
-    error: Exception = exceptions.RecoverableConnectionError(f"{what} already closed")
-    return error
+    return exceptions.RecoverableConnectionError(f"{what} already closed")
 
 
-HEADERS = "application_headers"
-"""What py-amqp calls the property `headers`."""
-PLAIN = tuple(name for name in FIELDS if name not in {"headers", "timestamp"})
-
-
-def table_of(table: Mapping[str, Any] | None) -> dict[str, Any] | None:
-    """A table of py-amqp as one of the broker."""
-    return None if table is None else {key: _field(value) for key, value in table.items()}
+def table_of(table: Mapping[str, Any] | None) -> dict[str, Any]:
+    """A table of py-amqp as one of the broker; an empty one for None."""
+    return {key: _field(value) for key, value in table.items()} if table else {}
 
 
 def _field(value: Any) -> Any:
     if isinstance(value, str | int | float) or value is None:
         return value
     if isinstance(value, bytes):
-        return _text(value)
+        return _decoded(value, "utf-8")
     if isinstance(value, Mapping):
         return table_of(value)
     if isinstance(value, list | tuple):
@@ -84,20 +74,14 @@ def _field(value: Any) -> Any:
     return value
 
 
-def _text(value: bytes) -> str | bytes:
-    try:
-        return value.decode()
-    except UnicodeDecodeError:
-        return value
-
-
 def record_of(properties: Mapping[str, Any]) -> Properties:
     """The properties of a message to publish; what is no property of AMQP is passed over.
 
     Raises amqp.exceptions.FrameSyntaxError that names what AMQP cannot carry.
     """
     values = {name: properties.get(name) for name in PLAIN}
-    headers = table_of(properties.get(HEADERS))
+    given = properties.get(HEADERS)
+    headers = None if given is None else table_of(given)
     record = Properties(headers=headers, timestamp=_time(properties.get("timestamp")), **values)
     try:
         record.encoded = encode_properties(record)
@@ -137,8 +121,7 @@ def message_of(message: Message, auto_decode: bool) -> Any:
         properties[HEADERS] = _python(properties.pop("headers"))
     when = record.timestamp
     if when is not None:
-        seconds = int(when) if isinstance(when, FarTimestamp) else int(when.timestamp())
-        properties["timestamp"] = seconds
+        properties["timestamp"] = int(when if isinstance(when, FarTimestamp) else when.timestamp())
     body: str | bytes = message.body
     if auto_decode and record.content_encoding is not None:
         body = _decoded(message.body, record.content_encoding)

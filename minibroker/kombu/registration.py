@@ -8,13 +8,10 @@ docs/decisions/0026-how-kombu-finds-the-transport.md.
 from __future__ import annotations
 
 import sys
+from collections.abc import Sequence
+from importlib.machinery import ModuleSpec
 from importlib.util import find_spec
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from importlib.machinery import ModuleSpec
-    from types import ModuleType
+from types import ModuleType
 
 TABLE = "kombu.transport"
 NAMES = ("minibroker", "minibroker+memory")
@@ -27,8 +24,8 @@ def make_known() -> None:
     module = sys.modules.get(TABLE)
     if module is not None:
         _enter(module)
-    elif not any(isinstance(finder, _Waiting) for finder in sys.meta_path):
-        sys.meta_path.insert(0, _Waiting())
+    elif not any(isinstance(finder, _ImportHook) for finder in sys.meta_path):
+        sys.meta_path.insert(0, _ImportHook())
 
 
 def _enter(module: ModuleType) -> None:
@@ -38,14 +35,11 @@ def _enter(module: ModuleType) -> None:
             aliases.setdefault(name, CLASS)
 
 
-class _Waiting:
+class _ImportHook:
     """Finds nothing: it waits for one module, and goes when that one is imported."""
 
     def find_spec(
-        self,
-        fullname: str,
-        path: Sequence[str] | None,
-        target: ModuleType | None = None,
+        self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
         """The spec as anybody else finds it, with something to do after the module is run."""
         if fullname != TABLE:
