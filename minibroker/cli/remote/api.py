@@ -10,11 +10,12 @@ import json
 import os
 import ssl
 from collections.abc import Mapping
+from functools import partial
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from ...common.urls import BrokerURL, is_url, read_url
+from ...common.urls import is_url, read_url
 
 VARIABLE = "MINIBROKER_URL"
 """The environment variable that says where the broker is."""
@@ -43,6 +44,8 @@ IN_VHOSTS = {
     "queues": "queue",
 }
 """What is found by the name of its virtual host and its own."""
+WRONG_PASSWORD = {"", "not authorized", "login failed"}
+"""The reasons that brokers give for it."""
 TIMEOUT = 30.0
 """Seconds until an answer begins; moving messages may take any time."""
 
@@ -59,13 +62,14 @@ class Api:
             raise ValueError(
                 f"{parts.scheme}:// is not the HTTP API of a broker: that is {DEFAULT}, say"
             )
-        self._parts = parts
         self.user = parts.user or "guest"
+        password = parts.password or ("guest" if parts.user is None else "")
+        self._login = "Basic " + base64.b64encode(f"{self.user}:{password}".encode()).decode()
         self._prefix = quote(parts.path.rstrip("/").removesuffix("/api"), safe="/")
-        login = f"{self.user}:{_password(parts)}".encode()
-        self._login = f"Basic {base64.b64encode(login).decode()}"
-        host = f"[{parts.host}]" if ":" in parts.host else parts.host or "localhost"
-        self.place = f"{host}:{parts.port or PORTS[parts.scheme]}"
+        host, port = parts.host or "localhost", parts.port or PORTS[parts.scheme]
+        kind = HTTPSConnection if parts.scheme == "https" else HTTPConnection
+        self._connect = partial(kind, host, port)
+        self.place = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         """Host and port, for messages."""
 
     def get(self, *names: str, **query: str) -> Any:
@@ -108,7 +112,7 @@ class Api:
 
         `path` is encoded, and begins with `/api`.
         """
-        connection = self._connect(timeout)
+        connection = self._connect(timeout=timeout)
         try:
             sent = {**(headers or {}), "Authorization": self._login}
             connection.request(method, self._prefix + path, content, sent)
@@ -125,11 +129,6 @@ class Api:
         finally:
             connection.close()
 
-    def _connect(self, timeout: float | None) -> HTTPConnection:
-        host, port = self._parts.host or "localhost", self._parts.port or PORTS[self._parts.scheme]
-        kind = HTTPSConnection if self._parts.scheme == "https" else HTTPConnection
-        return kind(host, port, timeout=timeout)
-
     def _read(self, names: tuple[str, ...], status: int, said: bytes) -> Any:
         try:
             found = json.loads(said) if said.strip() else None
@@ -141,20 +140,11 @@ class Api:
             return found
         reason = found.get("reason", "") if isinstance(found, dict) else ""
         words = reason if isinstance(reason, str) else json.dumps(reason)
-        if status == 401 and words.lower().replace("_", " ") in {
-            "",
-            "not authorized",
-            "login failed",
-        }:
+        if status == 401 and words.lower().replace("_", " ") in WRONG_PASSWORD:
             raise Unreachable(f"{self.place} refuses the password of user {self.user!r}")
         if status in {404, 405}:  # the latter of a RabbitMQ to a request that it does not know
             raise NotThere(f"there is no {_named(names)}")
         raise Refused(words or f"{self.place} answered with status {status}")
-
-
-def _password(parts: BrokerURL) -> str:
-    """That of the URL; without any login that of `guest`."""
-    return parts.password or ("guest" if parts.user is None else "")
 
 
 def _named(path: tuple[str, ...]) -> str:

@@ -7,17 +7,15 @@ from __future__ import annotations
 
 import argparse
 import shlex
-from typing import TYPE_CHECKING, Any
+from collections.abc import Sequence
+from typing import Any
 
 from .. import Parser, make_parser
 from .api import Api, Refused, Unreachable
 from .text import say
 
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-PATIENCE = 2.0
-"""Seconds that somebody waits for names who has pressed a key."""
+TIMEOUT = 2.0
+"""Seconds that the broker has to tell its names."""
 BREAKS = ":="
 """Where a word ends for bash: it puts what it is given behind the last of these."""
 SHELLS = {
@@ -48,9 +46,10 @@ complete -c minibroker -a '(__minibroker)'
 }
 
 
-def names_from(kind: str, parser: argparse.ArgumentParser) -> None:
-    """The argument that was added last is the name of one of these."""
-    setattr(parser._actions[-1], "names", kind)  # noqa: B010 -- argparse has no place for it
+def add_name(parser: argparse.ArgumentParser, kind: str, *flags: str, **settings: Any) -> None:
+    """Add an argument that is completed with the names of one kind, such as "queues"."""
+    action = parser.add_argument(*flags, **settings)
+    setattr(action, "names", kind)  # noqa: B010 -- argparse has no place for it
 
 
 def run_completion(options: argparse.Namespace) -> int:
@@ -91,31 +90,25 @@ def candidates(parser: Parser, words: Sequence[str]) -> list[str]:
     """What begins like the last word, and may stand there."""
     *before, last = words or [""]
     place = 0
-    url: str | None = None
-    vhost = "/"
-    value_of: argparse.Action | None = None
+    given = {"vhost": "/"}  # the values of options so far
+    option: argparse.Action | None = None  # the one whose value comes next
     for word in before:
-        if value_of is not None:
-            url = word if value_of.dest == "url" else url
-            vhost = word if value_of.dest == "vhost" else vhost
-            value_of = None
-            continue
-        if word.startswith("-"):
+        if option is not None:
+            given[option.dest], option = word, None
+        elif word.startswith("-"):
             found = parser._option_string_actions.get(word)
-            value_of = found if found is not None and found.nargs != 0 else None
-            continue
-        inner = _commands(parser).get(word)
-        if inner is not None:
-            parser, place = inner, 0
+            option = found if found is not None and found.nargs != 0 else None
+        elif word in _commands(parser):
+            parser, place = _commands(parser)[word], 0
             parser.complete()
         else:
             place += 1
-    if value_of is not None:
-        possible = _values(value_of, url, vhost)
+    if option is not None:
+        possible = _values(option, given)
     elif last.startswith("-"):
         possible = [each for each in parser._option_string_actions if each.startswith("--")]
     else:
-        possible = [*_commands(parser), *_argument(parser, place, url, vhost)]
+        possible = [*_commands(parser), *_argument(parser, place, given)]
     return sorted({str(each) for each in possible if str(each).startswith(last)})
 
 
@@ -128,28 +121,24 @@ def _commands(parser: Parser) -> dict[str, Parser]:
     return {}
 
 
-def _argument(parser: Parser, place: int, url: str | None, vhost: str) -> list[Any]:
+def _argument(parser: Parser, place: int, given: dict[str, str]) -> list[Any]:
     """What an argument without a name may be."""
     there = [
         each
         for each in parser._actions
         if not each.option_strings and not isinstance(each, argparse._SubParsersAction)
     ]
-    return _values(there[place], url, vhost) if place < len(there) else []
+    return _values(there[place], given) if place < len(there) else []
 
 
-def _values(argument: argparse.Action, url: str | None, vhost: str) -> list[Any]:
-    """What can stand for an argument; nothing where anything can."""
-    kind = getattr(argument, "names", "")
-    return [*(argument.choices or ()), *(_names(kind, url, vhost) if kind else ())]
-
-
-def _names(kind: str, url: str | None, vhost: str) -> list[str]:
-    """What there is on the broker; nothing if it cannot be asked."""
-    path = (kind, vhost) if kind in {"exchanges", "policies", "queues"} else (kind,)
+def _values(argument: argparse.Action, given: dict[str, str]) -> list[Any]:
+    """What can stand for an argument; nothing where anything can, or the broker cannot be asked."""
+    kind = getattr(argument, "names", None)
+    if kind is None:
+        return list(argument.choices or ())
+    path = (kind, given["vhost"]) if kind in {"exchanges", "policies", "queues"} else (kind,)
     try:
-        api = Api(url)
-        found = api.ask("GET", *path, query={"columns": "name"}, timeout=PATIENCE)
-        return [each["name"] for each in found if each["name"]]
+        found = Api(given.get("url")).ask("GET", *path, query={"columns": "name"}, timeout=TIMEOUT)
     except (Refused, Unreachable, ValueError):
         return []
+    return [each["name"] for each in found if each["name"]]

@@ -2,26 +2,17 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from argparse import Namespace
+from collections.abc import Callable, Iterator
+from typing import Any, TypeAlias
 
+from .api import Api
 from .text import as_text, say, say_json, table, terminal_width
 
-if TYPE_CHECKING:
-    import argparse
-    from collections.abc import Callable, Iterator, Mapping
-
-    from .api import Api
-
-
-@dataclass(frozen=True, slots=True)
-class Kind:
-    """One kind of objects."""
-
-    columns: Mapping[str, str | Callable[[Any], Any]]
-    """By title: the name of a field, with dots for those within, or what makes one of an object."""
-    in_vhosts: bool = True
-    """Whether they can be asked for by virtual host."""
+Column: TypeAlias = str | Callable[[Any], Any]
+"""The name of a field, with dots for those within, or what makes a value of an object."""
+BY_VHOST = {"queues", "exchanges", "bindings", "consumers", "policies"}
+"""The lists that can be asked for by virtual host."""
 
 
 def _flags(*names: str) -> Callable[[Any], str]:
@@ -29,114 +20,87 @@ def _flags(*names: str) -> Callable[[Any], str]:
     return lambda found: " ".join(name.replace("_", "-") for name in names if found.get(name))
 
 
-def _source(binding: Any) -> str:
-    return binding.get("source") or "(default)"
-
-
 def _tags(user: Any) -> str:
     tags = user.get("tags") or ""  # up to RabbitMQ 3.8 with commas
     return tags if isinstance(tags, str) else ", ".join(tags)
 
 
-LISTS: dict[str, Kind] = {
-    "queues": Kind(
-        {
-            "name": "name",
-            "type": "type",
-            "ready": lambda found: found.get("messages_ready", 0),
-            "unacked": lambda found: found.get("messages_unacknowledged", 0),
-            "consumers": lambda found: found.get("consumers", 0),
-            "": _flags("durable", "exclusive", "auto_delete"),
-        },
-    ),
-    "exchanges": Kind(
-        {
-            "name": lambda found: found["name"] or "(default)",
-            "type": "type",
-            "": _flags("durable", "internal", "auto_delete"),
-            "arguments": "arguments",
-        },
-    ),
-    "bindings": Kind(
-        {
-            "source": _source,
-            "destination": "destination",
-            "is a": "destination_type",
-            "routing key": "routing_key",
-            "arguments": "arguments",
-        },
-    ),
-    "connections": Kind(
-        {
-            "name": "name",
-            "client": lambda found: (
-                found.get("user_provided_name") or found.get("client_properties", {}).get("product")
-            ),
-            "user": "user",
-            "state": "state",
-            "channels": "channels",
-            "protocol": "protocol",
-        },
-        in_vhosts=False,
-    ),
-    "channels": Kind(
-        {
-            "name": "name",
-            "user": "user",
-            "prefetch": "prefetch_count",
-            "unacked": "messages_unacknowledged",
-            "consumers": "consumer_count",
-            "": _flags("confirm", "transactional"),
-        },
-        in_vhosts=False,
-    ),
-    "consumers": Kind(
-        {
-            "queue": "queue.name",
-            "tag": "consumer_tag",
-            "acks": "ack_required",
-            "prefetch": "prefetch_count",
-            "active": "active",
-            "channel": "channel_details.name",
-        },
-    ),
-    "vhosts": Kind(
-        {
-            "name": "name",
-            "ready": "messages_ready",
-            "unacked": "messages_unacknowledged",
-            "description": "description",
-        },
-        in_vhosts=False,
-    ),
-    "users": Kind({"name": "name", "tags": _tags}, in_vhosts=False),
-    "permissions": Kind(
-        {"user": "user", "configure": "configure", "write": "write", "read": "read"},
-        in_vhosts=False,
-    ),
-    "policies": Kind(
-        {
-            "name": "name",
-            "pattern": "pattern",
-            "applies to": "apply-to",
-            "priority": "priority",
-            "definition": "definition",
-        },
-    ),
+LISTS: dict[str, dict[str, Column]] = {
+    "queues": {
+        "name": "name",
+        "type": "type",
+        "ready": lambda found: found.get("messages_ready", 0),
+        "unacked": lambda found: found.get("messages_unacknowledged", 0),
+        "consumers": lambda found: found.get("consumers", 0),
+        "": _flags("durable", "exclusive", "auto_delete"),
+    },
+    "exchanges": {
+        "name": lambda found: found["name"] or "(default)",
+        "type": "type",
+        "": _flags("durable", "internal", "auto_delete"),
+        "arguments": "arguments",
+    },
+    "bindings": {
+        "source": lambda found: found.get("source") or "(default)",
+        "destination": "destination",
+        "is a": "destination_type",
+        "routing key": "routing_key",
+        "arguments": "arguments",
+    },
+    "connections": {
+        "name": "name",
+        "client": lambda found: (
+            found.get("user_provided_name") or found.get("client_properties", {}).get("product")
+        ),
+        "user": "user",
+        "state": "state",
+        "channels": "channels",
+        "protocol": "protocol",
+    },
+    "channels": {
+        "name": "name",
+        "user": "user",
+        "prefetch": "prefetch_count",
+        "unacked": "messages_unacknowledged",
+        "consumers": "consumer_count",
+        "": _flags("confirm", "transactional"),
+    },
+    "consumers": {
+        "queue": "queue.name",
+        "tag": "consumer_tag",
+        "acks": "ack_required",
+        "prefetch": "prefetch_count",
+        "active": "active",
+        "channel": "channel_details.name",
+    },
+    "vhosts": {
+        "name": "name",
+        "ready": "messages_ready",
+        "unacked": "messages_unacknowledged",
+        "description": "description",
+    },
+    "users": {"name": "name", "tags": _tags},
+    "permissions": {"user": "user", "configure": "configure", "write": "write", "read": "read"},
+    "policies": {
+        "name": "name",
+        "pattern": "pattern",
+        "applies to": "apply-to",
+        "priority": "priority",
+        "definition": "definition",
+    },
 }
+"""The columns of each list, by their titles."""
 
 
-def run_list(api: Api, options: argparse.Namespace) -> int:
+def run_list(api: Api, options: Namespace) -> int:
     """Print objects of a kind: those of one virtual host or all, with a text in their name."""
-    kind = LISTS[options.command]
-    vhost = options.vhost
-    if vhost is not None and kind.in_vhosts:
+    columns, vhost = LISTS[options.command], options.vhost
+    if vhost is not None and options.command in BY_VHOST:
         found = api.get(options.command, vhost)
     else:
         found = api.get(options.command)
         if vhost is not None and options.command != "vhosts":
             found = [each for each in found if each.get("vhost", vhost) == vhost]
-    columns = dict(kind.columns)
     first = next(iter(columns.values()))
     if options.name:
         wanted = options.name.lower()
@@ -151,7 +115,7 @@ def run_list(api: Api, options: argparse.Namespace) -> int:
     return 0
 
 
-def _value(found: Any, field: str | Callable[[Any], Any]) -> Any:
+def _value(found: Any, field: Column) -> Any:
     if callable(field):
         return field(found)
     for name in field.split("."):
@@ -159,7 +123,7 @@ def _value(found: Any, field: str | Callable[[Any], Any]) -> Any:
     return found
 
 
-def run_status(api: Api, options: argparse.Namespace) -> int:
+def run_status(api: Api, options: Namespace) -> int:
     """Print what the broker is, and how much there is in it."""
     overview = api.get("overview")
     if options.json:

@@ -4,41 +4,35 @@ from __future__ import annotations
 
 import base64
 import sys
-from typing import TYPE_CHECKING, Any, TypeAlias
+from argparse import Namespace
+from collections.abc import Iterable
+from typing import Any
 
 from . import rabbitmq
-from .api import NotThere, Refused
+from .api import Api, NotThere, Refused
 from .objects import pairs
 from .text import as_text, escaped, say, say_json, table, terminal_width
 
-if TYPE_CHECKING:
-    import argparse
-    from collections.abc import Iterable
-
-    from .api import Api
-
-    Options: TypeAlias = argparse.Namespace
-
-SHOWN = 500
+PREVIEW_BYTES = 500
 """Bytes of a body that are asked for where it stands in one line."""
-ENDLESS = None
-"""The time that a broker may take to move a million messages."""
+NUMBERS = ("delivery_mode", "priority", "timestamp")
+"""The properties that are no texts, besides the headers."""
 
 
-def run_peek(api: Api, options: Options) -> int:
+def run_peek(api: Api, options: Namespace) -> int:
     """Show messages, and leave them where they are."""
     vhost = options.vhost or "/"
-    asked: dict[str, Any] = {"count": options.count, "encoding": "auto", "unacked": options.unacked}
+    body: dict[str, Any] = {"count": options.count, "encoding": "auto", "unacked": options.unacked}
     if options.after is not None:
-        asked["after"] = options.after
+        body["after"] = options.after
     if not (options.full or options.json):
-        asked["truncate"] = SHOWN
+        body["truncate"] = PREVIEW_BYTES
     kind = "exchanges" if options.exchange else "queues"
     try:
-        page = api.ask("POST", kind, vhost, options.name, "peek", body=asked)
+        page = api.ask("POST", kind, vhost, options.name, "peek", body=body)
     except NotThere:
         api.get(kind, vhost, options.name)  # else it is the request that is not known
-        page = rabbitmq.peek(api, vhost, options.name, asked)
+        page = rabbitmq.peek(api, vhost, options.name, body)
     if options.json:
         say_json(page)
         return 0
@@ -48,26 +42,20 @@ def run_peek(api: Api, options: Options) -> int:
     return 0
 
 
-def run_get(api: Api, options: Options) -> int:
+def run_get(api: Api, options: Namespace) -> int:
     """Take messages out of a queue, and show them."""
     if options.raw and not options.json and sys.stdout.isatty():
         raise ValueError("--raw is for a file or a pipe: on a terminal a body could do anything")
-    asked = {"count": options.count, "encoding": "auto", "ackmode": "ack_requeue_false"}
-    found = api.ask("POST", "queues", options.vhost or "/", options.name, "get", body=asked)
+    body = {"count": options.count, "encoding": "auto", "ackmode": "ack_requeue_false"}
+    found = api.ask("POST", "queues", options.vhost or "/", options.name, "get", body=body)
     if options.json:
         say_json(found)
     elif options.raw:
-        _write(found)
+        sys.stdout.buffer.writelines(_body(each) + b"\n" for each in found)
+        sys.stdout.buffer.flush()
     else:
         _show(found, options.full)
     return 0
-
-
-def _write(messages: Iterable[Any]) -> None:
-    """The bodies as they are, for a file or another program."""
-    for each in messages:
-        sys.stdout.buffer.write(_body(each) + b"\n")
-    sys.stdout.buffer.flush()
 
 
 def _body(message: Any) -> bytes:
@@ -120,19 +108,17 @@ def _flat(message: Any) -> dict[str, Any]:
     return {**found, "body": body}
 
 
-def run_publish(api: Api, options: Options) -> int:
+def run_publish(api: Api, options: Namespace) -> int:
     """Publish a message: that of the command line, or standard input."""
     body = sys.stdin.buffer.read() if options.body in {None, "-"} else options.body.encode()
     properties = pairs(options.property)
-    headers = pairs(options.header)
-    if headers:
-        properties["headers"] = headers
+    if options.header:
+        properties["headers"] = pairs(options.header)
     properties.setdefault("delivery_mode", 1 if options.transient else 2)
-    for name in ("delivery_mode", "priority", "timestamp"):
-        if not isinstance(properties.get(name, 0), int):
-            raise ValueError(f"{name} is a number")
     for name, value in properties.items():
-        if name not in {"headers", "delivery_mode", "priority", "timestamp"}:
+        if name in NUMBERS and not isinstance(value, int):
+            raise ValueError(f"{name} is a number")
+        if name not in {"headers", *NUMBERS}:
             properties[name] = str(value)  # also where it looks like a number
     sent = {
         "routing_key": options.name,
@@ -149,50 +135,48 @@ def run_publish(api: Api, options: Options) -> int:
     return 0 if answer["routed"] else 1
 
 
-def run_purge(api: Api, options: Options) -> int:
+def run_purge(api: Api, options: Namespace) -> int:
     """Delete all that is ready in a queue."""
-    api.ask("DELETE", "queues", options.vhost or "/", options.name, "contents", timeout=ENDLESS)
+    api.ask("DELETE", "queues", options.vhost or "/", options.name, "contents", timeout=None)
     say(f"queue {escaped(options.name)} is empty")
     return 0
 
 
-def run_delete_messages(api: Api, options: Options) -> int:
+def run_delete_messages(api: Api, options: Namespace) -> int:
     """Delete some messages of a queue."""
-    return _tell(api, options, "delete", {"numbers": options.numbers}, "deleted")
+    return _change_messages(api, options, "delete", {"numbers": options.numbers}, "deleted")
 
 
 DONE = {"move": "moved", "copy": "copied", "requeue": "sent back"}
 
 
-def run_send_on(api: Api, options: Options) -> int:
+def run_send_on(api: Api, options: Namespace) -> int:
     """Move messages, copy them, or send dead letters back."""
-    asked: dict[str, Any] = {}
-    if options.command != "requeue":
-        if (options.to is None) == (options.exchange is None):
-            raise ValueError("one target is wanted: a queue, or --exchange")
-        target = {"to": options.to, "exchange": options.exchange, "routing_key": options.key}
-        asked |= {name: value for name, value in target.items() if value is not None}
-    elif options.origin is not None:
-        asked["origin"] = options.origin
-    if options.numbers:
-        asked["numbers"] = options.numbers
-    if options.limit is not None:
-        asked["limit"] = options.limit
-    return _tell(api, options, options.command, asked, DONE[options.command])
+    body = {"numbers": options.numbers, "limit": options.limit}
+    if options.command == "requeue":
+        body["origin"] = options.origin
+    elif (options.to is None) == (options.exchange is None):
+        raise ValueError("one target is wanted: a queue, or --exchange")
+    else:
+        body |= {"to": options.to, "exchange": options.exchange, "routing_key": options.key}
+    body = {name: value for name, value in body.items() if value is not None}
+    return _change_messages(api, options, options.command, body, DONE[options.command])
 
 
-def _tell(api: Api, options: Options, verb: str, asked: dict[str, Any], done: str) -> int:
+def _change_messages(
+    api: Api, options: Namespace, verb: str, body: dict[str, Any], done: str
+) -> int:
     """Have it done, and print what came of it; 1 if some messages stay."""
     vhost = options.vhost or "/"
     try:
-        found = api.ask("POST", "queues", vhost, options.name, verb, body=asked, timeout=ENDLESS)
+        found = api.ask("POST", "queues", vhost, options.name, verb, body=body, timeout=None)
     except NotThere:
         api.get("queues", vhost, options.name)
-        if asked.get("to") is not None:
-            api.get("queues", vhost, asked["to"])
-        if asked.get("exchange") is not None:
-            api.get("exchanges", vhost, asked["exchange"])
-        found = rabbitmq.send_on(api, vhost, options.name, verb, asked)
+        if "to" in body:
+            api.get("queues", vhost, body["to"])
+        if "exchange" in body:
+            api.get("exchanges", vhost, body["exchange"])
+        found = rabbitmq.send_on(api, vhost, options.name, verb, body)
     if options.json:
         say_json(found)
     else:
@@ -200,20 +184,3 @@ def _tell(api: Api, options: Options, verb: str, asked: dict[str, Any], done: st
         for each in found["left"]:
             print(f"{each['count']} stay: {escaped(each['reason'])}", file=sys.stderr)
     return 1 if found["left"] else 0
-
-
-def run_close(api: Api, options: Options) -> int:
-    """Close connections by their names, which may be short: see `--help`."""
-    wanted = options.name
-    found = [
-        each["name"]
-        for each in api.get("connections")
-        if wanted
-        in {each["name"], each["name"].partition(" -> ")[0], each.get("user_provided_name")}
-    ]
-    if not found:
-        raise NotThere(f"no connection {escaped(wanted)}")
-    for name in found:
-        api.ask("DELETE", "connections", name, headers={"X-Reason": options.reason})
-        say(f"connection {escaped(name)} is closed")
-    return 0

@@ -8,27 +8,24 @@ from __future__ import annotations
 import secrets
 import sys
 import time
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import quote
 
-from .api import NotThere, Refused
-
-if TYPE_CHECKING:
-    from .api import Api
+from .api import Api, NotThere, Refused
 
 PAUSE = 0.3
 """Seconds between two looks at whether a shovel has ended."""
-PATIENCE = 30.0
+STUCK_AFTER = 30.0
 """Seconds without any progress after which it is taken for stuck."""
 
 
-def peek(api: Api, vhost: str, queue: str, asked: dict[str, Any]) -> dict[str, Any]:
+def peek(api: Api, vhost: str, queue: str, wanted: dict[str, Any]) -> dict[str, Any]:
     """The head of a queue. Says what that does to the messages."""
-    if asked.get("unacked") or asked.get("after") is not None:
+    if wanted.get("unacked") or wanted.get("after") is not None:
         raise Refused("a RabbitMQ shows the first messages of a queue alone")
-    body = {"count": asked["count"], "encoding": "auto", "ackmode": "ack_requeue_true"}
-    if "truncate" in asked:
-        body["truncate"] = asked["truncate"]
+    body = {"count": wanted["count"], "encoding": "auto", "ackmode": "ack_requeue_true"}
+    if "truncate" in wanted:
+        body["truncate"] = wanted["truncate"]
     found = api.ask("POST", "queues", vhost, queue, "get", body=body)
     if found:
         print(
@@ -39,9 +36,9 @@ def peek(api: Api, vhost: str, queue: str, asked: dict[str, Any]) -> dict[str, A
     return {"messages": found, "next": None}
 
 
-def send_on(api: Api, vhost: str, queue: str, verb: str, asked: dict[str, Any]) -> dict[str, Any]:
+def send_on(api: Api, vhost: str, queue: str, verb: str, wanted: dict[str, Any]) -> dict[str, Any]:
     """Move all messages by a shovel that ends with them. Raises Refused for anything else."""
-    if verb != "move" or "numbers" in asked or "limit" in asked:
+    if verb != "move" or "numbers" in wanted or "limit" in wanted:
         raise Refused(
             "a RabbitMQ can only move all messages of a queue: minibroker move QUEUE TARGET"
         )
@@ -51,12 +48,12 @@ def send_on(api: Api, vhost: str, queue: str, verb: str, asked: dict[str, Any]) 
         "src-delete-after": "queue-length", "dest-protocol": "amqp091", "dest-uri": uri,
         "dest-add-forward-headers": False, "ack-mode": "on-confirm",
     }  # fmt: skip
-    if "to" in asked:
-        value["dest-queue"] = asked["to"]
+    if "to" in wanted:
+        value["dest-queue"] = wanted["to"]
     else:
-        value["dest-exchange"] = asked["exchange"]
-        if "routing_key" in asked:
-            value["dest-exchange-key"] = asked["routing_key"]
+        value["dest-exchange"] = wanted["exchange"]
+        if "routing_key" in wanted:
+            value["dest-exchange-key"] = wanted["routing_key"]
     name = f"minibroker-move-{secrets.token_hex(6)}"
     path = "parameters", "shovel", vhost, name
     try:
@@ -81,7 +78,7 @@ def _wait(api: Api, path: tuple[str, ...], source: tuple[str, str]) -> None:
         ready = api.get("queues", *source).get("messages_ready", 0)
         if ready != left:
             left, since = ready, time.monotonic()
-        elif time.monotonic() - since > PATIENCE:
+        elif time.monotonic() - since > STUCK_AFTER:
             api.ask("DELETE", *path)
             raise Refused(f"the shovel moves nothing, {ready} messages stay: its log says why")
         time.sleep(PAUSE)
