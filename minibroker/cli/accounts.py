@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+import logging
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from ..broker.broker import Broker
 from ..model.access import Permissions
 from ..server.settings import OptionError, parse_name
 
-if TYPE_CHECKING:
-    from ..broker.broker import Broker
-
-ALL = {"configure": ".*", "write": ".*", "read": ".*"}
+VERBS = ("configure", "write", "read")
+logger = logging.getLogger("minibroker.serve")
 
 
 @dataclass(slots=True)
@@ -65,7 +65,7 @@ def _check_permissions(name: str, permissions: object) -> None:
         raise OptionError(f"[[users]] {name}: permissions are a table, not {permissions!r}")
     for vhost, verbs in permissions.items():
         for verb in verbs if isinstance(verbs, dict) else ["?"]:
-            if verb not in ALL or not isinstance(verbs[verb], str):
+            if verb not in VERBS or not isinstance(verbs[verb], str):
                 raise OptionError(
                     f"[[users]] {name}: permissions in {vhost!r} are patterns for configure, "
                     f"write and read, not {verbs!r}"
@@ -80,7 +80,15 @@ def apply_accounts(broker: Broker, accounts: Iterable[Account], before: Iterable
     """
     wanted = [(account, _permissions(broker, account)) for account in accounts]
     for account, permissions in wanted:
-        _apply(broker, account, permissions)
+        broker.add_user(account.name, account.tags, password=account.password)
+        if account.password is None:
+            broker.change_password(account.name, None)  # add_user leaves the one that it had
+        for vhost, each in permissions.items():
+            broker.set_permissions(
+                account.name, vhost, configure=each.configure, write=each.write, read=each.read
+            )
+        for vhost in set(broker.users.get(account.name).permissions) - set(permissions):
+            broker.clear_permissions(account.name, vhost)
     for name in set(before) - {account.name for account, _ in wanted}:
         if name in broker.users.by_name:
             broker.delete_user(name)
@@ -88,28 +96,33 @@ def apply_accounts(broker: Broker, accounts: Iterable[Account], before: Iterable
 
 def _permissions(broker: Broker, account: Account) -> dict[str, Permissions]:
     if account.permissions is None:
-        return {vhost: Permissions(**ALL) for vhost in broker.vhosts}
+        return {vhost: Permissions(".*", ".*", ".*") for vhost in broker.vhosts}
     for vhost in account.permissions:
         if vhost not in broker.vhosts:
             raise OptionError(f"[[users]] {account.name}: no vhost {vhost!r}")
     try:
         return {
-            vhost: Permissions(
-                verbs.get("configure", ""), verbs.get("write", ""), verbs.get("read", "")
-            )
+            vhost: Permissions(*(verbs.get(verb, "") for verb in VERBS))
             for vhost, verbs in account.permissions.items()
         }
     except ValueError as error:
         raise OptionError(f"[[users]] {account.name}: {error}") from None
 
 
-def _apply(broker: Broker, account: Account, permissions: Mapping[str, Permissions]) -> None:
-    broker.add_user(account.name, account.tags, password=account.password)
-    if account.password is None:
-        broker.change_password(account.name, None)  # add_user leaves the one that it had
-    for vhost, each in permissions.items():
-        broker.set_permissions(
-            account.name, vhost, configure=each.configure, write=each.write, read=each.read
-        )
-    for vhost in set(broker.users.get(account.name).permissions) - set(permissions):
-        broker.clear_permissions(account.name, vhost)
+def log_earlier_users(
+    broker: Broker, accounts: Collection[Account], earlier: set[str], data: str | None
+) -> None:
+    """Name the users that an earlier run has left in the log `data`, and no account names now."""
+    kept = sorted(earlier - {account.name for account in accounts})
+    locked = [name for name in kept if broker.users.get(name).password is None]
+    able = [name for name in kept if name not in locked]
+    if able:
+        level = logging.WARNING if accounts else logging.INFO
+        text = "users of an earlier run, in %s, may log in as before: %s"
+        logger.log(level, text, data, ", ".join(map(repr, able)), extra={"fields": {"users": able}})
+    if locked:
+        logger.warning(
+            "users of an earlier run, in %s, have no password, and cannot log in with one: %s; "
+            "--user %s:PASSWORD gives one, or a table [[users]] in the file of --config",
+            data, ", ".join(map(repr, locked)), locked[0], extra={"fields": {"users": locked}},
+        )  # fmt: skip

@@ -8,23 +8,17 @@ import shutil
 import sys
 import threading
 import time
-from typing import TYPE_CHECKING, Any, TextIO
+from collections.abc import Iterable
+from typing import Any, TextIO
 
-from minibroker_client.bridge import Bridge, LinkError, read_links
+from minibroker_client.bridge import Bridge, BridgeLink, Health, LinkError, read_links
 from minibroker_client.bridge.connecting import in_directories
 from minibroker_client.bridge.link import link_from
 
 from . import logs
-from .processes import Stopping, stopped_by_signals
+from .processes import stopped_by_signals
 
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from minibroker_client.bridge import BridgeLink, Health
-
-
-STOPPED, HURRIED, WRONG = 0, 1, 2
-LIVE = 0.5
+REFRESH_EVERY = 0.5
 """Seconds between two looks, and so between two states of the line on a terminal."""
 REPORT_EVERY = 10.0
 """Seconds between two lines of the log about each link, where no terminal shows them."""
@@ -82,22 +76,25 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _run(options: argparse.Namespace) -> int:
-
     try:
         bridge = Bridge(*_links(vars(options)))
     except (LinkError, OSError) as error:
         print(f"minibroker: {error}", file=sys.stderr)
-        return WRONG
+        return 2
     logs.set_up("info", "text")
-    progress = Progress(sys.stderr)
+    progress = Progress(sys.stderr, time.monotonic())
     for handler in logging.getLogger().handlers:
         handler.addFilter(progress.make_way)
-    with stopped_by_signals(HURRIED) as stopping:
-        return _watch(bridge, progress, stopping)
+    with stopped_by_signals(status=1) as stopping:
+        bridge.start()
+        while not stopping.wait(REFRESH_EVERY) and not bridge.join(0):
+            progress.show(bridge.health().values(), time.monotonic())
+        bridge.stop()
+        progress.close(bridge.health().values())
+        return 1 if any(each.state == "failed" for each in bridge.health().values()) else 0
 
 
 def _links(given: dict[str, Any]) -> Iterable[BridgeLink]:
-
     config = given["config"]
     table = {
         name: value
@@ -117,7 +114,6 @@ def _links(given: dict[str, Any]) -> Iterable[BridgeLink]:
 
 
 def _bindings(given: list[str]) -> dict[str, list[str]]:
-
     found: dict[str, list[str]] = {}
     for each in given:
         exchange, sign, key = each.partition("=")
@@ -129,33 +125,20 @@ def _bindings(given: list[str]) -> dict[str, list[str]]:
     return found
 
 
-def _watch(bridge: Bridge, progress: Progress, stopping: Stopping) -> int:
-    """Run it until a signal comes, or until there is nothing left that runs."""
-    bridge.start()
-    while not stopping.wait(LIVE) and not bridge.join(0):
-        progress.show(bridge.health().values())
-    bridge.stop()
-    progress.close(bridge.health().values())
-    failed = any(each.state == "failed" for each in bridge.health().values())
-    return HURRIED if failed else STOPPED
-
-
 class Progress:
     """Tells how the links are doing: one live line on a terminal, now and then a line elsewhere."""
 
-    def __init__(self, stream: TextIO, now: float | None = None) -> None:
-        """`now` is the monotonic time, for tests."""
+    def __init__(self, stream: TextIO, now: float) -> None:
+        """`now` is the monotonic time, here and in `show`."""
         self._stream = stream
         self._live = stream.isatty()
-        self._at = time.monotonic() if now is None else now
-        self._told = self._at
+        self._at = now
         self._before: dict[str, int] = {}
         self._width = 0
         self._lock = threading.RLock()  # links log in threads of their own
 
-    def show(self, healths: Iterable[Health], now: float | None = None) -> None:
+    def show(self, healths: Iterable[Health], now: float) -> None:
         """Bring the line up to date, or log it if it is time to."""
-        now = time.monotonic() if now is None else now
         if self._live:
             line = " | ".join(self._texts(healths, now))
             line = line[: shutil.get_terminal_size().columns - 1]
@@ -163,8 +146,7 @@ class Progress:
                 self._stream.write(f"\r{line.ljust(self._width)}")
                 self._stream.flush()
                 self._width = len(line)
-        elif now - self._told >= REPORT_EVERY:
-            self._told = now
+        elif now - self._at >= REPORT_EVERY:
             busy = [each for each in healths if each.lag != 0 or self._moved(each)]
             for text in self._texts(busy, now):
                 logger.info("%s", text)

@@ -9,8 +9,10 @@ import argparse
 import json
 import logging
 import sys
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ..broker.broker import Broker
 from ..common.userfiles import expanded
@@ -25,16 +27,13 @@ from ..management.definitions import (
 from ..server.settings import OptionError
 from .remote.api import DEFAULT, VARIABLE, Api, NotThere, Refused, Unreachable
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
 EPILOG = f"""The broker is the one of --url, or of {VARIABLE} in the environment, or {DEFAULT}.
 Exit status: 0 if it was done, 1 if the definitions were refused, 2 for wrong usage or a broker that
 cannot be reached."""
 logger = logging.getLogger("minibroker.serve")
 
 
-def bring_in(broker: Broker, path: str) -> set[str]:
+def import_files(broker: Broker, path: str) -> set[str]:
     """Import a file, or all `*.json` of a directory in the order of their names, for `serve`.
 
     Returns the names of their users. Raises OptionError.
@@ -76,7 +75,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     several = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
     exporting = several.add_parser("export", help="write the file", epilog=EPILOG)
     exporting.add_argument("file", nargs="?", default="-", help="without it to standard output")
-    exporting.set_defaults(run=lambda options: _told(_export, options))
+    exporting.set_defaults(run=partial(_run, _export))
     importing = several.add_parser(
         "import",
         help="declare what is in a file: all of it, or nothing",
@@ -86,14 +85,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     importing.add_argument("file", help="- is standard input")
     importing.add_argument("--dry-run", action="store_true", help="only say what would change")
-    importing.set_defaults(run=lambda options: _told(_import, options))
+    importing.set_defaults(run=partial(_run, _import))
     for each in (exporting, importing):
         each.add_argument("--url", metavar="URL", help="http://user:password@host:15672")
         each.add_argument("--data", metavar="DIR", help="the log of a broker that does not run")
         each.add_argument("--vhost", metavar="NAME", help="of one virtual host alone")
 
 
-def _told(run: Callable[[argparse.Namespace], None], options: argparse.Namespace) -> int:
+def _run(run: Callable[[argparse.Namespace], None], options: argparse.Namespace) -> int:
     """Do it, and tell in one line what went wrong."""
     try:
         run(options)
@@ -113,7 +112,7 @@ def _export(options: argparse.Namespace) -> None:
     if options.data is None:
         found = Api(options.url).get("definitions", *_vhost(options))
     else:
-        with Broker(data=_directory(options.data)) as broker:
+        with _open(options.data) as broker:
             found = export_definitions(broker, options.vhost)
     text = json.dumps(found, indent=2, ensure_ascii=False) + "\n"
     if options.file == "-":
@@ -127,7 +126,7 @@ def _import(options: argparse.Namespace) -> None:
     if options.data is None:
         changes = _send(options, definitions)
     else:
-        with Broker(data=_directory(options.data)) as broker:
+        with _open(options.data) as broker:
             changes = import_definitions(
                 broker, definitions, options.vhost, dry_run=options.dry_run
             )
@@ -154,9 +153,9 @@ def _vhost(options: argparse.Namespace) -> tuple[str, ...]:
     return () if options.vhost is None else (options.vhost,)
 
 
-def _directory(path: str) -> str:
-    """That of a log that there is: nobody means to make one here. Raises OptionError."""
+def _open(path: str) -> Broker:
+    """The broker of a log that is there: nobody means to make one here. Raises OptionError."""
     place = Path(expanded(path))
     if not place.is_dir():
         raise OptionError(f"--data {path}: there is no such directory")
-    return str(place)
+    return Broker(data=place)

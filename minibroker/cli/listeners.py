@@ -4,40 +4,26 @@ from __future__ import annotations
 
 import errno
 import logging
-from collections.abc import Awaitable, Callable, Mapping
+import ssl
+from collections.abc import Awaitable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any
 
+from ..broker.broker import Broker
 from ..common.userfiles import readable
 from ..management import serve, serve_metrics
+from ..server import Server
 from ..server.settings import LISTEN, OPTIONS, OptionError
 from ..server.tls import ServerContext, reload_context, server_context
 
 if TYPE_CHECKING:
-    import ssl
-
-    from ..broker.broker import Broker
-    from ..management import HostedApp
-    from ..management.routes.kit_control import Control
+    from ..management.routes.kit_control import Control  # it needs an optional dependency
 
 DEFAULTS = {option.name: option.default for option in OPTIONS if option.name in LISTEN}
+HTTP_PORTS = {"management": 10_000, "metrics": 10_020}
+"""How far they are above that of AMQP, as in RabbitMQ: 15672 and 15692 for 5672."""
+LAST_PORT = 65_535
 logger = logging.getLogger("minibroker.serve")
-
-
-class Listens(Protocol):
-    """A server, as far as it is needed here."""
-
-    async def listen(self, host: str, port: int, *, tls: ssl.SSLContext | None) -> None:
-        """As `Server.listen`."""
-        ...
-
-    async def listen_mqtt(self, host: str, port: int, *, tls: ssl.SSLContext | None) -> None:
-        """As `Server.listen_mqtt`."""
-        ...
-
-    async def listen_unix(self, path: str) -> None:
-        """As `Server.listen_unix`."""
-        ...
 
 
 class Listeners:
@@ -48,17 +34,19 @@ class Listeners:
         self._mqtt = values["mqtt"]
         self._contexts: list[tuple[ServerContext, Mapping[str, Any]]] = []
 
-    async def open(self, server: Listens) -> None:
+    async def open(self, server: Server) -> None:
         """Listen everywhere. Raises OptionError that names a place where it cannot, and why."""
         for place in self.places:
-            context = self._context(place)
+            tls, host, port = self._context(place), place["host"], place["port"]
             if place["unix"] is not None:
-                await _open_unix(server, place["unix"])
+                await _listen(server.listen_unix(place["unix"]), place["unix"], "path")
             else:
-                await _open_port(server.listen, place["host"], place["port"], context, "--port")
+                other = "--port, or 0 for a free one"
+                await _listen(server.listen(host, port, tls=tls), f"{host}:{port}", other)
             if place is self.places[0] and self._mqtt is not None:
                 host, port = self._mqtt
-                await _open_port(server.listen_mqtt, host, port, context, "--mqtt")
+                other = "--mqtt, or 0 for a free one"
+                await _listen(server.listen_mqtt(host, port, tls=tls), f"{host}:{port}", other)
 
     def _context(self, place: Mapping[str, Any]) -> ssl.SSLContext | None:
         if place["tls-cert"] is None:
@@ -107,81 +95,42 @@ def _places(values: Mapping[str, Any]) -> list[dict[str, Any]]:
     return places
 
 
-async def _open_unix(server: Listens, path: str) -> None:
+async def _listen(listening: Awaitable[None], where: str, other: str) -> None:
+    """Raises OptionError; `other` is what to take another of, if the place is in use."""
     try:
-        await server.listen_unix(path)
+        await listening
     except OSError as error:
-        hint = " (another program listens there: take another path)"
-        raise OptionError(_cannot(path, error, hint)) from None
-
-
-async def _open_port(
-    listen: Callable[..., Awaitable[None]],
-    host: str,
-    port: int,
-    context: ssl.SSLContext | None,
-    option: str,
-) -> None:
-    where = f"{host}:{port}"
-    try:
-        await listen(host, port, tls=context)
-    except OSError as error:
-        hint = f" (another program listens there: take another {option}, or 0 for a free one)"
-        raise OptionError(_cannot(where, error, hint)) from None
+        taken = error.errno == errno.EADDRINUSE
+        hint = f" (another program listens there: take another {other})" if taken else ""
+        raise OptionError(f"cannot listen on {where}: {error.strerror or error}{hint}") from None
     except UnicodeError:
         raise OptionError(f"cannot listen on {where}: that is no name of a host") from None
 
 
-def _cannot(where: str, error: OSError, hint: str) -> str:
-    taken = error.errno == errno.EADDRINUSE
-    return f"cannot listen on {where}: {error.strerror or error}{hint if taken else ''}"
-
-
-API, METRICS = 10_000, 10_020
-"""How far the ports are above that of AMQP, as in RabbitMQ: 15672 and 15692 for 5672."""
-LAST_PORT = 65_535
-
-
-def open_management(
-    broker: Broker, values: Mapping[str, Any], control: Control | None = None
-) -> str | None:
-    """Serve the API of a broker as the options say, and return its URL; None: it is not served.
+def open_http(
+    broker: Broker, values: Mapping[str, Any], control: Control | None
+) -> dict[str, str | None]:
+    """Serve the API and the metrics; their URLs by option, None for what is not served.
 
     `control` is what the page tells a broker under test.
 
     Raises OptionError for a place that was asked for and cannot be used. Where nobody asked, the
     log says why there is none, and the broker does without.
     """
-
-    def place(host: str, port: int) -> HostedApp:
-        prefix = values.get("management-prefix") or ""
-        return serve(broker, host, port, control=control, prefix=prefix)
-
-    return _open_http(place, values, "management", API)
-
-
-def open_metrics(broker: Broker, values: Mapping[str, Any]) -> str | None:
-    """Serve the metrics of a broker, as `open_management`."""
-    return _open_http(partial(serve_metrics, broker), values, "metrics", METRICS)
-
-
-def _open_http(
-    serve: Callable[[str, int], HostedApp], values: Mapping[str, Any], name: str, above: int
-) -> str | None:
+    urls: dict[str, str | None] = dict.fromkeys(HTTP_PORTS)
     if values["no-management"]:
-        return None
-    place = values[name]
-    host, port = place or (values["host"], _port_beside(values["port"], above))
-    try:
-        return serve(host, port).url
-    except (ImportError, OSError) as error:
-        why = error.strerror if isinstance(error, OSError) else error
-        where = f"--{name} {host}:{port}"
-        if place is not None:
-            raise OptionError(f"{where}: {why}") from None
-        logger.info("no %s: %s", name, why if isinstance(error, ImportError) else f"{where}: {why}")
-        return None
-
-
-def _port_beside(port: int, above: int) -> int:
-    return port + above if port and port + above <= LAST_PORT else 0
+        return urls
+    api = partial(serve, control=control, prefix=values["management-prefix"] or "")
+    for name, start in (("management", api), ("metrics", serve_metrics)):
+        beside = values["port"] + HTTP_PORTS[name]
+        default_port = beside if values["port"] and beside <= LAST_PORT else 0
+        host, port = values[name] or (values["host"], default_port)
+        try:
+            urls[name] = start(broker, host, port).url
+        except (ImportError, OSError) as error:
+            reason = error.strerror if isinstance(error, OSError) else error
+            why = f"--{name} {host}:{port}: {reason}"
+            if values[name] is not None:
+                raise OptionError(why) from None
+            logger.info("no %s: %s", name, error if isinstance(error, ImportError) else why)
+    return urls

@@ -9,21 +9,18 @@ import argparse
 import json
 import secrets
 import sys
+from collections.abc import Callable
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, TypeAlias
+from functools import partial
+from typing import TypeAlias
 
 from ..common.userfiles import expanded
 from ..errors import LogError, LogLocked, LogVersionUnknown
 from ..storage.inspection import DiskArchive, NotALog, check, dump, open_directory, repair
 from ..storage.inspection.dump import BODY_BYTES
+from ..storage.segments import FileSystem
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from ..storage.segments import FileSystem
-
-    Commands: TypeAlias = "argparse._SubParsersAction[argparse.ArgumentParser]"
-    Command: TypeAlias = Callable[[FileSystem, argparse.Namespace], int]
+Command: TypeAlias = Callable[[FileSystem, argparse.Namespace], int]
 
 FINE, BAD, UNREADABLE = 0, 1, 2
 
@@ -31,26 +28,26 @@ FINE, BAD, UNREADABLE = 0, 1, 2
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """The commands of the command `log`."""
     parser.description = "The log of a broker that is not running: Broker(data=DIR)."
-    several = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
-    _add(
-        several,
-        "check",
-        _check,
-        "read all of it and say what is damaged; changes nothing",
-        "Exit status: 0 if it is whole, 1 if it is damaged, 2 if it cannot be looked at.",
-    )
-    _add_dump(several)
-    _add_repair(several)
+    commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
 
+    def add(name: str, command: Command, what: str, status: str) -> argparse.ArgumentParser:
+        epilog = f"Exit status: {status}, 2 if it cannot be looked at."
+        description = f"{what[0].upper()}{what[1:]}."
+        added = commands.add_parser(name, help=what, description=description, epilog=epilog)
+        added.add_argument(
+            "directory",
+            type=expanded,
+            metavar="DIR",
+            help="the directory given to Broker(data=...)",
+        )
+        added.set_defaults(run=partial(_run, command))
+        return added
 
-def _add_dump(commands: Commands) -> None:
-    dumping = _add(
-        commands,
-        "dump",
-        _dump,
-        "print its records as lines of JSON; changes nothing",
-        "Exit status: 0 if all of it could be read, 1 if not, 2 if it cannot be looked at.",
-    )
+    what = "read all of it and say what is damaged; changes nothing"
+    add("check", _check, what, "0 if it is whole, 1 if it is damaged")
+
+    what = "print its records as lines of JSON; changes nothing"
+    dumping = add("dump", _dump, what, "0 if all of it could be read, 1 if not")
     dumping.add_argument(
         "--all",
         action="store_true",
@@ -64,32 +61,11 @@ def _add_dump(commands: Commands) -> None:
         help="how much of each body is printed, in base64 (default: %(default)s bytes)",
     )
 
-
-def _add_repair(commands: Commands) -> None:
-    repairing = _add(
-        commands,
-        "repair",
-        _repair,
-        "make it whole again; what is removed is kept beside it",
-        "Exit status: 0 if it is whole now, 1 if it could not be repaired, 2 if it cannot be "
-        "looked at.",
-    )
+    what = "make it whole again; what is removed is kept beside it"
+    repairing = add("repair", _repair, what, "0 if it is whole now, 1 if it could not be repaired")
     repairing.add_argument(
         "--dry-run", action="store_true", help="only say what would be lost, and change nothing"
     )
-
-
-def _add(
-    commands: Commands, name: str, command: Command, what: str, status: str
-) -> argparse.ArgumentParser:
-    parser = commands.add_parser(
-        name, help=what, description=f"{what[0].upper()}{what[1:]}.", epilog=status
-    )
-    parser.add_argument(
-        "directory", type=expanded, metavar="DIR", help="the directory given to Broker(data=...)"
-    )
-    parser.set_defaults(run=lambda options: _run(command, options))
-    return parser
 
 
 def _size(text: str) -> int:
@@ -118,9 +94,7 @@ def _say(text: str, status: int) -> int:
 
 def _check(files: FileSystem, options: argparse.Namespace) -> int:
     report = check(files)
-    for problem in report.problems:
-        print(problem)
-    for line in report.summary():
+    for line in (*report.problems, *report.summary()):
         print(line)
     print(f"{options.directory} is {'damaged' if report.problems else 'whole'}")
     return BAD if report.problems else FINE

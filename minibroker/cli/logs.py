@@ -7,19 +7,13 @@ import logging
 import sys
 from datetime import UTC, datetime
 
-
-class _Text(logging.Formatter):
-    """Time, level and message."""
-
-    def __init__(self) -> None:
-        super().__init__("%(asctime)s %(levelname)-7s %(message)s")
+TEXT = "%(asctime)s %(levelname)-7s %(message)s"
 
 
-class _Json(logging.Formatter):
+class _JsonFormatter(logging.Formatter):
     """One object in a line: time, level, logger, message, and the fields of the event."""
 
     def format(self, record: logging.LogRecord) -> str:
-        """One line."""
         shown: dict[str, object] = {
             "time": datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds"),
             "level": record.levelname.lower(),
@@ -35,7 +29,7 @@ class _Json(logging.Formatter):
 def set_up(level: str, form: str) -> None:
     """Log what is at least as important as `level` to standard error, as "text" or "json"."""
     handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter(_Json() if form == "json" else _Text())
+    handler.setFormatter(_JsonFormatter() if form == "json" else logging.Formatter(TEXT))
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(level.upper())

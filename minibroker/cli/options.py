@@ -35,8 +35,7 @@ def collect(given: Mapping[str, Any], environment: Mapping[str, str]) -> dict[st
     the file. Raises OptionError.
     """
     config = given.get("config") or environment.get(f"{PREFIX}CONFIG")
-    of_rabbitmq = _rabbitmqs(config, environment)
-    content = _file(config) if config and not is_configuration(expanded(config)) else {}
+    of_rabbitmq, content = _read(config, environment)
     tables = {
         name: [
             _table(each, name, str(config))
@@ -63,16 +62,16 @@ def collect(given: Mapping[str, Any], environment: Mapping[str, str]) -> dict[st
     return values | tables | {"notes": of_rabbitmq.notes}
 
 
-def _rabbitmqs(config: str | None, environment: Mapping[str, str]) -> Configuration:
-    path = expanded(config) if config and is_configuration(expanded(config)) else None
+def _read(
+    config: str | None, environment: Mapping[str, str]
+) -> tuple[Configuration, dict[str, Any]]:
+    """What is said in RabbitMQ's words, in files and the environment, and in our TOML."""
     try:
-        return read_configuration(path, environment)
+        if config and is_configuration(expanded(config)):
+            return read_configuration(expanded(config), environment), {}
+        return read_configuration(None, environment), _toml(config) if config else {}
     except OSError as error:
-        raise _unreadable(str(config), error) from None
-
-
-def _unreadable(path: str, error: OSError) -> OptionError:
-    return OptionError(f"{path} cannot be read: {error.strerror or error}")
+        raise OptionError(f"{config} cannot be read: {error.strerror or error}") from None
 
 
 def _variable(option: Option) -> str:
@@ -115,11 +114,9 @@ def _parsed(option: Option, value: object, where: str) -> Any:
         raise OptionError(f"{where}: {shown}: {error}") from None
 
 
-def _file(path: str) -> dict[str, Any]:
+def _toml(path: str) -> dict[str, Any]:
     try:
         content = tomllib.loads(read_text(path))
-    except OSError as error:
-        raise _unreadable(path, error) from None
     except ValueError as error:  # what is no TOML, and no text
         raise OptionError(f"{path} is no TOML: {error}") from None
     return _with_dashes(content, path)

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Those of the command."""
+    """The arguments of the command."""
     parser.description = (
         "The page of MiniBroker for a broker that runs elsewhere, such as a RabbitMQ with its "
         "management plugin. Only this machine can open it."
@@ -30,7 +30,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def _run(options: argparse.Namespace) -> int:
     try:
         api = Api(options.url)
-        hosted = HostedApp(lambda: _made(api), _tell, "127.0.0.1", options.port)
+        hosted = HostedApp(lambda: _application(api), _tell, "127.0.0.1", options.port)
     except (ImportError, OSError, ValueError) as error:
         print(f"minibroker page: {error}", file=sys.stderr)
         return 2
@@ -41,7 +41,7 @@ def _run(options: argparse.Namespace) -> int:
     return 0
 
 
-def _made(api: Api) -> Starlette:
+def _application(api: Api) -> Starlette:
     from ..management.page_proxy import make  # noqa: PLC0415 -- an optional dependency
 
     return make(api.send, Unreachable)

@@ -11,26 +11,23 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ..server.settings import OptionError
 
-if TYPE_CHECKING:
-    import asyncio
-    from collections.abc import Callable
-
-LOOK = 0.1
+STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+SIGHUP: signal.Signals | None = getattr(signal, "SIGHUP", None)
+"""Asks to read files again; None: Windows does not have it."""
+SLEEP = 0.1
 """Seconds of one sleep: a signal does not end one, and may come just before it."""
 
 
-class Stopping:
+class StopFlag:
     """As `threading.Event`, and may be set in a signal handler.
 
     An event may not: its lock may be held by the very thread that the handler has interrupted,
     which then waits for itself, for ever.
     """
-
-    __slots__ = ("_is_set",)
 
     def __init__(self) -> None:
         self._is_set = False
@@ -40,34 +37,49 @@ class Stopping:
         return self._is_set
 
     def set(self) -> None:
-        """End all waiting, within `LOOK`."""
+        """End all waiting, within `SLEEP`."""
         self._is_set = True
 
     def wait(self, timeout: float) -> bool:
         """Wait for up to `timeout` seconds; whether it was set."""
         end = time.monotonic() + timeout
         while not self._is_set and (left := end - time.monotonic()) > 0:
-            time.sleep(min(left, LOOK))
+            time.sleep(min(left, SLEEP))
         return self._is_set
 
 
 @contextmanager
-def stopped_by_signals(status: int) -> Iterator[Stopping]:
+def stopped_by_signals(status: int) -> Iterator[StopFlag]:
     """What the first SIGTERM or SIGINT sets; a second one ends the process with this status."""
-    stopping = Stopping()
+    stopping = StopFlag()
 
     def stop(*_: object) -> None:
         if stopping.is_set():
             os._exit(status)
         stopping.set()
 
-    numbers = (signal.SIGTERM, signal.SIGINT)
-    before = [signal.signal(number, stop) for number in numbers]
+    before = {number: signal.signal(number, stop) for number in STOP_SIGNALS}
     try:
         yield stopping
     finally:
-        for number, handler in zip(numbers, before, strict=True):
+        for number, handler in before.items():
             signal.signal(number, handler)
+
+
+def on_signal(
+    loop: asyncio.AbstractEventLoop, number: signal.Signals, callback: Callable[[], object]
+) -> None:
+    """Call back in a turn of the loop when a signal comes."""
+    try:
+        loop.add_signal_handler(number, callback)
+    except NotImplementedError:
+        signal.signal(number, lambda *_: loop.call_soon_threadsafe(callback))
+
+
+def forget_signal(loop: asyncio.AbstractEventLoop, number: signal.Signals) -> None:
+    """The loop has nothing to do with it any more; who calls says what it does."""
+    with suppress(NotImplementedError):
+        loop.remove_signal_handler(number)
 
 
 _kernel: Any = None
@@ -80,7 +92,7 @@ if sys.platform == "win32":  # pragma: no cover -- Windows
     _kernel.WaitForSingleObject.argtypes = (ctypes.c_void_p, ctypes.c_uint32)
 SYNCHRONIZE = 0x100000
 WAIT_TIMEOUT = 0x102
-LOOK_AFTER = 0.2
+POLL_INTERVAL = 0.2
 """Seconds between two looks where the system does not tell."""
 
 
@@ -93,8 +105,7 @@ class Parent:
     Raises OptionError if there is no such process, or it is this one.
     """
 
-    def __init__(self, pid: int, *, polled: bool = False) -> None:
-        """`polled` looks again and again where the system could tell, too."""
+    def __init__(self, pid: int) -> None:
         self.pid = pid
         if pid == os.getpid():
             raise OptionError(f"--parent-pid {pid}: that is the broker itself")
@@ -102,17 +113,13 @@ class Parent:
         self._is_parent = _kernel is None and os.getppid() == pid
         self._process = None if _kernel is None else _kernel.OpenProcess(SYNCHRONIZE, False, pid)
         self._handle: int | None = None
-        if not polled and hasattr(os, "pidfd_open"):
-            self._handle = self._opened()
+        if hasattr(os, "pidfd_open"):
+            with suppress(OSError):  # gone, or the system does not allow it: `alive` tells which
+                self._handle = os.pidfd_open(pid)
         if not self.alive():
-            self.close()
+            if self._handle is not None:
+                os.close(self._handle)
             raise OptionError(f"--parent-pid {pid}: there is no such process, or it has ended")
-
-    def _opened(self) -> int | None:
-        try:
-            return os.pidfd_open(self.pid)
-        except OSError:  # gone, or the system does not let one: `alive` tells which
-            return None
 
     def alive(self) -> bool:
         """Whether it is there. Where one has to look, the end of a process that nobody has waited
@@ -133,28 +140,18 @@ class Parent:
 
     def watch(self, loop: asyncio.AbstractEventLoop, ended: Callable[[], object]) -> None:
         """Call back once in this loop when it has ended."""
-        if self._handle is None:
-            self._look(loop, ended)
-            return
-        handle = self._handle
 
-        def told() -> None:
+        def readable(handle: int) -> None:
             loop.remove_reader(handle)
+            os.close(handle)
             ended()
 
-        loop.add_reader(handle, told)
-
-    def _look(self, loop: asyncio.AbstractEventLoop, ended: Callable[[], object]) -> None:
-        if self.alive():
-            loop.call_later(LOOK_AFTER, self._look, loop, ended)
+        if self._handle is not None:
+            loop.add_reader(self._handle, readable, self._handle)
+        elif self.alive():
+            loop.call_later(POLL_INTERVAL, self.watch, loop, ended)
         else:
             ended()
-
-    def close(self) -> None:
-        """Watch no more; the loop has ended."""
-        if self._handle is not None:
-            os.close(self._handle)
-            self._handle = None
 
 
 class ReadyFile:
@@ -198,23 +195,3 @@ class ReadyFile:
 
     def _cannot(self, error: OSError) -> OptionError:
         return OptionError(f"--ready-file {self.path} cannot be written: {error.strerror or error}")
-
-
-SIGHUP: signal.Signals | None = getattr(signal, "SIGHUP", None)
-"""Asks to read files again; None: Windows does not have it."""
-
-
-def on_signal(
-    loop: asyncio.AbstractEventLoop, number: signal.Signals, callback: Callable[[], object]
-) -> None:
-    """Call back in a turn of the loop when a signal comes."""
-    try:
-        loop.add_signal_handler(number, callback)
-    except NotImplementedError:
-        signal.signal(number, lambda *_: loop.call_soon_threadsafe(callback))
-
-
-def forget_signal(loop: asyncio.AbstractEventLoop, number: signal.Signals) -> None:
-    """The loop has nothing to do with it any more; who calls says what it does."""
-    with suppress(NotImplementedError):
-        loop.remove_signal_handler(number)

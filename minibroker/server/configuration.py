@@ -15,9 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from ..common.userfiles import read_text
-from .settings import OPTIONS, OptionError
-
-__all__ = ["Configuration", "is_configuration", "read_configuration"]
+from .settings import OptionError
 
 SAME = {
     "channel_max": "channel-max",
@@ -45,7 +43,6 @@ AS_IT_IS = re.compile(r"definitions\.(import_backend|skip_if_unchanged)|log\.con
 """Keys for what is so here anyway."""
 LEVELS = {"notice": "info", "critical": "error", "none": "error"}
 LINE = re.compile(r"""\s*([\w.$-]+)\s*=\s*(?:'([^']*)'|"([^"]*)"|([^#]*?))\s*(?:#.*)?""")
-NAMES = {option.name for option in OPTIONS}
 
 
 @dataclass(slots=True)
@@ -71,7 +68,7 @@ def read_configuration(path: str | None, environment: Mapping[str, str]) -> Conf
 
     Raises OSError, and OptionError that names a line that is none.
     """
-    keys = _Keys()
+    translator = _Translator()
     advanced = None
     if path is not None:
         files, folder = [Path(path)], Path(path).parent
@@ -82,20 +79,20 @@ def read_configuration(path: str | None, environment: Mapping[str, str]) -> Conf
         advanced = folder / "advanced.config"
         for file in files:
             try:
-                keys.read(str(file), read_text(file))
+                translator.read(str(file), read_text(file))
             except ValueError as error:
                 raise OptionError(f"{file}: {error}") from None
     for variable, key in VARIABLES.items():
         if environment.get(variable):
-            keys.say(key, environment[variable], f"{variable} in the environment")
-    made = keys.translated()
+            translator.say(key, environment[variable], f"{variable} in the environment")
+    made = translator.translated()
     if advanced is not None and advanced.exists():
         made.notes.append(f"{advanced} is not read: rabbitmq.conf can say most of it")
     return made
 
 
-class _Keys:
-    """The keys of RabbitMQ, until each has been looked at."""
+class _Translator:
+    """Collects RabbitMQ's keys, and takes each away when it has become a setting."""
 
     def __init__(self) -> None:
         self._values: dict[str, str] = {}
@@ -129,8 +126,8 @@ class _Keys:
             self._move(key, "log-level", lambda level: LEVELS.get(level, level))
         self._move("loopback_users", "loopback-users")
         self._move("loopback_users.guest", "loopback-users", _guest_or_none)
-        self._addresses("management", "15672")
-        self._addresses("prometheus", "15692", "metrics")
+        self._address("management", "management", "15672")
+        self._address("prometheus", "metrics", "15692")
         self._mqtt()
         self._default_user()
         self._listeners()
@@ -139,54 +136,53 @@ class _Keys:
                 self._made.notes.append(f"{self._lines[key]} means nothing here")
         return self._made
 
-    def _take(self, key: str, default: str | None = None) -> str | None:
-        return self._values.pop(key, default)
+    def _take(self, key: str) -> str | None:
+        return self._values.pop(key, None)
+
+    def _keys(self, prefix: str) -> list[str]:
+        return [key for key in self._values if key.startswith(prefix)]
 
     def _set(self, key: str, name: str, value: object) -> None:
         self._made.settings[name] = value
-        self._made.places[name] = self._lines.get(key, key)
+        self._made.places[name] = self._lines[key]
 
     def _move(self, key: str, name: str, change: Callable[[str], str] = str) -> None:
-        if key in self._values and name in NAMES:
+        if key in self._values:
             value = self._values.pop(key)
             try:
                 self._set(key, name, change(value))
             except ValueError as error:
                 raise OptionError(f"{self._lines[key]}: {value!r}: {error}") from None
 
-    def _addresses(self, plugin: str, port: str, name: str | None = None) -> None:
+    def _address(self, plugin: str, name: str, default_port: str) -> None:
         """Where a plugin listens, in one setting. Without an address RabbitMQ does everywhere."""
-        name = name or plugin
-        keys = [f"{plugin}.tcp.{each}" for each in ("port", "ip")]
-        if name in NAMES and any(key in self._values for key in keys):
-            said = next(key for key in keys if key in self._values)
-            number, host = self._take(keys[0], port), self._take(keys[1], "*")
-            self._set(said, name, f"{_bracketed(str(host))}:{number}")
+        port_key, host_key = f"{plugin}.tcp.port", f"{plugin}.tcp.ip"
+        key = port_key if port_key in self._values else host_key
+        if key in self._values:
+            port, host = self._values.pop(port_key, default_port), self._values.pop(host_key, "*")
+            self._set(key, name, f"{_bracketed(host)}:{port}")
 
     def _mqtt(self) -> None:
         """Where the plugin listens, which is one place here: of several the others are noted."""
         if self._values.get("mqtt.listeners.tcp") == "none":
             del self._values["mqtt.listeners.tcp"]
-        key = next((each for each in self._values if each.startswith("mqtt.listeners.tcp.")), None)
-        if key is not None:
-            host, _, port = self._values.pop(key).rpartition(":")
-            self._set(key, "mqtt", f"{_bracketed(host.strip('[]') or '*')}:{port}")
-
-    # -- who may log in at first
+        if first := next(self._places("mqtt.listeners.tcp."), None):
+            key, place = first
+            self._set(key, "mqtt", f"{_bracketed(place['host'])}:{place['port']}")
 
     def _default_user(self) -> None:
         name, password = self._take("default_user"), self._take("default_pass")
-        tags = [key for key in self._values if key.startswith("default_user_tags.")]
+        tags = {
+            key.rpartition(".")[2]: self._values.pop(key) == "true"
+            for key in self._keys("default_user_tags.")
+        }
         verbs = {
             verb: value
             for verb in ("configure", "write", "read")
             if (value := self._take(f"default_permissions.{verb}")) is not None
         }
         user: dict[str, Any] = {"name": name or "guest", "password": password or "guest"}
-        user["tags"] = ["administrator"]
-        for key in tags:
-            tag, is_set = key.rpartition(".")[2], self._take(key) == "true"
-            user["tags"] = [each for each in user["tags"] if each != tag] + [tag] * is_set
+        user["tags"] = [tag for tag, is_set in ({"administrator": True} | tags).items() if is_set]
         if verbs:
             everything = dict.fromkeys(("configure", "write", "read"), ".*")
             vhost = self._made.settings.get("vhost", "/")
@@ -194,13 +190,11 @@ class _Keys:
         if name or password or tags or verbs:
             self._made.settings["users"] = [user]
 
-    # -- listeners
-
     def _listeners(self) -> None:
         """The first one is that of the options; the others are tables."""
         tls = self._tls()
-        plain = list(self._of_kind("tcp", {}))
-        places = plain + list(self._of_kind("ssl", tls))
+        plain = list(self._places("listeners.tcp."))
+        places = plain + [(key, place | tls) for key, place in self._places("listeners.ssl.")]
         if (plain or self._take("listeners.tcp") == "none") and places:
             key, first = places.pop(0)
             for name, value in first.items():
@@ -208,10 +202,11 @@ class _Keys:
         if places:
             self._made.settings["listen"] = [place for _, place in places]
 
-    def _of_kind(self, kind: str, tls: dict[str, str]) -> Iterator[tuple[str, dict[str, str]]]:
-        for key in [key for key in self._values if key.startswith(f"listeners.{kind}.")]:
+    def _places(self, prefix: str) -> Iterator[tuple[str, dict[str, str]]]:
+        """Take the keys that begin so, one by one, each with its host and port."""
+        for key in self._keys(prefix):
             host, _, port = self._values.pop(key).rpartition(":")
-            yield key, {"host": host.strip("[]") or "*", "port": port, **tls}
+            yield key, {"host": host.strip("[]") or "*", "port": port}
 
     def _tls(self) -> dict[str, str]:
         found = {

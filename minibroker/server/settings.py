@@ -6,8 +6,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, fields, replace
 from typing import Any
 
 from ..common.userfiles import expanded
@@ -181,7 +181,7 @@ def _yes(text: str) -> bool:
     return WORDS[text.lower()]
 
 
-def parse_address(text: str) -> tuple[str, int]:
+def _address(text: str) -> tuple[str, int]:
     """The host and the port of `[HOST:]PORT`; without a host it is this machine."""
     host, colon, port = text.rpartition(":")
     host = host.strip("[]") if colon else "localhost"
@@ -191,7 +191,7 @@ def parse_address(text: str) -> tuple[str, int]:
 
 
 def _loopback(text: str) -> tuple[str, int]:
-    if text.startswith(":") or (address := parse_address(text))[0] not in LOCAL.values():
+    if text.startswith(":") or (address := _address(text))[0] not in LOCAL.values():
         raise ValueError(
             "[HOST:]PORT is wanted, with 127.0.0.1, [::1] or localhost for HOST: whoever reaches "
             "it may do everything"
@@ -206,7 +206,7 @@ OPTIONS = (
            "every address", "localhost"),
     Option("port", _PORT, "PORT", "port to listen on; 0 takes a free one", 5672),
     Option("unix", _path, "PATH", "a Unix socket to listen on, too"),
-    Option("mqtt", parse_address, "[HOST:]PORT", "listen for clients of MQTT, too, usually on port "
+    Option("mqtt", _address, "[HOST:]PORT", "listen for clients of MQTT, too, usually on port "
            "1883; with TLS if --tls-cert is given"),
     Option("data", _path, "DIR", "keep what is durable in this directory; without it everything "
            "is in memory"),
@@ -214,11 +214,11 @@ OPTIONS = (
            "interval:MS or never", "always"),
     Option("profile", _one_of(*PROFILES), "NAME", "which RabbitMQ clients see: "
            + ", ".join(PROFILES), DEFAULT),
-    Option("management", parse_address, "[HOST:]PORT", "where RabbitMQ's HTTP API is; by default "
+    Option("management", _address, "[HOST:]PORT", "where RabbitMQ's HTTP API is; by default "
            "on the same host, 10000 above --port"),
     Option("management-prefix", _text, "PATH", "the path below which the HTTP API and its page "
            "are, such as /rabbitmq"),
-    Option("metrics", parse_address, "[HOST:]PORT", "where Prometheus finds the metrics; by "
+    Option("metrics", _address, "[HOST:]PORT", "where Prometheus finds the metrics; by "
            "default on the same host, 10020 above --port"),
     Option("no-management", _yes, "YES", "neither HTTP API nor metrics",
            default=False, flag=True),
@@ -278,8 +278,16 @@ USER = ("name", "password", "tags", "permissions")
 """The keys of a table `[[users]]`."""
 
 
+def _given(values: Mapping[str, Any], keys: Collection[str]) -> dict[str, Any]:
+    found = {option.key: values[option.name] for option in OPTIONS if option.key in keys}
+    return {key: value for key, value in found.items() if value is not None}
+
+
 def profile_of(values: Mapping[str, Any]) -> Profile:
     """The profile that settings name, with what they say themselves."""
-    said = {name: values[name.replace("_", "-")] for name in OF_PROFILE}
-    given = {name: value for name, value in said.items() if value is not None}
-    return replace(get_profile(values["profile"]), **given)
+    return replace(get_profile(values["profile"]), **_given(values, OF_PROFILE))
+
+
+def server_settings_of(values: Mapping[str, Any]) -> ServerSettings:
+    """The settings that are fields of `ServerSettings`, by the same name."""
+    return ServerSettings(**_given(values, [each.name for each in fields(ServerSettings)]))

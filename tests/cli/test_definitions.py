@@ -10,7 +10,7 @@ import pytest
 
 from minibroker import Broker, ManualClock
 from minibroker.cli import main
-from minibroker.cli.definitions import bring_in
+from minibroker.cli.definitions import import_files
 from minibroker.management import serve
 from minibroker.server.settings import OptionError
 from minibroker.wire.amqp import spec
@@ -78,11 +78,11 @@ def test_what_is_refused_says_why(
 def test_a_directory_is_brought_in_file_by_file(broker: Broker, tmp_path: Path) -> None:
     (tmp_path / "2.json").write_text('{"queues": [{"name": "jobs", "vhost": "shop"}]}')
     (tmp_path / "1.json").write_text('{"vhosts": [{"name": "shop"}], "users": [{"name": "ann"}]}')
-    assert bring_in(broker, str(tmp_path)) == {"ann"}
+    assert import_files(broker, str(tmp_path)) == {"ann"}
     assert "jobs" in broker.vhosts["shop"].queues
     (tmp_path / "3.json").write_text("{")
     with pytest.raises(OptionError, match=r"3\.json: this is no JSON: line 1"):
-        bring_in(broker, str(tmp_path))
+        import_files(broker, str(tmp_path))
 
 
 def test_serve_declares_what_a_file_has_at_its_start(tmp_path: Path) -> None:

@@ -106,21 +106,23 @@ def watched(make: Callable[[], Parent], end: Callable[[], object]) -> None:
         parent.watch(asyncio.get_running_loop(), told.set)
         end()
         await asyncio.wait_for(told.wait(), PATIENCE)
-        parent.close()
-        parent.close()
 
     asyncio.run(run())
 
 
 @pytest.mark.parametrize("polled", [False, True])
-def test_the_end_of_a_process_is_told_once(*, polled: bool) -> None:
+def test_the_end_of_a_process_is_told_once(
+    monkeypatch: pytest.MonkeyPatch, *, polled: bool
+) -> None:
+    if polled:
+        monkeypatch.delattr(os, "pidfd_open", raising=False)
     with waiting() as other:
 
         def end() -> None:
             other.kill()
             other.wait()
 
-        watched(lambda: Parent(other.pid, polled=polled), end)
+        watched(lambda: Parent(other.pid), end)
 
 
 @pytest.mark.parametrize("polled", [False, True])
@@ -128,8 +130,10 @@ def test_the_end_of_the_parent_is_told_although_nobody_waited_for_it(*, polled: 
     program = f"""
 import asyncio, os
 from minibroker.cli.processes import Parent
+if {polled}:
+    vars(os).pop("pidfd_open", None)
 async def main():
-    parent, told = Parent(os.getppid(), polled={polled}), asyncio.Event()
+    parent, told = Parent(os.getppid()), asyncio.Event()
     assert parent.alive()
     parent.watch(asyncio.get_running_loop(), told.set)
     print("watching", flush=True)
@@ -166,9 +170,10 @@ def test_on_windows_a_process_is_looked_at_by_its_handle(monkeypatch: pytest.Mon
     kernel = Kernel(os.getppid())
     monkeypatch.setattr(processes, "_kernel", kernel)
     monkeypatch.setattr(os, "kill", None)
-    watched = Parent(kernel.pid, polled=True)
+    monkeypatch.delattr(os, "pidfd_open", raising=False)
+    watched = Parent(kernel.pid)
     assert watched.alive()
     kernel.ended = True
     assert not watched.alive()
     with pytest.raises(OptionError, match="there is no such process"):
-        Parent(kernel.pid + 1, polled=True)
+        Parent(kernel.pid + 1)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from minibroker.cli.processes import Stopping
+from minibroker.cli.processes import StopFlag
 
 if TYPE_CHECKING:
     from types import FrameType
@@ -18,7 +18,7 @@ PATIENCE = 100
 
 @pytest.mark.parametrize("line", range(1, 5))
 def test_a_signal_at_any_line_of_waiting_ends_it(line: int) -> None:
-    stopping, left = Stopping(), line
+    stopping, left = StopFlag(), line
 
     def trace(_: FrameType, event: str, __: Any) -> Any:
         nonlocal left
@@ -39,6 +39,6 @@ def test_a_signal_at_any_line_of_waiting_ends_it(line: int) -> None:
 
 
 def test_without_a_signal_the_time_passes() -> None:
-    stopping = Stopping()
+    stopping = StopFlag()
     assert not stopping.wait(0.001)
     assert not stopping.is_set()
