@@ -6,13 +6,11 @@ seen. What has the lower count cannot have come of what has the higher one.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
 from itertools import takewhile
 from threading import Lock
-from typing import TYPE_CHECKING, Any, NamedTuple
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
-    from contextlib import AbstractContextManager
+from typing import Any, NamedTuple
 
 __all__ = ["LamportClock", "timetuple"]
 

@@ -5,25 +5,23 @@ from __future__ import annotations
 import os
 import threading
 from collections import deque
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, contextmanager
 from functools import cache
 from itertools import count
 from typing import TYPE_CHECKING, Any
 from uuid import NAMESPACE_OID, uuid4, uuid5
 
-from .channel import Channel, maybe_channel
+from .channel import Channel
 from .exchange import Exchange
+from .message import Message, ReceivedMessage
 from .queue import Queue
 from .serialization import registry
 from .utils import uuid
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
-    from contextlib import AbstractContextManager
-
     from .connection import Connection, ConnectionPool
     from .consumer import Consumer
-    from .message import Message, ReceivedMessage
     from .producer import Producer
 
 __all__ = [
@@ -285,7 +283,7 @@ def insured(
     with pool.acquire(block=True) as conn:
         conn.ensure_connection(errback=errback)
         ensured = conn.autoretry(
-            fun, maybe_channel(conn), errback=errback, on_revive=on_revive, **opts
+            fun, conn.default_channel, errback=errback, on_revive=on_revive, **opts
         )
         result, _ = ensured(*args, **{**kwargs, "connection": conn})
         return result

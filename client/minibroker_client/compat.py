@@ -5,21 +5,17 @@ What they have as attributes of the class can be given as arguments, too.
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import count
-from typing import TYPE_CHECKING, Any
+from typing import Any, Self
 
 from . import consumer as consumers
+from .channel import Channel
+from .connection import Connection
 from .exchange import Exchange
+from .message import Message
 from .producer import Producer
 from .queue import Queue
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
-    from typing import Self
-
-    from .channel import Channel
-    from .connection import Connection
-    from .message import Message
 
 __all__ = ["Consumer", "ConsumerSet", "Publisher", "entry_to_queue"]
 
@@ -46,7 +42,7 @@ class Publisher(Producer):
         **kwargs: Any,
     ) -> None:
         """`kwargs` are those of `Producer`."""
-        _set(self, exchange_type=exchange_type, durable=durable, auto_delete=auto_delete)
+        _set_given(self, exchange_type=exchange_type, durable=durable, auto_delete=auto_delete)
         made = exchange or type(self).exchange
         if not isinstance(made, Exchange):
             made = Exchange(
@@ -65,7 +61,7 @@ class Publisher(Producer):
         return self.channel
 
 
-class _Consuming(consumers.Consumer):
+class _CarrotConsumer(consumers.Consumer):
     """What the two kinds of consumers share: a channel of their own, and ways to wait."""
 
     backend: Channel
@@ -93,7 +89,7 @@ class _Consuming(consumers.Consumer):
         self.close()
 
 
-class Consumer(_Consuming):
+class Consumer(_CarrotConsumer):
     """A consumer of one queue, which it is given the name of, with its binding."""
 
     queue: str = ""
@@ -117,7 +113,7 @@ class Consumer(_Consuming):
         **kwargs: Any,
     ) -> None:
         """`kwargs` are those of Kombu's `Consumer`."""
-        _set(
+        _set_given(
             self, queue=queue or None, exchange=exchange or None, routing_key=routing_key or None,
             exchange_type=exchange_type, durable=durable, exclusive=exclusive,
             auto_delete=auto_delete,
@@ -157,7 +153,7 @@ class Consumer(_Consuming):
         return list(self.iterconsume(limit))
 
 
-class ConsumerSet(_Consuming):
+class ConsumerSet(_CarrotConsumer):
     """A consumer of several queues: those of other consumers, or described in dicts."""
 
     def __init__(
@@ -191,7 +187,7 @@ class ConsumerSet(_Consuming):
             self.backend.close()
 
 
-def _set(target: object, **given: Any) -> None:
+def _set_given(target: object, **given: Any) -> None:
     """Set what was given; the rest is the class's."""
     for name, value in given.items():
         if value is not None:

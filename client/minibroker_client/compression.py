@@ -15,9 +15,10 @@ from __future__ import annotations
 
 import sys
 import zlib
+from collections.abc import Callable, Iterable
 from functools import partial
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from .exceptions import (
     CompressionNotInstalled,
@@ -28,12 +29,9 @@ from .exceptions import (
 )
 from .extensions import offered
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-
-    Encoder = Callable[[Any], bytes]
-    Decoder = Callable[[Any], bytes]
-    BoundedDecoder = Callable[[Any, int], bytes]
+Encoder = Callable[[Any], bytes]
+Decoder = Callable[[Any], bytes]
+BoundedDecoder = Callable[[Any, int], bytes]
 
 __all__ = [
     "DEFAULT_MAX_SIZE",

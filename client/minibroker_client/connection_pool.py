@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
@@ -10,8 +11,6 @@ from .exceptions import ChannelLimitExceeded, ConnectionLimitExceeded
 from .resource import Resource
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     from .connection import Connection
 
 
@@ -35,12 +34,12 @@ class ConnectionPool(Resource["Connection"]):
         return connection
 
     def prepare(self, resource: Connection) -> Connection:
-        """It connects anew when it is used, if it was lost while nobody did."""
+        """Notice if it was lost while it was idle, so that it connects anew when it is used."""
         resource.notice_loss()
         return resource
 
     def release(self, resource: Connection) -> None:
-        """See `Resource`."""
+        """Stop its consumers, and give it back."""
         if resource in self._used:
             for channel in resource.open_channels():
                 channel.leave_all()
@@ -82,7 +81,7 @@ class ChannelPool(Resource[Channel]):
         return self.new() if resource.closed else resource
 
     def release(self, resource: Channel) -> None:
-        """See `Resource`."""
+        """Stop its consumers, and give it back."""
         if resource in self._used:
             resource.leave_all()
         super().release(resource)

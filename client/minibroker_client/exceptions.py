@@ -10,14 +10,12 @@ py-amqp calls otherwise has that name as well. Source of the codes: AMQP 0-9-1 s
 from __future__ import annotations
 
 import builtins
-from typing import TYPE_CHECKING, NoReturn
+import sys
+from functools import cache
+from types import TracebackType
+from typing import Any, NoReturn
 
 from minibroker.common import advice
-
-from .amqp_errors import class_for_both
-
-if TYPE_CHECKING:
-    from types import TracebackType
 
 __all__ = [
     "AMQPError",
@@ -541,7 +539,33 @@ def error_for_code(
     """
     error = _BY_CODE.get(code, default)(text, method)
     error.reply_code = code
-    error.__class__ = class_for_both(type(error), code)
+    error.__class__ = _also_py_amqps(type(error), code)
+    return error
+
+
+def _also_py_amqps(ours: Any, code: int) -> Any:
+    """Our class, or a subclass that is py-amqp's for the code, too, if the program has imported it.
+
+    Kombu raises py-amqp's errors, so its users write `except amqp.NotFound`.
+    """
+    theirs: Any = getattr(sys.modules.get("amqp.exceptions"), "ERROR_MAP", {})
+    return _subclass_of_both(ours, theirs[code], code) if code in theirs else ours
+
+
+@cache
+def _subclass_of_both(ours: Any, theirs: Any, code: int) -> Any:
+    def reduce(error: Any) -> tuple[Any, ...]:  # another process may not have both
+        return _unpickled, (ours, code, error.args, error.__dict__)
+
+    # Our errors have `method` as an attribute, where theirs have a property.
+    members = {"__module__": ours.__module__, "__reduce__": reduce, "method": ""}
+    return type(ours.__name__, (ours, theirs), members)
+
+
+def _unpickled(ours: Any, code: int, args: tuple[Any, ...], attributes: dict[str, Any]) -> Any:
+    error = ours(*args)
+    error.__dict__.update(attributes)
+    error.__class__ = _also_py_amqps(ours, code)
     return error
 
 

@@ -7,14 +7,12 @@ by entry points of the group `kombu.matchers`, which lead to `(function,)`.
 from __future__ import annotations
 
 import re
+from collections.abc import Callable, Mapping
 from fnmatch import fnmatch
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from .extensions import offered
 from .utils.encoding import bytes_to_str
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
 
 __all__ = [
     "MatcherNotInstalled",

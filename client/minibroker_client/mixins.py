@@ -4,23 +4,20 @@ from __future__ import annotations
 
 import logging
 import time
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from itertools import count
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from .channel import Channel
 from .common import ignore_errors
+from .connection import Connection
 from .consumer import Consumer
+from .message import Message
 from .producer import Producer
 from .utils.limits import TokenBucket
 from .utils.objects import cached_property
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
-
-    from .channel import Channel
-    from .connection import Connection
-    from .message import Message
 
 __all__ = ["ConsumerMixin", "ConsumerProducerMixin"]
 

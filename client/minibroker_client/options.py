@@ -21,14 +21,12 @@ _FAMILIES = {
     "amqps": "amqp", "minibrokers": "minibroker", "mongodb+srv": "mongodb", "mqtts": "mqtt",
     "rediss": "redis", "sentinel": "redis", "valkey": "redis", "valkeys": "redis",
 }  # fmt: skip
+_KNOWN = frozenset(f"{SOCKETS} {REMOTE} file memory mqtt".split())
 
 
 def family_of(scheme: str) -> str:
     """The scheme that stands for all that reach the same system."""
     return _FAMILIES.get(scheme, scheme)
-
-
-_KNOWN = frozenset(f"{SOCKETS} {REMOTE} file memory mqtt".split())
 
 
 @dataclass(slots=True)

@@ -10,26 +10,23 @@ import logging
 import socket
 import time
 from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from copy import copy
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from . import consumer as consumers
+from .channel import Channel
 from .clocks import LamportClock
 from .common import maybe_declare, oid_from, uuid
+from .connection import Connection
 from .exceptions import InconsistencyError
 from .exchange import Exchange
 from .matcher import match
+from .message import Message
 from .producer import Producer
 from .queue import Queue
 from .utils.functional import maybe_evaluate, reprcall
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping
-
-    from .channel import Channel
-    from .connection import Connection
-    from .message import Message
 
 __all__ = ["Mailbox", "Node"]
 
@@ -76,7 +73,7 @@ class Node:
     ) -> consumers.Consumer:
         """A consumer of its queue. `InconsistencyError` when another node has its name."""
         queue = self.mailbox.get_queue(self.hostname)
-        queue.on_declared = self._look_for_others
+        queue.on_declared = self._warn_of_others
         channel = channel or self.channel or self.mailbox.connection
         accept = self.mailbox.accept if accept is None else accept
         try:
@@ -84,13 +81,13 @@ class Node:
         except Exception as error:
             if getattr(error, "code", 0) != LOCKED:
                 raise
-            raise InconsistencyError(self._taken()) from error
+            raise InconsistencyError(self._name_is_taken()) from error
 
-    def _look_for_others(self, _: str, __: int, consumers: int) -> None:
+    def _warn_of_others(self, _: str, __: int, consumers: int) -> None:
         if consumers:
-            logger.warning(self._taken())
+            logger.warning(self._name_is_taken())
 
-    def _taken(self) -> str:
+    def _name_is_taken(self) -> str:
         return (
             f"a node {self.hostname!r} listens at the mailbox {self.mailbox.namespace!r} already: "
             "end it, or give each its own name"

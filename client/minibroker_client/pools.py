@@ -7,14 +7,12 @@ room for 10 each (`set_limit`). Thread-safe.
 from __future__ import annotations
 
 import threading
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
+from .connection import Connection
 from .connection_pool import ConnectionPool
 from .producer import Producer
 from .resource import Resource
-
-if TYPE_CHECKING:
-    from .connection import Connection
 
 __all__ = [
     "Connections",

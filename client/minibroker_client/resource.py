@@ -1,16 +1,13 @@
-"""A pool of things that are dear to make."""
+"""A pool of things that are expensive to make."""
 
 from __future__ import annotations
 
 import threading
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import Any, Generic, Self, TypeVar
 
 from minibroker.common.real_time import monotonic
 
 from .exceptions import LimitExceeded
-
-if TYPE_CHECKING:
-    from typing import Self
 
 __all__ = ["Resource"]
 
@@ -69,7 +66,7 @@ class Resource(Generic[T]):
         return resource
 
     def _take(self, block: bool, timeout: float | None) -> T | None:
-        """A free one, or None for leave to make one."""
+        """Reserve a place. Returns a free resource, or None if a new one may be made."""
         end = None if timeout is None else monotonic() + timeout
         with self._changed:
             while True:

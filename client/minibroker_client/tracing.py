@@ -1,8 +1,8 @@
 """Traces with OpenTelemetry: spans of publishing, receiving and processing, across processes.
 
 They are put around methods of the client when `Tracing.instrument` is called, which the command
-`opentelemetry-instrument` does by itself: who does not trace pays nothing. A message carries its
-context in the header `traceparent`.
+`opentelemetry-instrument` does by itself: a program that does not trace pays nothing. A message
+carries its context in the header `traceparent`.
 
 Source: OpenTelemetry's semantic conventions for messaging, and for RabbitMQ.
 """
@@ -10,13 +10,14 @@ Source: OpenTelemetry's semantic conventions for messaging, and for RabbitMQ.
 from __future__ import annotations
 
 import threading
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from functools import wraps
 from inspect import isawaitable, signature
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from opentelemetry import propagate, trace
-from opentelemetry.trace import SpanKind
+from opentelemetry.trace import Span, SpanKind, TracerProvider
 
 from .aio.backlog import ConsumerCallback
 from .aio.channel import Channel as AsyncChannel
@@ -25,13 +26,7 @@ from .aio.queue import QueueIterator
 from .channel import Channel
 from .consumer import Consumer
 from .producer import Producer
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator
-
-    from opentelemetry.trace import Span, TracerProvider
-
-    from .transport.base import Delivery
+from .transport.base import Delivery
 
 __all__ = ["Tracing", "processing"]
 
@@ -58,6 +53,11 @@ def _attributes(kind: str, exchange: str, routing_key: str, queue: str = "") -> 
     return attributes
 
 
+def _ids(message_id: str | None, correlation_id: str | None) -> dict[str, str]:
+    ids = {"messaging.message.id": message_id, "messaging.message.conversation_id": correlation_id}
+    return {name: value for name, value in ids.items() if value}
+
+
 def _start(kind: str, delivery: Delivery, channel: Any) -> Span:
     """A span of a message that came, within the trace of who published it."""
     message = delivery.message
@@ -69,10 +69,7 @@ def _start(kind: str, delivery: Delivery, channel: Any) -> Span:
     attributes["messaging.message.body.size"] = len(message.body)
     if delivery.tag:
         attributes["messaging.rabbitmq.message.delivery_tag"] = delivery.tag
-    if properties.message_id:
-        attributes["messaging.message.id"] = properties.message_id
-    if properties.correlation_id:
-        attributes["messaging.message.conversation_id"] = properties.correlation_id
+    attributes |= _ids(properties.message_id, properties.correlation_id)
     headers = properties.headers or {}
     texts = {name: value for name, value in headers.items() if isinstance(value, str)}
     return _tracer.start_span(
@@ -114,10 +111,7 @@ def _publishing(method: Method, *args: Any, **options: Any) -> Iterator[Any]:
     key = said.get("routing_key")
     key = producer.routing_key if key is None else key
     attributes = _attributes("send", getattr(exchange, "name", exchange), key)
-    if said.get("message_id"):
-        attributes["messaging.message.id"] = said["message_id"]
-    if said.get("correlation_id"):
-        attributes["messaging.message.conversation_id"] = said["correlation_id"]
+    attributes |= _ids(said.get("message_id"), said.get("correlation_id"))
     name = f"publish {attributes['messaging.destination.name']}"
     with _tracer.start_as_current_span(name, kind=SpanKind.PRODUCER, attributes=attributes):
         said["headers"] = headers = dict(said.get("headers") or {})
@@ -182,8 +176,8 @@ def _receiver(method: Method) -> Method:
     return receiver
 
 
-def _handle(method: Method) -> Method:
-    def handle(handling: ConsumerCallback, function: Callable[[Any], object], *args: Any) -> None:
+def _callback_init(method: Method) -> Method:
+    def init(callback: ConsumerCallback, function: Callable[[Any], object], *args: Any) -> None:
         def process(message: Any) -> object:
             span = _start("process", message._delivery, message.channel)
             with trace.use_span(span):
@@ -197,9 +191,9 @@ def _handle(method: Method) -> Method:
             span.end()
             return result
 
-        method(handling, process, *args)
+        method(callback, process, *args)
 
-    return handle
+    return init
 
 
 async def _awaited(span: Span, result: Awaitable[object]) -> object:
@@ -216,7 +210,7 @@ METHODS: tuple[tuple[type, str, Callable[[Method], Method]], ...] = (
     (AsyncProducer, "publish", _publish_async),
     (AsyncChannel, "get", _get_async),
     (QueueIterator, "__anext__", _get_async),
-    (ConsumerCallback, "__init__", _handle),
+    (ConsumerCallback, "__init__", _callback_init),
 )
 """What is traced, and how."""
 
@@ -239,16 +233,12 @@ class Tracing:
         for owner, name, traced in METHODS:
             method = getattr(owner, name)
             if not hasattr(method, "_untraced"):
-                setattr(owner, name, _kept(traced(method), method))
+                wrapper: Method = wraps(method)(traced(method))
+                wrapper._untraced = method
+                setattr(owner, name, wrapper)
 
     def uninstrument(self, **_: object) -> None:
         """End. Consumers that were started meanwhile are traced on."""
         for owner, name, _traced in METHODS:
             method = getattr(owner, name)
             setattr(owner, name, getattr(method, "_untraced", method))
-
-
-def _kept(traced: Method, method: Method) -> Method:
-    traced = wraps(method)(traced)
-    traced._untraced = method
-    return traced

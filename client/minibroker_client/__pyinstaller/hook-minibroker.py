@@ -7,7 +7,7 @@ from pkgutil import iter_modules
 
 from PyInstaller.utils.hooks import collect_submodules
 
-DEVELOPERS = frozenset({"cli", "differential", "kombu", "recording", "testing", "tour"})
+DEVELOPERS = frozenset({"cli", "kombu", "recording", "testing"})
 
 _broker = find_spec("minibroker")
 _places = None if _broker is None else _broker.submodule_search_locations

@@ -6,8 +6,9 @@ imported when it is asked for.
 
 from __future__ import annotations
 
-from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
+
+from minibroker.common.lazily import asked_for
 
 from .uuid import uuid  # now, for a module has the same name
 
@@ -37,16 +38,10 @@ __all__ = [
     "uuid",
 ]
 
-_HOMES = {
+__getattr__ = asked_for(__name__, {
     "EqualityDict": "collections", "cached_property": "objects", "emergency_dump_state": "div",
     "fileno": "compat", "fxrange": "functional", "fxrangemax": "functional",
     "maybe_fileno": "compat", "maybe_list": "functional", "nested": "compat",
     "register_after_fork": "compat", "reprcall": "functional", "reprkwargs": "functional",
     "retry_over_time": "functional", "symbol_by_name": "imports",
-}  # fmt: skip
-
-
-def __getattr__(name: str) -> Any:
-    if name not in _HOMES:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(f"{__name__}.{_HOMES[name]}"), name)
+})  # fmt: skip

@@ -3,17 +3,13 @@
 from __future__ import annotations
 
 import sys
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import cache, wraps
-from importlib.metadata import entry_points
+from importlib.metadata import EntryPoint, entry_points
 from io import UnsupportedOperation
 from multiprocessing.util import register_after_fork
-from typing import TYPE_CHECKING, Any
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-    from contextlib import AbstractContextManager
-    from importlib.metadata import EntryPoint
+from typing import Any
 
 __all__ = [
     "FILENO_ERRORS",

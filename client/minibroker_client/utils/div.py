@@ -5,12 +5,10 @@ from __future__ import annotations
 import logging
 import os
 import pickle
+from collections.abc import Callable
 from pprint import pformat
 from tempfile import mkstemp
-from typing import TYPE_CHECKING, Any
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
+from typing import Any
 
 __all__ = ["emergency_dump_state"]
 
