@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from minibroker import ManualClock
 from minibroker.testing import TestBroker
 
 if TYPE_CHECKING:
@@ -28,9 +29,15 @@ WRITTEN = ("conftest", "test_")
 
 
 @pytest.fixture
-def broker() -> Iterator[TestBroker]:
+def clock() -> ManualClock:
+    """The broker's time; a folder or a file may have another one."""
+    return ManualClock()
+
+
+@pytest.fixture
+def broker(clock: ManualClock) -> Iterator[TestBroker]:
     """A broker of its own."""
-    with TestBroker() as made:
+    with TestBroker(clock=clock) as made:
         yield made
 
 

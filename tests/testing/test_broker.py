@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import pika
 import pytest
 
-from minibroker import ManualClock, SystemClock
+from minibroker import ManualClock, SystemClock, testing
 from minibroker.clock import Clock
 from minibroker.errors import ConnectionForced
-from minibroker.testing import TestBroker
-
-if TYPE_CHECKING:
-    from pathlib import Path
+from minibroker.testing import TestBroker, TestVHost
 
 
 def pika_channel(url: str) -> tuple[pika.BlockingConnection, object]:
@@ -218,3 +215,39 @@ def test_a_client_with_heartbeats_of_its_own_survives_a_leap_of_the_clock(
         broker.clock.advance(leap)
         assert channel.queue_declare("q").method.queue == "q"
         connection.close()
+
+
+# -- one virtual host of a broker under test
+
+
+def test_a_virtual_host_is_deleted_with_its_connections_and_what_was_seen_of_it() -> None:
+    with TestBroker() as broker:
+        vhost = broker.at("shop")
+        connection = vhost.connect()
+        connection.channel().publish("", "nobody", b"1")
+        assert len(vhost.published()) == 1
+        vhost.close()
+        assert connection.closed
+        assert "shop" not in broker.vhosts
+        assert broker.recorder.publications("/") == []
+        vhost.close()  # again does nothing
+
+
+def test_the_url_of_a_virtual_host_carries_its_quoted_name() -> None:
+    with TestBroker() as broker, broker.at("a/b") as vhost:
+        assert vhost.url == f"{broker.url.removesuffix('%2F')}a%2Fb"
+        assert repr(vhost) == "<TestVHost 'a/b'>"
+        assert isinstance(vhost, TestVHost)
+
+
+# -- the names of the test kit, which are imported when they are wanted
+
+
+def test_every_public_name_is_there() -> None:
+    for name in testing.__all__:
+        assert getattr(testing, name).__module__.startswith("minibroker.testing.")
+
+
+def test_a_name_that_there_is_not_is_refused_by_name() -> None:
+    with pytest.raises(AttributeError, match="has no attribute 'Borker'"):
+        testing.Borker  # noqa: B018 -- the look itself is tested

@@ -184,3 +184,30 @@ def test_an_assertion_of_a_queue_may_take_a_moment_to_come_true(
         server.control.state = late  # type: ignore[method-assign]  # it publishes at that moment
         broker.assert_queue("q", ready=1)
     assert len(asked) >= 3
+
+
+# -- what a failed test is told of its broker
+
+
+def test_it_tells_what_was_published_and_what_is_there(
+    broker: RealBroker, connect: Connect
+) -> None:
+    assert broker._summary() == ""
+    raw = connect().channel().raw
+    raw.call(QueueDeclare("q"))
+    raw.call(QueueDeclare("mine", exclusive=True))
+    for number in range(12):
+        raw.publish("", "q", b"%d" % number, raw.properties({}))
+    raw.get("q")
+    lines = broker._summary().splitlines()
+    assert lines[:3] == [
+        "published, 12:",
+        "  ... 2 before these:",
+        "  default exchange, routing key 'q': b'2'",
+    ]
+    assert lines[12:] == [
+        "queues:",
+        "  'q': 11 ready, 1 unacked, 0 consumers",
+        "in flight:",
+        "  channel 1 of connection 1 holds 1 unacked of queue 'q': b'0'",
+    ]

@@ -20,12 +20,6 @@ LATER = 1_900_000_000_123
 
 
 @pytest.fixture
-def clock() -> ManualClock:
-    """The time of the broker."""
-    return ManualClock()
-
-
-@pytest.fixture
 def make(clock: ManualClock) -> Iterator[Callable[..., Broker]]:
     """`make(**kwargs)`: brokers, checked and closed when the test is over."""
     brokers: list[Broker] = []

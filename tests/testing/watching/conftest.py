@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 import pytest
@@ -18,13 +17,6 @@ if TYPE_CHECKING:
 def clock() -> ManualClock:
     """The broker's time: midnight of the first of January 2024, in UTC."""
     return ManualClock(1_704_067_200_000)
-
-
-@pytest.fixture
-def broker(clock: ManualClock) -> Iterator[TestBroker]:
-    """A broker of its own."""
-    with TestBroker(clock=clock) as made:
-        yield made
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from ..looking import bodies
+from ..outboxes import bodies
 from .conftest import PATIENCE
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import pika
 import pytest
 
-from ..looking import bodies
+from ..outboxes import bodies
 from .conftest import PATIENCE, Blocking
 
 if TYPE_CHECKING:

@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
+from minibroker import ManualClock
 from minibroker.errors import ChannelInvalid, ConnectionForced, PreconditionFailed
-from minibroker.events import Blocked, Unblocked
+from minibroker.events import Blocked, ChannelClosed, Unblocked
+from minibroker.model.channel import Channel
+from minibroker.model.queues import Queue
+from minibroker.testing import TestBroker
+from minibroker.testing.faults import Case, Fault, Faults
+from minibroker.testing.faults.case import Action
+from minibroker.testing.faults.channel import reordered
+from minibroker.testing.faults.fault import error_of
 
-from .looking import bodies, confirms, deliveries, drained
-
-if TYPE_CHECKING:
-    from minibroker import ManualClock
-    from minibroker.model.channel import Channel
-    from minibroker.testing import TestBroker
-    from minibroker.testing.faults import Case, Fault, Faults
+from .outboxes import bodies, confirms, deliveries, drained
 
 
 def publish(channel: Channel, *some: bytes, queue: str = "q") -> None:
@@ -388,3 +390,135 @@ def test_a_fault_is_readable(faults: Faults) -> None:
     fault = faults.after(publish=3).nack().close_channel(406)
     assert repr(fault) == "<Fault at publish 3: nack().close_channel(406)>"
     assert repr(faults.on("ack")) == "<Fault at ack 1: nothing yet>"
+
+
+# -- what faults hit, in words, and what becomes of it
+
+
+def test_actions_come_before_and_after_what_happens(channel: Channel) -> None:
+    done: list[str] = []
+    actions = [
+        Action("a()", lambda _: done.append("early a"), lambda _: done.append("late a")),
+        Action("b(1)", None, lambda _: done.append("late b")),
+        Action("c()", lambda _: done.append("early c")),
+    ]
+    case = Case("publish", channel.connection, channel, actions=actions)
+    assert case.prepare() is case
+    done.append("it happens")
+    case.finish()
+    assert done == ["early a", "early c", "it happens", "late a", "late b"]
+    assert [action.what for action in actions] == ["a", "b", "c"]
+
+
+@pytest.mark.parametrize("error", [ConnectionForced("x"), PreconditionFailed("x")])
+def test_an_error_is_raised_to_whoever_asked_for_it(
+    channel: Channel, error: ConnectionForced | PreconditionFailed
+) -> None:
+    case = Case("get", channel.connection, channel, error=error)
+    with pytest.raises(type(error)) as raised:
+        case.finish()
+    assert raised.value is error
+    assert not channel.closed
+
+
+def test_at_a_delivery_the_broker_itself_closes_as_nobody_asked(channel: Channel) -> None:
+    other = channel.connection.channel()
+    Case("delivery", channel.connection, other, error=PreconditionFailed("x")).finish()
+    assert other.closed
+    (event,) = drained(channel)
+    assert isinstance(event, ChannelClosed)
+    assert event.error.reply_code == 406
+    assert not channel.closed
+    Case("delivery", channel.connection, channel, error=ConnectionForced("x")).finish()
+    assert channel.connection.closed
+    assert channel.connection.ended_by().reply_code == 320
+
+
+def test_a_case_says_what_it_is(channel: Channel) -> None:
+    connection = channel.connection
+    channel.consume("q", tag="c")
+    channel.publish("", "q", b"1")
+    (entry,) = deliveries(channel)
+    assert [
+        str(Case("publish", connection, channel, "x", "k", ("q",))),
+        str(Case("publish", connection, channel, "", "k", ("q",))),
+        str(Case("delivery", connection, channel, "", "q", ("q",), entry.message, entry)),
+        str(Case("ack", connection, channel, "", "q", ("q",))),
+        str(Case("requeue", connection, channel, queues=("q",))),
+        str(Case("declare", connection, channel, queues=("q",))),
+        str(Case("declare", connection, channel, "x")),
+        str(Case("connect", connection)),
+    ] == [
+        "publish to exchange 'x' with routing key 'k' by channel 1 of connection 1",
+        "publish to the default exchange with routing key 'k' by channel 1 of connection 1",
+        "delivery from queue 'q' to consumer 'c' on channel 1 of connection 1",
+        "ack of queue 'q' by channel 1 of connection 1",
+        "requeue of queue 'q' by channel 1 of connection 1",
+        "declare of queue 'q' by channel 1 of connection 1",
+        "declare of exchange 'x' by channel 1 of connection 1",
+        "connect of connection 1",
+    ]
+
+
+# -- reply codes, and what they close
+
+
+def test_a_code_makes_the_error_that_the_broker_itself_would_raise() -> None:
+    assert type(error_of("connection", 320)) is ConnectionForced
+    assert type(error_of("channel", 406)) is PreconditionFailed
+    assert error_of("connection", 320).reply_text == "CONNECTION_FORCED - a fault of the test"
+    assert error_of("channel", 406, "too late").reply_text == "PRECONDITION_FAILED - too late"
+
+
+@pytest.mark.parametrize("code", [311, 312, 313, 403, 404, 405, 406])
+def test_a_code_of_a_channel_closes_no_connection(code: int) -> None:
+    assert error_of("channel", code).reply_code == code
+    with pytest.raises(ValueError, match=rf"^{code} \w+ closes a channel, not a connection: use"):
+        error_of("connection", code)
+
+
+@pytest.mark.parametrize("code", [320, 402, 501, 502, 503, 504, 505, 506, 530, 540, 541])
+def test_a_code_of_a_connection_closes_no_channel(code: int) -> None:
+    assert error_of("connection", code).reply_code == code
+    with pytest.raises(ValueError, match=rf"^{code} \w+ closes a connection, not a channel: use"):
+        error_of("channel", code)
+
+
+@pytest.mark.parametrize("code", [0, 200, 321, 999])
+def test_a_code_that_there_is_not_is_named_with_those_that_there_are(code: int) -> None:
+    with pytest.raises(ValueError, match=rf"^{code} is no reply code .* 320 CONNECTION_FORCED"):
+        error_of("connection", code)
+    with pytest.raises(ValueError, match=rf"^{code} is no reply code .* 404 NOT_FOUND"):
+        error_of("channel", code)
+
+
+# -- another order for what goes back, with places that stay consistent
+
+
+def test_entries_change_places_and_those_that_were_handed_out_stay_as_they_are(
+    channel: Channel,
+) -> None:
+    for number in range(4):
+        channel.publish("", "q", b"%d" % number)
+    got = [channel.get("q") for _ in range(3)]
+    entries = [each.entry for each in got if each is not None]
+    before = [(entry.seq, entry.tag, entry.message.body) for entry in entries]
+    queue = channel.vhost.queues["q"]
+    assert isinstance(queue, Queue)
+    made = reordered(queue, entries, [2, 0, 1])
+    assert [entry.message.body for entry in made] == [b"2", b"0", b"1"]
+    assert [(entry.seq, entry.tag) for entry in made] == [(1, 1), (2, 2), (3, 3)]
+    assert [(entry.seq, entry.tag, entry.message.body) for entry in entries] == before
+
+
+def test_a_single_one_changes_places_with_the_next_one(channel: Channel) -> None:
+    for number in range(3):
+        channel.publish("", "q", b"%d" % number)
+    got = channel.get("q")
+    assert got is not None
+    queue = channel.vhost.queues["q"]
+    assert isinstance(queue, Queue)
+    (made,) = reordered(queue, [got.entry], [0])
+    assert (made.seq, got.entry.seq) == (2, 1)
+    assert [(entry.seq, entry.message.body) for entry in queue.ready] == [(1, b"1"), (3, b"2")]
+    channel.ack(got.entry.tag)  # the other one has its place now

@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 import pytest
 
+from minibroker.model.channel import Channel
+from minibroker.testing import TestBroker
 from minibroker.testing.lint import RULES, Finding, describe, lint
+from minibroker.testing.lint.rules import Usage
+from minibroker.testing.texts import counted
 
-if TYPE_CHECKING:
-    from minibroker.model.channel import Channel
-    from minibroker.testing import TestBroker
-
-    Found = Callable[..., list[str]]
+Found = Callable[..., list[str]]
 
 
 def unread(channel: Channel) -> None:
@@ -109,3 +108,27 @@ def test_findings_read_as_a_numbered_list_with_how_to_silence_them() -> None:
 
 def test_every_rule_says_what_it_finds() -> None:
     assert all(code == rule.code and rule.about and rule.remedy for code, rule in RULES.items())
+
+
+# -- what a rule looks at: only what happened in its own virtual host
+
+
+def test_a_rule_sees_what_happened_in_its_virtual_host_alone(broker: TestBroker) -> None:
+    for place in (broker, broker.at("other")):
+        channel = place.connect().channel()
+        channel.declare_queue("q")
+        channel.publish("", "q", b"")
+        got = channel.get("q")
+        assert got is not None
+        channel.reject(got.entry.tag, requeue=False)
+    usage = Usage(broker.vhosts["other"], broker.recorder)
+    assert [each.vhost for each in usage.publications] == ["other"]
+    assert [each.vhost for each in usage.deaths] == ["other"]
+    assert usage.steps(usage.publications[0], "rejected") == 1
+    assert usage.was_read(broker.vhosts["other"].queues["q"])
+
+
+def test_numbers_come_with_the_right_word() -> None:
+    assert counted(1, "message") == "1 message"
+    assert counted([], "delivery", "deliveries") == "0 deliveries"
+    assert str(Finding("a", "b", "c")) == "a: c"

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 import pytest
 
 from minibroker.clock import ManualClock
-from minibroker.testing import TestBroker
 from minibroker.wire.properties import Properties
 
 if TYPE_CHECKING:
@@ -16,19 +15,6 @@ if TYPE_CHECKING:
     from minibroker.wire.fields import Table
 
     Found = Callable[..., list[str]]
-
-
-@pytest.fixture
-def clock() -> ManualClock:
-    """The time of the broker."""
-    return ManualClock()
-
-
-@pytest.fixture
-def broker(clock: ManualClock) -> Iterator[TestBroker]:
-    """A broker whose time the test moves."""
-    with TestBroker(clock=clock) as made:
-        yield made
 
 
 def reject(channel: Channel, queue: str, requeue: bool = False) -> None:

@@ -11,8 +11,8 @@ from minibroker import Broker, ManualClock
 from minibroker.model.profile import PROFILES
 from minibroker.testing.snapshots import apply, take
 
-from .snapshots.driving import STEPS, Driver, Step, topology
-from .snapshots.looking import contents
+from .contents import contents
+from .steps import STEPS, Driver, Step, topology
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

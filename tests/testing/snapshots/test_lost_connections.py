@@ -10,7 +10,7 @@ from minibroker import Properties
 from minibroker.model.queues import Entry
 from minibroker.testing.snapshots import take
 
-from .looking import bodies, contents, entries
+from .contents import bodies, contents, entries
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -13,8 +13,8 @@ from minibroker.model.profile import PROFILES
 from minibroker.testing import TestBroker
 from minibroker.testing.snapshots.memory_files import MemoryFiles
 
-from ..snapshots.driving import STEPS, Driver, Step, topology
-from ..snapshots.looking import contents
+from ..snapshots.contents import contents
+from ..snapshots.steps import STEPS, Driver, Step, topology
 
 if TYPE_CHECKING:
     from pathlib import Path

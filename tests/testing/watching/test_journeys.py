@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 import pytest
@@ -40,13 +39,6 @@ connection 1
 def clock() -> ManualClock:
     """The broker's time: midnight, in UTC."""
     return ManualClock(MIDNIGHT)
-
-
-@pytest.fixture
-def broker(clock: ManualClock) -> Iterator[TestBroker]:
-    """A broker of its own."""
-    with TestBroker(clock=clock) as made:
-        yield made
 
 
 @pytest.fixture

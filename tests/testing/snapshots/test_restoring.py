@@ -13,7 +13,7 @@ from minibroker.model.profile import PROFILES
 from minibroker.testing import TestBroker
 from minibroker.testing.snapshots import apply, take
 
-from .looking import bodies, contents
+from .contents import bodies, contents
 
 if TYPE_CHECKING:
     from collections.abc import Callable

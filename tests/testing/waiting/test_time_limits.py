@@ -80,7 +80,7 @@ def test_settle_gives_up_and_a_broker_ends_where_a_test_has_frozen_the_time(
 
 
 def test_no_wait_of_the_kit_goes_by_a_clock_that_a_test_can_freeze() -> None:
-    kit = Path(patience.__file__).parent
+    kit = Path(patience.__file__).parents[1]
     asked = re.compile(r"time\.monotonic|from time import .*monotonic")
     files = [*kit.rglob("*.py"), *(kit.parent / "common").glob("t*.py")]
     assert [file for file in files if asked.search(file.read_text())] == []

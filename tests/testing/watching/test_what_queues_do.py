@@ -1,4 +1,4 @@
-"""What a broker remembers of its messages, and what it forgets."""
+"""The steps that expiry, dead-lettering, refusal and purging leave in the trail of a message."""
 
 from __future__ import annotations
 

@@ -8,7 +8,7 @@ import pytest
 
 from minibroker.testing import NotSettled
 
-from .looking import confirms
+from .outboxes import confirms
 
 if TYPE_CHECKING:
     from minibroker import ManualClock

@@ -1,21 +1,19 @@
-"""What is done on a channel is told to the recorder, and done as on any other."""
+"""The steps that publishing, consuming and settling leave in the trail of a message."""
 
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import pytest
 
 from minibroker import ManualClock
+from minibroker.events import Returned
+from minibroker.model.channel import Channel
 from minibroker.model.queues import Entry
 from minibroker.testing import TestBroker
-from minibroker.testing.faults.channel import FaultyChannel
+from minibroker.testing.faults.channel import FaultyChannel, FaultyOutbox
 from minibroker.testing.watching import Recorder
 from minibroker.wire.properties import Properties
-
-if TYPE_CHECKING:
-    from minibroker.model.channel import Channel
 
 
 @pytest.fixture(autouse=True)
@@ -384,3 +382,50 @@ def test_a_message_that_was_out_of_memory_is_still_the_same(tmp_path: Path) -> N
         channel.consume("long", tag="c")
         whole = [["published", "entered", "delivered"]] * 2000
         assert [whats(broker.recorder, number) for number in range(2000)] == whole
+
+
+# -- what is put into the outbox of a connection is told, and comes out as ever
+
+
+def test_every_connection_has_an_outbox_that_is_watched(broker: TestBroker) -> None:
+    assert isinstance(broker.connect().outbox, FaultyOutbox)
+
+
+def test_a_delivery_is_told_and_comes_out(channel: Channel, recorder: Recorder) -> None:
+    channel.declare_queue("q")
+    channel.consume("q", tag="c")
+    channel.publish("", "q", b"1")
+    item = channel.connection.outbox.popleft()
+    assert isinstance(item, Entry)
+    assert item.message.body == b"1"
+    assert texts(recorder)[-1] == (
+        "delivered from queue 'q' to consumer 'c' on channel 1 of connection 1"
+    )
+    assert list(recorder.read) == [("/", "q")]
+
+
+def test_a_delivery_to_a_consumer_that_does_not_ack_is_told_as_such(
+    channel: Channel, recorder: Recorder
+) -> None:
+    channel.declare_queue("q")
+    channel.consume("q", tag="c", no_ack=True)
+    channel.publish("", "q", b"1")
+    assert texts(recorder)[-1] == (
+        "delivered from queue 'q' to consumer 'c' on channel 1 of connection 1, which does not ack"
+    )
+
+
+def test_a_mandatory_message_that_goes_back_is_told(channel: Channel, recorder: Recorder) -> None:
+    channel.publish("", "nowhere", b"1", mandatory=True)
+    assert type(channel.connection.outbox.popleft()) is Returned
+    assert texts(recorder)[-1] == "returned to its publisher: 312 NO_ROUTE"
+
+
+def test_any_other_event_counts_as_a_change(channel: Channel, recorder: Recorder) -> None:
+    channel.declare_queue("q")
+    channel.consume("q", tag="c")
+    before = recorder.changes
+    channel.delete_queue("q")
+    assert len(channel.connection.outbox) == 1
+    assert recorder.changes > before
+    assert recorder.trails == {}

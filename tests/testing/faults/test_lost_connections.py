@@ -1,0 +1,190 @@
+"""Connections that are closed, cut or left half open."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Callable
+from typing import Any
+from urllib.parse import urlsplit
+
+import pika
+import pytest
+
+from minibroker.server import Server
+from minibroker.testing import TestBroker
+from minibroker.testing.faults import Case, Faults
+from minibroker.testing.faults.sockets import FaultySocket
+from minibroker.testing.faults.transport import FaultyTransport
+from minibroker_client import Connection as Client
+from minibroker_client.exceptions import ConnectionLost
+
+
+def test_a_broker_under_test_has_sockets_that_fail(broker: TestBroker, dial: Any) -> None:
+    connection = dial()
+    (made,) = broker.server.ask(lambda server: list(server.connections))
+    assert isinstance(made, FaultySocket)
+    assert isinstance(made.transport, FaultyTransport)
+    assert list(broker.faults.clients.sockets) == [made]
+    connection.close()
+    broker.settle()
+    assert broker.server.ask(lambda server: len(server.connections)) == 0
+    assert not broker.faults.clients.sockets
+
+
+def test_nothing_that_comes_through_a_half_open_socket_is_read(
+    broker: TestBroker, faults: Faults, dial: Callable[..., Any]
+) -> None:
+    channel = dial("silent").channel()
+    channel.queue_declare("q")
+    channel.basic_publish("", "q", b"1")
+    broker.settle()
+    faults.now("silent").half_open()
+    channel.basic_publish("", "q", b"2")
+    other = dial().channel()
+    assert other.queue_declare("q", passive=True).method.message_count == 1
+    channel.basic_publish("", "q", b"3")
+    broker.settle()  # nobody is going to read it
+
+
+def greeted(url: str) -> bytes:
+    """What a server says to somebody who begins to speak AMQP; nothing if it hangs up."""
+    parts = urlsplit(url)
+    with socket.create_connection((parts.hostname, parts.port or 0), timeout=20) as made:
+        try:
+            made.sendall(b"AMQP\0\0\x09\x01")
+            return made.recv(1)
+        except ConnectionError:
+            return b""
+
+
+def test_who_comes_while_there_is_no_broker_is_cut(broker: TestBroker) -> None:
+    url = broker.url
+    assert greeted(url) == b"\x01"
+    broker.faults.clients.down = True  # as between the end of a broker and that of its listeners
+    assert greeted(url) == b""
+    broker.faults.clients.down = False
+    assert greeted(url) == b"\x01"
+
+
+def test_a_server_in_the_loop_of_a_test_cuts_its_clients_as_well(broker: TestBroker) -> None:
+    async def ask(server: Server) -> bytes:
+        return await asyncio.to_thread(greeted, server.url)
+
+    async def main() -> None:
+        async with broker.serve("127.0.0.1", 0) as server:
+            url = pika.URLParameters(server.url)
+            connection = await asyncio.to_thread(pika.BlockingConnection, url)
+            await asyncio.to_thread(broker.kill)
+            try:
+                await asyncio.to_thread(connection.process_data_events, 20)
+            except pika.exceptions.StreamLostError:
+                assert await ask(server) == b""
+            else:
+                raise AssertionError("it was not cut")
+            await asyncio.to_thread(broker.restart)
+            assert await ask(server) == b"\x01"
+
+    asyncio.run(main())
+
+
+# -- which socket a connection has, and how it is lost
+
+
+def test_a_connection_is_found_by_its_socket_from_the_first_moment_on(
+    broker: TestBroker, faults: Faults, dial: Callable[..., Any]
+) -> None:
+    clients = faults.clients
+    found: list[object] = []
+
+    def look(case: Case) -> None:
+        found.append(clients.socket_of(case.connection))
+
+    faults.on("connect").call(look)
+    dial()
+    (here,) = clients.sockets
+    local = broker.connect()
+    dial()
+    assert found[:2] == [here, None]
+    assert [clients.socket_of(each) for each in (here.protocol.model, local)] == [here, None]  # type: ignore[arg-type]  # it is open
+    assert found[2] is list(clients.sockets)[1]
+
+
+def test_a_client_of_the_native_protocol_has_a_socket_as_well(
+    broker: TestBroker, faults: Faults
+) -> None:
+    with Client(broker.server.native_url) as connection:
+        connection.connect()
+        (model,) = broker.vhosts["/"].connections
+        assert faults.clients.socket_of(model) is next(iter(faults.clients.sockets))
+        faults.now().abort()
+        with pytest.raises(ConnectionLost):
+            connection.SimpleQueue("q").get(timeout=20)
+
+
+def test_a_connection_that_is_cut_is_lost_on_both_sides(
+    broker: TestBroker, faults: Faults, dial: Callable[..., Any]
+) -> None:
+    connection = dial()
+    (model,) = broker.vhosts["/"].connections
+    with faults.guard:
+        faults.clients.cut(model)
+    assert model.closed
+    with pytest.raises(pika.exceptions.StreamLostError):
+        connection.process_data_events(20)
+    local = broker.connect()
+    with faults.guard:
+        faults.clients.cut(local)
+    assert local.closed
+
+
+def test_those_who_cannot_be_told_are_cut_by_a_reset(
+    broker: TestBroker, faults: Faults, dial: Callable[..., Any]
+) -> None:
+    silent, other = dial("silent"), dial()
+    faults.now("silent").half_open()
+    broker.reset()
+    with pytest.raises(pika.exceptions.StreamLostError):
+        silent.process_data_events(20)
+    with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="reset by its test"):
+        other.process_data_events(20)
+
+
+# -- what is done to connections at once
+
+
+def test_those_that_are_meant_are_closed_and_no_others(broker: TestBroker, faults: Faults) -> None:
+    first, second, third = (broker.connect() for _ in range(3))
+    third.name += " (orders)"
+    faults.now(first).close_connection(541, "sorry")
+    assert (first.closed, second.closed, third.closed) == (True, False, False)
+    assert str(first.ended_by()) == "sorry"
+    faults.now("orders").abort()
+    assert (second.closed, third.closed) == (False, True)
+    faults.now().close_connection()
+    assert second.ended_by().reply_code == 320
+    assert [each.text for each in faults.happened] == [
+        "close_connection(541) of connection 1",
+        "abort() of connection 3 (orders)",
+        "close_connection(320) of connection 2",
+    ]
+
+
+def test_those_of_all_virtual_hosts_are_meant(broker: TestBroker, faults: Faults) -> None:
+    connections = [broker.connect(), broker.at("other").connect()]
+    faults.now().abort()
+    assert all(connection.closed for connection in connections)
+
+
+def test_a_name_that_nobody_has_is_named_with_those_that_there_are(
+    broker: TestBroker, faults: Faults
+) -> None:
+    with pytest.raises(LookupError, match="^no connection 'x'; those that are open: none$"):
+        faults.now("x").abort()
+    broker.connect()
+    with pytest.raises(LookupError, match="^no connection 'x'; .* open: connection 1$"):
+        faults.now("x").half_open()
+    with pytest.raises(ValueError, match="406 PRECONDITION_FAILED closes a channel"):
+        faults.now().close_connection(406)
+    with pytest.raises(ValueError, match="no socket to be half open"):
+        faults.now().half_open()

@@ -1,0 +1,72 @@
+"""What a real broker cannot do or tell skips the test, with a reason."""
+
+from __future__ import annotations
+
+import time
+
+import pytest
+
+from minibroker import Properties
+from minibroker.model.message import Message
+from minibroker.recording.events import Published
+from minibroker.testing.broker import TestBroker
+from minibroker.testing.real import RealClock
+from minibroker.testing.real.control_connection import FetchedEntry
+from minibroker.testing.real.skips import REASONS, skip
+from minibroker.testing.real.traffic import SentMessage
+from minibroker.testing.seen import QueuedMessage
+
+
+def test_the_reason_names_what_was_asked_for_and_the_option() -> None:
+    with pytest.raises(pytest.skip.Exception) as skipped:
+        skip("broker_clock.advance")
+    text = "broker_clock.advance: the clock of a real broker cannot be moved (--minibroker-real)"
+    assert skipped.value.msg == text
+    with pytest.raises(pytest.skip.Exception, match="broker.x: a real broker runs in another"):
+        skip("broker.x")
+    with pytest.raises(pytest.skip.Exception, match="x: because "):
+        skip("x", "because")
+
+
+def test_each_reason_is_about_something_that_a_test_broker_has() -> None:
+    with TestBroker() as broker:
+        for what in REASONS:
+            if what.startswith("broker."):
+                assert hasattr(broker, what.removeprefix("broker."))
+
+
+# -- the clock of a real broker
+
+
+def test_it_tells_the_time_of_the_system() -> None:
+    assert abs(RealClock().now() - time.time() * 1000) < 60_000
+
+
+def test_to_move_it_skips_the_test() -> None:
+    with pytest.raises(pytest.skip.Exception, match=r"broker_clock\.advance: the clock of a real"):
+        RealClock().advance("30m")
+
+
+def test_what_no_clock_has_it_has_not_either() -> None:
+    assert not hasattr(RealClock(), "rewind")
+
+
+# -- what is known of messages, and what is not
+
+
+def test_a_publish_is_known_but_for_where_it_went() -> None:
+    event = Published(2, 3, "client", 1000.7, "/", "e", "k", True, 0, 1, Properties(), b"1")
+    seen = SentMessage(event)
+    assert str(seen) == "exchange 'e', routing key 'k': b'1'"
+    assert (seen.time, seen.mandatory, seen.by) == (1000, True, "channel 3 of connection 2")
+    with pytest.raises(pytest.skip.Exception, match=r"^PublishedMessage\.queues: "):
+        _ = seen.queues
+    with pytest.raises(pytest.skip.Exception, match=r"^PublishedMessage\.unroutable: "):
+        _ = seen.unroutable
+
+
+def test_a_message_in_a_queue_is_known_but_for_when_it_expires() -> None:
+    seen = QueuedMessage(Message("", "q", Properties(), b"1"), FetchedEntry(redelivered=True))
+    assert (seen.body, seen.redelivered) == (b"1", True)
+    with pytest.raises(pytest.skip.Exception, match=r"^QueuedMessage\.expires: "):
+        _ = seen.expires
