@@ -35,6 +35,11 @@ class QueueState:
     messages: Callable[[], list[QueuedMessage]]
     """Gives the ready ones, for those who want to see them."""
 
+    @property
+    def numbers(self) -> dict[str, int]:
+        """The three numbers, by their names."""
+        return {"ready": self.ready, "unacked": self.unacked, "consumers": self.consumers}
+
 
 class Assertions(ABC):
     """Questions and assertions about one virtual host.
@@ -68,6 +73,9 @@ class Assertions(ABC):
     def _gap(self) -> str:
         """What of all that happened is not known any more, in a sentence; empty for nothing."""
         return ""
+
+    def _catch_up_with(self, holds: Callable[[], bool]) -> None:  # noqa: B027 -- ours need not
+        """Give a broker that lags behind its clients the time to make something come true."""
 
     # -- what was published
 
@@ -198,9 +206,16 @@ class Assertions(ABC):
                 ),
             )
             return
-        state = self._state(name)
         asked = {"ready": ready, "unacked": unacked, "consumers": consumers}
-        actual = {each: getattr(state, each) for each in asked}
+        count = len(bodies) if isinstance(bodies, list | tuple) else ANYTHING
+
+        def has_the_numbers() -> bool:
+            state = self._state(name)
+            return not differs(asked, state.numbers) and matches(count, state.ready)
+
+        self._catch_up_with(has_the_numbers)
+        state = self._state(name)
+        actual = state.numbers
         wrong = [
             f"  {each}: {actual[each]}, not {asked[each]!r}" for each in differs(asked, actual)
         ]
@@ -271,6 +286,8 @@ class Assertions(ABC):
             return _come_true(
                 within, lambda: self.assert_dead_lettered(queue, reason, body, to, times)
             )
+        least = 1 if times is None else times
+        self._catch_up_with(lambda: len(self._given_up_as(queue, reason, body, to)) >= least)
         found = [each for each in self._given_up_as(queue, reason, body, to) if each.dead_lettered]
         gap = self._gap()
         if (found or times == 0) and (times is None or (times == len(found) and not gap)):

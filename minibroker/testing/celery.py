@@ -1,4 +1,4 @@
-"""An application whose time is the broker's: what is changed of Celery, and changed back."""
+"""Lets a Celery application and its workers live by the clock of a broker under test."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""What the fixtures of the plugin make.
-
-`real.pytest_option` has the same functions for a real broker.
-"""
+"""Makes the fixtures of the plugin; `real.pytest_option` does the same for a real broker."""
 
 from __future__ import annotations
 

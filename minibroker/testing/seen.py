@@ -1,4 +1,4 @@
-"""Messages as a test sees them, and how it looks into queues without taking them out."""
+"""Messages as a test sees them: published, in a queue, or given up."""
 
 from __future__ import annotations
 

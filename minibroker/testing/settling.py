@@ -188,7 +188,7 @@ class Settler:
             }
 
     def holders(self, channels: Iterable[Channel]) -> list[str]:
-        """Who they are, and what they hold, each in a sentence."""
+        """Who holds which deliveries on these channels, each in a sentence."""
         with self._changed:
             return [each for channel in channels for each in _held_by(channel, self._is_parked)]
 
@@ -237,7 +237,7 @@ class Settler:
 
 
 def blocked_loop_hint(called: str = "settle()", instead: str = "settle_async()") -> str:
-    """What to say when the thread that has waited has an event loop."""
+    """A hint if the thread that has waited runs an event loop; else empty."""
     try:
         asyncio.get_running_loop()
     except RuntimeError:

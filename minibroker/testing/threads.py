@@ -1,9 +1,9 @@
-"""What the other threads and tasks of this process do: nothing, or something that takes a while.
+"""Whether the other threads and tasks of this process are idle, or in the middle of some work.
 
-On Linux rest is exact: all of them sleep, and none ran while they were looked at. A thread that is
-ready to run and gets no processor is not at rest, so a busy machine changes nothing. Elsewhere they
-are at rest when they have used no processor for a moment. Who is in the middle of its work is a
-guess, from where it stands.
+On Linux "at rest" is exact: all of them sleep, and none ran while they were looked at. A thread
+that is ready to run but gets no processor is not at rest, so a busy machine changes nothing. On
+other systems they are at rest when they have used no processor for a moment. Whether a sleeping
+one is in the middle of its work is guessed from its stack.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""One thing that faults hit, and what is to become of it."""
+"""One event that faults can hit, such as a publish, and what they do to it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The end of a broker's process in the middle of everything, and its start."""
+"""Kills a broker under test as if its process had ended, and starts it again."""
 
 from __future__ import annotations
 

@@ -16,7 +16,6 @@ from minibroker_client.exceptions import ChannelException, NotFound, ResourceLoc
 from ..assertions import Assertions, QueueState, no_queue
 from ..broker import TestBroker
 from ..consumers import Consumers
-from ..matching import ANYTHING, matches
 from ..patches.pika_connections import close_loops, track_connections
 from ..seen import DeadMessage, PublishedMessage, QueuedMessage
 from ..settling import blocked_loop_hint, not_settled
@@ -46,6 +45,7 @@ class RealBroker(Assertions):
     It sees what goes through its own `url`. To look into a queue is to fetch the messages and give
     them back, which makes them redelivered, and counts as a delivery in a quorum queue. What it
     asserts of queues may take a second to come true, as a publish has no answer without confirms.
+    Only those dead letters count that came to a queue which the test declared or consumed.
     """
 
     def __init__(self, server: RealServer) -> None:
@@ -140,7 +140,14 @@ class RealBroker(Assertions):
         lines += section("there before the test, and not deleted behind it", preexisting)
         return "\n".join(lines)
 
-    # -- what may take a moment
+    def _catch_up_with(self, holds: Callable[[], bool]) -> None:
+        __tracebackhide__ = True
+        deadline, pause = Deadline(PATIENCE), 0.01
+        while not holds() and deadline.left:
+            time.sleep(pause)
+            pause *= 2
+
+    # -- questions and waiting
 
     def unacked(self, queue: str) -> list[QueuedMessage]:
         """What clients of this test hold of a queue and have not acked.
@@ -150,51 +157,6 @@ class RealBroker(Assertions):
         __tracebackhide__ = True
         self._state(queue)
         return self._traffic.unacked(queue)
-
-    def assert_queue(
-        self,
-        name: str,
-        *,
-        ready: object = ANYTHING,
-        unacked: object = ANYTHING,
-        consumers: object = ANYTHING,
-        bodies: object = ANYTHING,
-        within: float = 0,
-    ) -> None:
-        """As of a `TestBroker`; the numbers have a second to come true."""
-        __tracebackhide__ = True
-        count = len(bodies) if isinstance(bodies, list | tuple) else ANYTHING
-
-        def there() -> bool:
-            state = self._state(name)
-            return (
-                matches(ready, state.ready)
-                and matches(count, state.ready)
-                and matches(unacked, state.unacked)
-                and matches(consumers, state.consumers)
-            )
-
-        if not within:  # else it is called again and again without it
-            _await(there)
-        super().assert_queue(
-            name, ready=ready, unacked=unacked, consumers=consumers, bodies=bodies, within=within
-        )
-
-    def assert_dead_lettered(
-        self,
-        queue: object = ANYTHING,
-        reason: object = ANYTHING,
-        body: object = ANYTHING,
-        to: str | None = None,
-        times: int | None = None,
-        within: float = 0,
-    ) -> DeadMessage | Any:
-        """Only dead letters count that came to a queue which the test declared or consumed."""
-        __tracebackhide__ = True
-        least = 1 if times is None else times
-        if not within:
-            _await(lambda: len(self.dead_letters(queue, reason, body, to)) >= least)
-        return super().assert_dead_lettered(queue, reason, body, to, times, within)
 
     def settle(
         self,
@@ -294,12 +256,3 @@ class RealBroker(Assertions):
 
     def __repr__(self) -> str:
         return f"<RealBroker {self._server.product} at {self._server.url}>"
-
-
-def _await(holds: Callable[[], bool]) -> None:
-    """Give something the time to come true; whoever calls sees whether it has."""
-    __tracebackhide__ = True
-    deadline, pause = Deadline(PATIENCE), 0.01
-    while not holds() and deadline.left:
-        time.sleep(pause)
-        pause *= 2

@@ -1,4 +1,4 @@
-"""What a test cannot ask of a real broker, its clock above all, and why: the test is skipped."""
+"""What a test cannot ask of a real broker, and why. A test that asks for it is skipped."""
 
 from __future__ import annotations
 

@@ -20,6 +20,7 @@ from ...model.queues.ready import TwoLevels
 from ...model.settlement import Settlement, groups
 from ...model.timers import Timer
 from ...model.vhost import VHost
+from ..seen import ready_entries
 from .images import (
     BindingImage,
     Deadline,
@@ -115,7 +116,7 @@ class _SnapshotBuilder:
             exchange.internal,
             exchange.arguments,
         )
-        return ExchangeImage(declaration, _is_predeclared(exchange), exchange.alternate, number)
+        return ExchangeImage(declaration, _is_predeclared(exchange), exchange.alternate)
 
     def _bindings(self, exchange: Exchange, gone: set[Destination]) -> Iterator[BindingImage]:
         source = self.numbers[exchange]
@@ -135,15 +136,11 @@ class _SnapshotBuilder:
         image = QueueImage(queue.declaration, queue.declared, queue.settings, number, queue.seq)
         self._note(queue.expiry, Due.UNUSED, number)
         if isinstance(queue, Stream):
-            self._fill_stream(image, queue)
+            image.next_offset = queue.offsets.next
+            image.levels[0] = self._rows(queue, ready_entries(queue))
         elif isinstance(queue, Queue):
             self._fill(image, queue)
         return image
-
-    def _fill_stream(self, image: QueueImage, stream: Stream) -> None:
-        offsets = stream.offsets
-        image.next_offset = offsets.next
-        image.levels[0] = self._rows(stream, map(offsets.at, range(offsets.first, offsets.next)))
 
     def _fill(self, image: QueueImage, queue: Queue) -> None:
         self._note(queue.deadline, Due.HEAD, image.number)

@@ -56,7 +56,6 @@ class ExchangeImage:
     predeclared: bool
     alternate: str | None
     """The alternate exchange in force."""
-    number: int
 
 
 @dataclass(slots=True, eq=False)

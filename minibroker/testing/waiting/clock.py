@@ -1,8 +1,8 @@
-"""The clock of a test waits for those who work by it.
+"""The clock of a test waits for the consumers that work by it.
 
 What falls due at one moment is delivered, and handled by consumers in other threads or behind
-sockets, before the time of the next moment comes. Who only holds what it has, or lives in the
-thread that moves the clock, is not waited for.
+sockets, before the clock moves on. It does not wait for a consumer that only holds a delivery, or
+that runs in the thread that moves the clock.
 """
 
 from __future__ import annotations
@@ -45,11 +45,11 @@ class ClockWaits:
         self._likely = 0.0
         """Seconds that clients need at least, judging by the last time."""
         self._usual: set[Place] = busy_places()
-        """Where others stand who have no delivery: at first those who were there before."""
+        """Where other threads stand while nobody has a delivery: that is no work to wait for."""
         self._left: dict[Channel, Entry] = {}
         """Channels that are not waited for until they have settled this delivery."""
         self._looked: int | None = None
-        """How much clients had been told when it was last asked who cannot hear it."""
+        """How much clients had been told at the last search for event loops that stand still."""
         broker.clock.before.append(self._begin)
         broker.clock.pauses.append(self._follow)
         broker.clock.followers.append(self._look_back)
@@ -150,7 +150,7 @@ class ClockWaits:
         return self._broker.recorder.changes != before
 
     def _leave(self, held: dict[Channel, Entry]) -> None:
-        """Go on without those who are at work for too long."""
+        """Stop waiting for consumers that take too long, with a warning."""
         self._left.update(held)
         lines = ["the clock goes on without who is still at work:", *self._settler.holders(held)]
         warnings.warn("\n  ".join(lines), stacklevel=ADVANCE)

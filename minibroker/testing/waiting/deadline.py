@@ -50,8 +50,8 @@ class Deadline:
     def left(self) -> float:
         """Seconds until then; 0 when it is over.
 
-        That is told at the second question: who waits may have had no processor since it looked,
-        and looks once more.
+        The first call after the end still gives a moment: the caller may have had no processor
+        since its last look, and gets one more.
         """
         left = self._end - monotonic()
         if left > 0:

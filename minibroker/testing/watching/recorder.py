@@ -1,4 +1,4 @@
-"""What is remembered of messages, and what is forgotten first."""
+"""What a broker under test remembers of its messages, and what it forgets first."""
 
 from __future__ import annotations
 
