@@ -26,6 +26,7 @@ from .aio.queue import QueueIterator
 from .channel import Channel
 from .consumer import Consumer
 from .producer import Producer
+from .simple import SimpleBase
 from .transport.base import Delivery
 
 __all__ = ["Tracing", "processing"]
@@ -92,8 +93,9 @@ def processing(message: Any) -> Iterator[Span]:
 
 
 def _received(message: Any) -> Any:
-    """Tell that an application has got a message that it had asked for, if it has."""
-    if message is not None:
+    """A span for a message that the application asked for; one, though traced methods nest."""
+    if message is not None and not hasattr(message, "_has_span"):
+        message._has_span = True
         _start("receive", message._delivery, message.channel).end()
     return message
 
@@ -207,6 +209,7 @@ METHODS: tuple[tuple[type, str, Callable[[Method], Method]], ...] = (
     (Consumer, "_consume_ahead", _consume_ahead),
     (Consumer, "_asked_for", _get),
     (Channel, "get", _get),
+    (SimpleBase, "get", _get),
     (AsyncProducer, "publish", _publish_async),
     (AsyncChannel, "get", _get_async),
     (QueueIterator, "__anext__", _get_async),
