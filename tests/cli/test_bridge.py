@@ -73,30 +73,6 @@ def test_the_help_reads_as_what_it_does(capsys: Capture) -> None:
         assert words in out
 
 
-@pytest.mark.parametrize(
-    ("arguments", "said"),
-    [
-        (
-            ["bridge", "--qeue=q"],
-            "bridge: error: there is no option --qeue; did you mean '--queue'?",
-        ),
-        (
-            ["serve", "--prot", "1"],
-            "serve: error: there is no option --prot; did you mean '--port'?",
-        ),
-        (["bridge", "--colour", "red"], "bridge: error: there is no option --colour\n"),
-        (["bridge", "red"], "unrecognized arguments: red"),
-    ],
-)
-def test_a_misspelled_option_is_told_with_the_one_that_was_meant(
-    arguments: list[str], said: str, capsys: Capture
-) -> None:
-    with pytest.raises(SystemExit) as ended:
-        main(arguments)
-    assert ended.value.code == 2
-    assert said in capsys.readouterr().err
-
-
 class Terminal(io.StringIO):
     def isatty(self) -> bool:
         return True

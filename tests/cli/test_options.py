@@ -160,11 +160,6 @@ def test_every_option_has_a_variable_of_its_own_and_a_help() -> None:
     assert all(option.help for option in OPTIONS)
 
 
-def test_the_manual_has_each_option() -> None:
-    page = (Path(__file__).parents[2] / "docs/settings.md").read_text()
-    assert [option.name for option in OPTIONS if f"`--{option.name}" not in page] == []
-
-
 def test_a_flag_is_yes_or_no_wherever_it_stands(tmp_path: Path) -> None:
     assert collected()["test"] is False
     for given in "yes", "true", "1", "on", "YES":

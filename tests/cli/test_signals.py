@@ -1,14 +1,18 @@
-"""Signals in a loop that knows of none, as on Windows."""
+"""Signals that end a command: at any moment, and in a loop that knows of none, as on Windows."""
 
 from __future__ import annotations
 
 import asyncio
 import signal
+import sys
+from types import FrameType
 from typing import Any, NoReturn
 
 import pytest
 
-from minibroker.cli.processes import forget_signal, on_signal
+from minibroker.cli.processes import StopFlag, forget_signal, on_signal
+
+from .served import PATIENCE
 
 
 class WindowsLoop(asyncio.SelectorEventLoop):
@@ -37,3 +41,31 @@ def test_a_signal_is_heard_in_a_turn_of_the_loop(kind: type[asyncio.AbstractEven
     finally:
         signal.signal(signal.SIGTERM, before)
         loop.close()
+
+
+@pytest.mark.parametrize("line", range(1, 5))
+def test_a_signal_at_any_line_of_waiting_ends_it(line: int) -> None:
+    stopping, left = StopFlag(), line
+
+    def trace(_: FrameType, event: str, __: Any) -> Any:
+        nonlocal left
+        if event == "line":
+            left -= 1
+            if left == 0:
+                signal.raise_signal(signal.SIGTERM)
+        return trace
+
+    before = signal.signal(signal.SIGTERM, lambda *_: stopping.set())
+    traced = sys.gettrace()
+    sys.settrace(trace)
+    try:
+        assert stopping.wait(PATIENCE)
+    finally:
+        sys.settrace(traced)
+        signal.signal(signal.SIGTERM, before)
+
+
+def test_without_a_signal_the_time_passes() -> None:
+    stopping = StopFlag()
+    assert not stopping.wait(0.001)
+    assert not stopping.is_set()

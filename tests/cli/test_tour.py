@@ -4,17 +4,14 @@ from __future__ import annotations
 
 import pytest
 
+import minibroker
+from minibroker.cli import main
 from minibroker.cli.tour import SCENES, Tour, run
 
 
 @pytest.fixture
 def lines() -> list[str]:
     return []
-
-
-def test_everything_in_the_tour_happens_as_told(lines: list[str]) -> None:
-    assert run(lines.append) == []
-    assert lines[-1].strip() == "Everything happened as told."
 
 
 def test_the_tour_goes_through_all_scenes(lines: list[str]) -> None:
@@ -44,3 +41,18 @@ def test_what_is_not_as_told_is_shown_and_remembered(
     assert run(lines.append) == ["the consumer got: a instead of a, b"]
     assert any("expected" in line for line in lines)
     assert lines[-1].strip() == "the consumer got: a instead of a, b"
+
+
+def test_the_tour_is_printed_and_the_status_is_0(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["tour"]) == 0
+    out = capsys.readouterr().out
+    assert out.startswith(f"MiniBroker {minibroker.__version__} ")
+    assert out.endswith("Everything happened as told.\n")
+
+
+def test_the_status_is_1_when_something_is_not_as_told(monkeypatch: pytest.MonkeyPatch) -> None:
+    def wrong(tour: Tour) -> None:
+        tour.show("one", 1, 2)
+
+    monkeypatch.setitem(SCENES, "wrong", wrong)
+    assert main(["tour"]) == 1

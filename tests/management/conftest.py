@@ -9,7 +9,7 @@ import pytest
 from minibroker import Broker, ManualClock
 from minibroker.management import HostedApp, app
 
-from .asking import Asking
+from .api_client import ApiClient
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -57,17 +57,17 @@ def url(broker: Broker, hosted: tuple[Switch, HostedApp]) -> str:
 
 
 @pytest.fixture
-def ask(url: str) -> Asking:
+def ask(url: str) -> ApiClient:
     """Asks as `guest`."""
-    return Asking(url)
+    return ApiClient(url)
 
 
 @pytest.fixture
-def as_user(broker: Broker, url: str) -> Callable[..., Asking]:
+def as_user(broker: Broker, url: str) -> Callable[..., ApiClient]:
     """`as_user(name, tags)`: asks as a new user, who has permissions in no virtual host."""
 
-    def make(name: str, tags: str = "management") -> Asking:
+    def make(name: str, tags: str = "management") -> ApiClient:
         broker.add_user(name, tags, password="secret")
-        return Asking(url, name, "secret")
+        return ApiClient(url, name, "secret")
 
     return make

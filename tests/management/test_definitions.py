@@ -22,7 +22,7 @@ from minibroker.management.definitions import (
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from .asking import Asking
+    from .api_client import ApiClient
 
 OF_RABBITMQ_3_10 = read_definitions((Path(__file__).parent / "rabbitmq-3.10.json").read_bytes())
 """As a running RabbitMQ 3.10.8 wrote it."""
@@ -378,7 +378,7 @@ def test_after_an_import_only_users_with_permissions_may_connect(broker: Broker)
 # -- over HTTP
 
 
-def test_the_api_gives_the_file_and_takes_it(broker: Broker, ask: Asking) -> None:
+def test_the_api_gives_the_file_and_takes_it(broker: Broker, ask: ApiClient) -> None:
     broker.add_vhost("a/b")
     exported = ask.get("/definitions")
     exported["queues"] = [{"name": "jobs", "vhost": "a/b"}]
@@ -389,7 +389,7 @@ def test_the_api_gives_the_file_and_takes_it(broker: Broker, ask: Asking) -> Non
     assert saved.headers["content-disposition"] == 'attachment; filename="my file.json"'
 
 
-def test_the_api_says_what_is_wrong_and_what_changes(broker: Broker, ask: Asking) -> None:
+def test_the_api_says_what_is_wrong_and_what_changes(broker: Broker, ask: ApiClient) -> None:
     wanted = {"queues": [queue("jobs")]}
     expected = {
         "created": ["queue 'jobs' in vhost '/'"],
@@ -404,7 +404,7 @@ def test_the_api_says_what_is_wrong_and_what_changes(broker: Broker, ask: Asking
     assert ask("POST", "/definitions/no", wanted).status == 404
 
 
-def test_a_web_page_sends_the_file_in_a_form(broker: Broker, ask: Asking) -> None:
+def test_a_web_page_sends_the_file_in_a_form(broker: Broker, ask: ApiClient) -> None:
     body = (
         '--x\r\ncontent-disposition: form-data; name="file"; filename="a.json"\r\n'
         "content-type: application/json\r\n\r\n"
@@ -415,16 +415,18 @@ def test_a_web_page_sends_the_file_in_a_form(broker: Broker, ask: Asking) -> Non
     assert "jobs" in broker.vhosts["/"].queues
 
 
-def test_guest_stays_when_users_come_by_the_api(ask: Asking) -> None:
+def test_guest_stays_when_users_come_by_the_api(ask: ApiClient) -> None:
     assert ask("POST", "/definitions", {"users": [{"name": "ann", "password": "x"}]}).status == 204
     assert {user["name"] for user in ask.get("/users")} == {"ann", "guest"}
 
 
-def test_definitions_are_for_administrators(as_user: Callable[..., Asking]) -> None:
+def test_definitions_are_for_administrators(as_user: Callable[..., ApiClient]) -> None:
     assert as_user("ann", "monitoring")("GET", "/definitions").status == 401
 
 
-def test_a_preview_says_what_an_import_changes_also_of_guest(ask: Asking, broker: Broker) -> None:
+def test_a_preview_says_what_an_import_changes_also_of_guest(
+    ask: ApiClient, broker: Broker
+) -> None:
     wrong = {"users": [{"name": "ann", "tags": ""}], "queues": [{"name": "q", "vhost": "none"}]}
     assert ask("POST", "/definitions", wrong).status == 400
     assert not broker.users.by_name

@@ -4,23 +4,23 @@ from __future__ import annotations
 
 import pytest
 
-from .asking import Asking
+from .api_client import ApiClient
 
 
 def test_without_credentials_a_client_is_told_to_send_some(url):
-    answer = Asking(url, None)("GET", "/overview")
+    answer = ApiClient(url, None)("GET", "/overview")
     assert (answer.status, answer.content) == (401, b"")
     assert answer.headers["www-authenticate"] == 'Basic realm="RabbitMQ Management"'
 
 
 def test_a_wrong_password_is_refused(url):
-    answer = Asking(url, "guest", "wrong")("GET", "/overview")
+    answer = ApiClient(url, "guest", "wrong")("GET", "/overview")
     assert (answer.status, answer.reason) == (401, "Login failed")
 
 
 @pytest.mark.parametrize("header", ["Basic ?", "Basic Zm9v", "Bearer x", "Basic"])
 def test_a_header_that_says_nobody_is_refused(url, header):
-    assert Asking(url, None)("GET", "/overview", authorization=header).status in {400, 401}
+    assert ApiClient(url, None)("GET", "/overview", authorization=header).status in {400, 401}
 
 
 def test_a_user_without_a_tag_may_not_ask(as_user):
@@ -75,7 +75,7 @@ def test_requests_of_other_web_pages_are_refused(ask):
 
 
 def test_a_form_can_ask_whether_a_password_is_right(url):
-    ask, right = Asking(url, None), "username=guest&password=guest"
+    ask, right = ApiClient(url, None), "username=guest&password=guest"
     assert ask("POST", "/login", right).json == "ok"
     assert ask("POST", "/login", "username=guest&password=wrong").status == 401
     assert ask("POST", "/login", right, host="mq.example.com").status == 401

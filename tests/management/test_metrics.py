@@ -16,7 +16,7 @@ from minibroker.management.routes.metrics import Metrics
 from minibroker.management.stats.rates import History
 from minibroker_client import Connection
 
-from .asking import Asking
+from .api_client import ApiClient
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -44,7 +44,7 @@ DASHBOARD = """
 """What RabbitMQ's own dashboard "RabbitMQ-Overview" asks."""
 
 
-class Told:
+class Scrape:
     """What Prometheus reads."""
 
     def __init__(self, text: str) -> None:
@@ -69,19 +69,23 @@ class Told:
         return {family.name: family.type for family in self.families}
 
 
+def metrics_of(broker: Broker) -> Metrics:
+    return Metrics(Node(broker, History(broker)))
+
+
 @pytest.fixture
-def told(broker: Broker) -> Callable[[], Told]:
-    metrics = Metrics(Node(broker, History(broker)))
-    return lambda: Told(metrics.aggregated())
+def scrape(broker: Broker) -> Callable[[], Scrape]:
+    metrics = metrics_of(broker)
+    return lambda: Scrape(metrics.aggregated())
 
 
-def test_all_that_rabbitmqs_dashboard_asks_is_there(told: Callable[[], Told]) -> None:
+def test_all_that_rabbitmqs_dashboard_asks_is_there(scrape: Callable[[], Scrape]) -> None:
     wanted = {f"rabbitmq_{name}" for name in DASHBOARD.split()}
-    assert wanted <= told().labels.keys()
+    assert wanted <= scrape().labels.keys()
 
 
-def test_names_types_and_labels_are_those_of_a_real_rabbitmq(told: Callable[[], Told]) -> None:
-    real, ours = Told(OF_RABBITMQ_3_10), told()
+def test_names_types_and_labels_are_those_of_a_real_rabbitmq(scrape: Callable[[], Scrape]) -> None:
+    real, ours = Scrape(OF_RABBITMQ_3_10), scrape()
     newer = {"rabbitmq_identity_info": {"rabbitmq_endpoint"}}  # since 4.1
     common = real.labels.keys() & ours.labels.keys()
     assert {name: ours.labels[name] - newer.get(name, set()) for name in common} == {
@@ -95,7 +99,7 @@ def test_names_types_and_labels_are_those_of_a_real_rabbitmq(told: Callable[[], 
     ).items()
 
 
-def test_what_happens_to_messages_is_counted(broker: Broker, told: Callable[[], Told]) -> None:
+def test_what_happens_to_messages_is_counted(broker: Broker, scrape: Callable[[], Scrape]) -> None:
     with broker.connect() as connection:
         channel = connection.channel()
         channel.confirm_select()
@@ -107,7 +111,7 @@ def test_what_happens_to_messages_is_counted(broker: Broker, told: Callable[[], 
         assert delivery is not None
         channel.ack(delivery.entry.tag)
         channel.get("jobs", no_ack=True)
-        found = told()
+        found = scrape()
     assert found("queue_messages_ready") == 1
     assert found("queue_messages_bytes") == 5
     assert found("connections") == found("channels") == found("queues") == 1
@@ -118,11 +122,11 @@ def test_what_happens_to_messages_is_counted(broker: Broker, told: Callable[[], 
     classic = {"queue_type": "rabbit_classic_queue"}
     assert found("global_messages_delivered_total", **classic) == 2
     assert found("global_messages_acknowledged_total", **classic) == 1
-    assert told()("connections_closed_total") == 1
+    assert scrape()("connections_closed_total") == 1
 
 
 def test_messages_that_queues_give_up_are_counted_by_the_reason(
-    broker: Broker, clock: ManualClock, told: Callable[[], Told]
+    broker: Broker, clock: ManualClock, scrape: Callable[[], Scrape]
 ) -> None:
     with broker.connect() as connection:
         channel = connection.channel()
@@ -141,7 +145,7 @@ def test_messages_that_queues_give_up_are_counted_by_the_reason(
             channel.publish("", "short", b"")
         clock.advance(1)
         channel.purge_queue("short")
-    found = told()
+    found = scrape()
 
     def given_up(reason: str, kind: str, strategy: str) -> float:
         labels = {"queue_type": f"rabbit_{kind}_queue", "dead_letter_strategy": strategy}
@@ -155,14 +159,14 @@ def test_messages_that_queues_give_up_are_counted_by_the_reason(
 
 
 def test_the_sizes_of_what_clients_publish_are_a_histogram(
-    broker: Broker, told: Callable[[], Told]
+    broker: Broker, scrape: Callable[[], Scrape]
 ) -> None:
     with broker.listen() as server, Connection(server.url) as connection:
         producer = connection.Producer()
         for size in (0, 100, 101, 200_000):  # the last one in several frames
             producer.publish(bytes(size), routing_key="nowhere")
         connection.default_channel.queue_declare("behind")  # its answer comes when they are there
-    samples = [each for each in told().samples if each.name.startswith("rabbitmq_message_size")]
+    samples = [each for each in scrape().samples if each.name.startswith("rabbitmq_message_size")]
     buckets = {each.labels["le"]: each.value for each in samples if "le" in each.labels}
     assert (buckets["100"], buckets["1000"], buckets["100000"]) == (2, 3, 3)
     assert (buckets["1000000"], buckets["+Inf"]) == (4, 4)
@@ -170,9 +174,9 @@ def test_the_sizes_of_what_clients_publish_are_a_histogram(
 
 
 def test_attempts_to_log_in_are_counted(
-    broker: Broker, url: str, ask: Asking, told: Callable[[], Told]
+    broker: Broker, url: str, ask: ApiClient, scrape: Callable[[], Scrape]
 ) -> None:
-    assert Asking(url, "guest", "wrong")("GET", "/whoami").status == 401
+    assert ApiClient(url, "guest", "wrong")("GET", "/whoami").status == 401
     node = ask("GET", "/nodes").json[0]["name"]
     attempts = ask("GET", f"/auth/attempts/{node}").json
     assert attempts[-1] == {
@@ -181,17 +185,17 @@ def test_attempts_to_log_in_are_counted(
         "auth_attempts_failed": 1,
         "auth_attempts_succeeded": 2,
     }
-    assert told()("auth_attempts_failed_total", protocol="http") == 1
+    assert scrape()("auth_attempts_failed_total", protocol="http") == 1
     assert ask("DELETE", f"/auth/attempts/{node}").status == 204
     assert ask("GET", f"/auth/attempts/{node}").json[-1]["auth_attempts"] == 1
     assert ask("GET", "/auth/attempts/elsewhere").status == 404
 
 
 def test_a_counter_never_falls_when_a_queue_is_deleted(
-    broker: Broker, told: Callable[[], Told]
+    broker: Broker, scrape: Callable[[], Scrape]
 ) -> None:
     def acked() -> float:
-        return told()("global_messages_acknowledged_total", queue_type="rabbit_classic_queue")
+        return scrape()("global_messages_acknowledged_total", queue_type="rabbit_classic_queue")
 
     def work(name: str) -> None:
         channel.declare_queue(name)
@@ -215,7 +219,7 @@ def test_each_queue_is_told_of_by_itself_whatever_its_name(broker: Broker) -> No
     with broker.connect() as connection:
         connection.channel().declare_queue(name)
         connection.channel().publish("", name, b"")
-        found = Told(Metrics(Node(broker, History(broker))).per_object())
+        found = Scrape(metrics_of(broker).per_object())
         assert found("queue_messages_ready", queue=name, vhost="/") == 1
         assert found("channel_messages_published_total", exchange="") == 1
         assert len([each for each in found.samples if each.name.endswith("channel_consumers")]) == 2
@@ -231,16 +235,16 @@ def test_details_are_those_of_the_families_and_vhosts_that_are_asked_for(broker:
     with serve_metrics(broker, "127.0.0.1", 0) as served:
         with urllib.request.urlopen(f"{served.url}/metrics/detailed?{asked}") as answer:
             assert answer.headers["content-type"] == "text/plain; version=0.0.4; charset=utf-8"
-            found = Told(answer.read().decode())
+            found = Scrape(answer.read().decode())
         with urllib.request.urlopen(f"{served.url}/metrics") as answer:
-            assert Told(answer.read().decode())("queues") == 4
+            assert Scrape(answer.read().decode())("queues") == 4
     assert found("detailed_queue_messages", queue="jobs", vhost="shop") == 0
     assert found("cluster_vhost_status", vhost="shop") == 1
     assert len(found.samples) == 4
 
 
 def test_beside_the_api_metrics_are_for_who_may_see_the_whole_broker(
-    url: str, as_user: Callable[..., Asking]
+    url: str, as_user: Callable[..., ApiClient]
 ) -> None:
     for tag, status in (("management", 401), ("monitoring", 200)):
         request = urllib.request.Request(f"{url}/metrics", headers=as_user(tag, tag).headers)

@@ -17,15 +17,14 @@ from starlette.routing import Mount
 
 from minibroker import Broker
 from minibroker.management import HostedApp, app, serve
-from minibroker.server.configuration import read_configuration
 
-from .asking import Asking
+from .api_client import ApiClient
 
 
 def test_a_server_has_the_api_beside_it():
     with Broker() as broker:
         with broker.listen("127.0.0.1", management=0) as server:
-            ask = Asking(server.management_url)
+            ask = ApiClient(server.management_url)
             protocols = {each["protocol"] for each in ask.get("/overview")["listeners"]}
             assert protocols == {"amqp", "http"}
         with pytest.raises(ConnectionError):
@@ -91,7 +90,7 @@ def test_an_api_that_nobody_asked_ends_at_once():
 def test_an_api_ends_after_a_test_has_frozen_the_time(monkeypatch):
     with Broker() as broker, ThreadPoolExecutor(1) as another:
         api = serve(broker, "127.0.0.1", 0)
-        ask = Asking(api.url)
+        ask = ApiClient(api.url)
         ask.get("/overview")
         monkeypatch.setattr(time, "monotonic", lambda: 1e9)  # as freezegun does
         ask.get("/overview")
@@ -102,7 +101,7 @@ def test_an_api_ends_after_a_test_has_frozen_the_time(monkeypatch):
 def test_it_can_be_mounted_below_a_path_of_another_program(broker):
     program = Starlette(routes=[Mount("/mq", app(broker))])
     with HostedApp(lambda: program, broker.host.failed, "127.0.0.1") as hosted:
-        ask = Asking(f"{hosted.url}/mq")
+        ask = ApiClient(f"{hosted.url}/mq")
         assert ask("PUT", "/queues/%2F/a%2Fb", {}).status == 201
         assert ask.get("/queues/%2F/a%2Fb")["name"] == "a/b"
 
@@ -110,63 +109,8 @@ def test_it_can_be_mounted_below_a_path_of_another_program(broker):
 def test_it_can_have_a_path_of_its_own_as_behind_a_proxy():
     with Broker() as broker, serve(broker, "127.0.0.1", 0, prefix="/mq/") as api:
         assert api.url.endswith("/mq")
-        assert Asking(api.url).get("/overview")["object_totals"]["queues"] == 0
-        assert Asking(api.url.removesuffix("/mq"))("GET", "/overview").status == 404
+        assert ApiClient(api.url).get("/overview")["object_totals"]["queues"] == 0
+        assert ApiClient(api.url.removesuffix("/mq"))("GET", "/overview").status == 404
         with urlopen(api.url.removesuffix("/mq")) as page:
             assert page.url == f"{api.url}/"
             assert b"MiniBroker" in page.read()
-
-
-def test_whoever_asks_hears_the_version(url, ask):
-    assert Asking(url, None).get("/version") == "3.10.8"
-    assert ask.get("/overview")["rabbitmq_version"] == "3.10.8"
-
-
-def test_what_is_in_force_has_the_form_of_a_rabbitmqs_configuration(broker, ask, tmp_path):
-    with broker.listen("127.0.0.1") as server:
-        path = tmp_path / "rabbitmq.conf"
-        path.write_bytes(ask("GET", "/config/effective").content)
-        found = read_configuration(str(path), {})
-    assert found.notes == []
-    assert server.url.endswith(f":{found.settings['port']}")
-    assert found.settings["consumer-timeout"] == str(broker.profile.consumer_timeout)
-
-
-def test_what_was_seen_can_be_forgotten(ask):
-    ask.get("/overview?lengths_age=60&lengths_incr=5")
-    assert ask("DELETE", "/reset").status == 204
-    assert ask("DELETE", "/reset/elsewhere").status == 404
-
-
-def test_a_browser_gets_a_list_of_what_can_be_asked_for(url):
-    for path in ("", "/"):
-        answer = Asking(url, None)("GET", path)
-        assert answer.headers["content-type"].startswith("text/html")
-        assert b"<code>/queues/{vhost}/{queue}</code><td>GET, PUT, DELETE" in answer.content
-
-
-def test_what_needs_a_cluster_or_a_plugin_answers_as_one_node_alone(ask):
-    assert ask.get("/shovels") == ask.get("/stream/consumers/%2F") == []
-    assert ask("GET", "/shovels/none").status == 404
-    arguments = {"x-queue-type": "quorum"}
-    ask("PUT", "/queues/%2F/q", {"durable": True, "arguments": arguments})
-    (replica,) = ask.get("/queues/quorum/%2F/q/status")
-    node = replica["Node Name"]
-    assert ask("POST", f"/queues/quorum/replicas/on/{node}/grow").status == 204
-    assert ask("POST", "/queues/quorum/replicas/on/elsewhere/grow").status == 404
-    assert ask("DELETE", "/queues/quorum/replicas/on/elsewhere/shrink").status == 202
-    replicas = "/queues/quorum/%2F/q/replicas"
-    assert ask("POST", f"{replicas}/add", {"node": node}).status == 204
-    assert ask("POST", f"{replicas}/add", {"node": "elsewhere"}).reason == "node_not_running"
-    assert ask("DELETE", f"{replicas}/delete", {"node": "elsewhere"}).status == 204
-    assert ask("DELETE", f"{replicas}/delete", {"node": node}).reason == "last_node"
-    for path in ("ets", "ets/relative", "ets/management", "ets/management/relative"):
-        assert ask.get(f"/nodes/{node}/memory/{path}") == {"ets_tables_memory": "no_tables"}
-    assert ask("POST", "/queues/%2F/q/actions", {"action": "sync"}).status == 204
-    assert ask("POST", "/queues/%2F/q/actions", {"action": "fly"}).status == 400
-
-
-def test_a_cluster_always_has_a_name_that_nobody_chose(ask):
-    found = {each["name"]: each["value"] for each in ask.get("/global-parameters")}
-    assert found["internal_cluster_id"].startswith("rabbitmq-cluster-id-")
-    assert ask.get("/global-parameters/internal_cluster_id")["value"] in found.values()

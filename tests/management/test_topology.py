@@ -70,32 +70,6 @@ def test_what_would_do_nothing_is_refused(ask):
     assert ask("PUT", "/vhosts/v", {"tracing": True}).status == 400
 
 
-@pytest.mark.parametrize(
-    "path",
-    [
-        "/aliveness-test/%2F",
-        "/healthchecks/node",
-        "/health/checks/alarms",
-        "/health/checks/virtual-hosts",
-    ],
-)
-def test_a_broker_that_works_is_well(ask, path):
-    assert ask("GET", path).content == b'{"status":"ok"}'
-
-
-def test_an_alarm_and_a_missing_listener_are_failures(ask, broker):
-    with broker.host.guard:
-        broker.host.gate.shut("memory", lambda: "full")
-    answer = ask("GET", "/health/checks/alarms")
-    assert (answer.status, answer.json["status"]) == (503, "failed")
-    with broker.host.guard:
-        broker.host.gate.open("memory")
-    port = int(ask.url.rpartition(":")[2])
-    assert ask("GET", f"/health/checks/port-listener/{port}").status == 200
-    assert ask("GET", "/health/checks/port-listener/1").json["missing"] == 1
-    assert ask("GET", "/health/checks/protocol-listener/mqtt").status == 503
-
-
 @pytest.mark.parametrize("kind", ["classic", "quorum", "stream"])
 def test_bytes_are_those_of_this_moment(broker, ask, kind):
     with broker.connect() as connection:

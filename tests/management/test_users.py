@@ -10,7 +10,7 @@ import pytest
 from minibroker import Broker, errors
 from minibroker.management import serve
 
-from .asking import Asking
+from .api_client import ApiClient
 
 ALL = {"configure": ".*", "write": ".*", "read": ".*"}
 
@@ -20,7 +20,7 @@ def test_guest_stays_when_the_first_user_comes_by_the_api(ask, broker, url):
     assert ask("PUT", "/users/ann", {"password": "secret", "tags": "administrator"}).status == 201
     assert ask("PUT", "/permissions/%2F/ann", ALL).status == 201
     assert [each["name"] for each in ask.get("/users")] == ["ann", "guest"]
-    assert Asking(url, "ann", "secret").get("/whoami")["tags"] == ["administrator"]
+    assert ApiClient(url, "ann", "secret").get("/whoami")["tags"] == ["administrator"]
     assert ask("DELETE", "/users/guest").status == 204
     assert ask("GET", "/whoami").status == 401
     broker.connect(user="ann").close()
@@ -95,7 +95,7 @@ def test_only_administrators_look_after_users(as_user):
 
 def test_what_is_said_by_the_api_outlives_the_broker(tmp_path):
     with Broker(data=tmp_path) as broker:
-        ask = Asking(serve(broker, "127.0.0.1", 0).url)
+        ask = ApiClient(serve(broker, "127.0.0.1", 0).url)
         ask("PUT", "/users/ann", {"password": "secret", "tags": "a"})
         ask("PUT", "/user-limits/ann/max-channels", {"value": 2})
         ask("PUT", "/topic-permissions/%2F/ann", {"exchange": "e", "write": "w", "read": "r"})
@@ -106,7 +106,7 @@ def test_what_is_said_by_the_api_outlives_the_broker(tmp_path):
         paths = ("/users", "/permissions", "/topic-permissions", "/global-parameters")
         before = [ask.get(path) for path in paths]
     with Broker(data=tmp_path) as broker:
-        ask = Asking(serve(broker, "127.0.0.1", 0).url)
+        ask = ApiClient(serve(broker, "127.0.0.1", 0).url)
         assert [ask.get(path) for path in paths] == before
         assert ask.get("/vhosts/v")["metadata"]["default_queue_type"] == "quorum"
         assert ask.get("/cluster-name") == {"name": "c"}

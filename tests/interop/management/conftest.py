@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from ...management.asking import Asking
+from ...management.api_client import ApiClient
 from ..needed import missing
 from ..servers import RABBITMQ, AmqpServer, MiniBrokerServer, RabbitMQServer
 
@@ -27,8 +27,8 @@ class Managed:
     url: str
 
     @property
-    def ask(self) -> Asking:
-        return Asking(self.url)
+    def ask(self) -> ApiClient:
+        return ApiClient(self.url)
 
 
 @pytest.fixture(scope="session")

@@ -13,7 +13,7 @@ from .steps import STEPS
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from ...management.asking import Answer
+    from ...management.api_client import Answer
     from .conftest import Managed
 
 OTHERWISE = {

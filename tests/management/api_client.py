@@ -28,7 +28,7 @@ class Answer:
         return self.json["reason"]
 
 
-class Asking:
+class ApiClient:
     """Asks one server as one user."""
 
     def __init__(self, url: str, user: str | None = "guest", password: str = "guest") -> None:

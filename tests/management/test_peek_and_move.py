@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
     from minibroker import Broker
 
-    from .asking import Asking
+    from .api_client import ApiClient
 
 Q = "/queues/%2F/a"
 
@@ -27,7 +27,7 @@ def _two_queues(broker: Broker) -> None:
             channel.publish("", "a", body)
 
 
-def test_a_look_gives_pages_of_what_get_gives_and_takes_nothing(ask: Asking) -> None:
+def test_a_look_gives_pages_of_what_get_gives_and_takes_nothing(ask: ApiClient) -> None:
     page = ask("POST", f"{Q}/peek", {"count": 1}).json
     assert page["messages"] == [
         {
@@ -43,7 +43,7 @@ def test_a_look_gives_pages_of_what_get_gives_and_takes_nothing(ask: Asking) -> 
     assert [each["redelivered"] for each in ask("POST", f"{Q}/get", got).json] == [False, False]
 
 
-def test_messages_move_to_a_queue_and_to_an_exchange(ask: Asking) -> None:
+def test_messages_move_to_a_queue_and_to_an_exchange(ask: ApiClient) -> None:
     assert ask("POST", f"{Q}/move", {"to": "b", "numbers": [2]}).json == {"count": 1, "left": []}
     asked = {"exchange": "amq.direct", "routing_key": "k"}
     reason = "exchange 'amq.direct' has no queue for the routing key 'k'"
@@ -69,21 +69,21 @@ def test_messages_move_to_a_queue_and_to_an_exchange(ask: Asking) -> None:
     ],
 )
 def test_what_makes_no_sense_is_refused_with_the_reason(
-    ask: Asking, verb: str, body: dict[str, Any], reason: str
+    ask: ApiClient, verb: str, body: dict[str, Any], reason: str
 ) -> None:
     answer = ask("POST", f"{Q}/{verb}", body)
     assert answer.status == 400
     assert reason in answer.reason
 
 
-def test_what_there_is_not_is_not_found(ask: Asking) -> None:
+def test_what_there_is_not_is_not_found(ask: ApiClient) -> None:
     assert ask("POST", "/queues/%2F/nope/peek").status == 404
     assert ask("POST", f"{Q}/move", {"to": "nope"}).status == 404
     assert ask("POST", "/exchanges/%2F/nope/peek").status == 404
 
 
 def test_who_may_not_read_a_queue_sees_nothing_of_it(
-    broker: Broker, as_user: Callable[..., Asking]
+    broker: Broker, as_user: Callable[..., ApiClient]
 ) -> None:
     asks = as_user("somebody")
     assert asks("POST", f"{Q}/peek").status == 401

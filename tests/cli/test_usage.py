@@ -7,27 +7,11 @@ import pytest
 import minibroker
 from minibroker.cli import main
 from minibroker.cli.remote import COMMANDS as REMOTE
-from minibroker.cli.tour import SCENES, Tour
 
 
 def test_without_a_command_the_help_is_printed(capsys: pytest.CaptureFixture[str]) -> None:
     assert main([]) == 0
     assert capsys.readouterr().out.startswith("usage: minibroker")
-
-
-def test_the_tour_is_printed_and_the_status_is_0(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["tour"]) == 0
-    out = capsys.readouterr().out
-    assert out.startswith(f"MiniBroker {minibroker.__version__} ")
-    assert out.endswith("Everything happened as told.\n")
-
-
-def test_the_status_is_1_when_something_is_not_as_told(monkeypatch: pytest.MonkeyPatch) -> None:
-    def wrong(tour: Tour) -> None:
-        tour.show("one", 1, 2)
-
-    monkeypatch.setitem(SCENES, "wrong", wrong)
-    assert main(["tour"]) == 1
 
 
 @pytest.mark.parametrize(
@@ -38,6 +22,16 @@ def test_the_status_is_1_when_something_is_not_as_told(monkeypatch: pytest.Monke
         (["serv"], "there is no command 'serv'; did you mean 'serve'?; see --help"),
         (["log", "chek", "."], "there is no command 'chek'; did you mean 'check'?; see --help"),
         (["declare", "qeue", "q"], "there is no command 'qeue'; did you mean 'queue'?"),
+        (
+            ["bridge", "--qeue=q"],
+            "bridge: error: there is no option --qeue; did you mean '--queue'?",
+        ),
+        (
+            ["serve", "--prot", "1"],
+            "serve: error: there is no option --prot; did you mean '--port'?",
+        ),
+        (["bridge", "--colour", "red"], "bridge: error: there is no option --colour\n"),
+        (["bridge", "red"], "unrecognized arguments: red"),
         (["log"], "COMMAND"),
         (["log", "check"], "DIR"),
         (["log", "dump", "--body-bytes", "-1", "."], "-1"),

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from .api_client import ApiClient
+
 
 def test_names_have_slashes_that_are_encoded(ask, broker):
     assert ask("PUT", "/queues/%2F/a%2Fb", {}).status == 201
@@ -73,3 +75,10 @@ def test_another_method_is_405_and_says_which_there_are(ask):
 def test_a_body_above_the_limit_is_refused(ask):
     answer = ask("PUT", "/queues/%2F/q", b" " * 20_000_001)
     assert (answer.status, answer.json["error"]) == (400, "bad_request")
+
+
+def test_a_browser_gets_a_list_of_what_can_be_asked_for(url):
+    for path in ("", "/"):
+        answer = ApiClient(url, None)("GET", path)
+        assert answer.headers["content-type"].startswith("text/html")
+        assert b"<code>/queues/{vhost}/{queue}</code><td>GET, PUT, DELETE" in answer.content

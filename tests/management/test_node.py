@@ -1,0 +1,83 @@
+"""The broker as one node: its version, setup and health, and what a cluster would have."""
+
+from __future__ import annotations
+
+import pytest
+
+from minibroker.server.configuration import read_configuration
+
+from .api_client import ApiClient
+
+
+def test_whoever_asks_hears_the_version(url, ask):
+    assert ApiClient(url, None).get("/version") == "3.10.8"
+    assert ask.get("/overview")["rabbitmq_version"] == "3.10.8"
+
+
+def test_what_is_in_force_has_the_form_of_a_rabbitmqs_configuration(broker, ask, tmp_path):
+    with broker.listen("127.0.0.1") as server:
+        path = tmp_path / "rabbitmq.conf"
+        path.write_bytes(ask("GET", "/config/effective").content)
+        found = read_configuration(str(path), {})
+    assert found.notes == []
+    assert server.url.endswith(f":{found.settings['port']}")
+    assert found.settings["consumer-timeout"] == str(broker.profile.consumer_timeout)
+
+
+def test_what_was_seen_can_be_forgotten(ask):
+    ask.get("/overview?lengths_age=60&lengths_incr=5")
+    assert ask("DELETE", "/reset").status == 204
+    assert ask("DELETE", "/reset/elsewhere").status == 404
+
+
+def test_what_needs_a_cluster_or_a_plugin_answers_as_one_node_alone(ask):
+    assert ask.get("/shovels") == ask.get("/stream/consumers/%2F") == []
+    assert ask("GET", "/shovels/none").status == 404
+    arguments = {"x-queue-type": "quorum"}
+    ask("PUT", "/queues/%2F/q", {"durable": True, "arguments": arguments})
+    (replica,) = ask.get("/queues/quorum/%2F/q/status")
+    node = replica["Node Name"]
+    assert ask("POST", f"/queues/quorum/replicas/on/{node}/grow").status == 204
+    assert ask("POST", "/queues/quorum/replicas/on/elsewhere/grow").status == 404
+    assert ask("DELETE", "/queues/quorum/replicas/on/elsewhere/shrink").status == 202
+    replicas = "/queues/quorum/%2F/q/replicas"
+    assert ask("POST", f"{replicas}/add", {"node": node}).status == 204
+    assert ask("POST", f"{replicas}/add", {"node": "elsewhere"}).reason == "node_not_running"
+    assert ask("DELETE", f"{replicas}/delete", {"node": "elsewhere"}).status == 204
+    assert ask("DELETE", f"{replicas}/delete", {"node": node}).reason == "last_node"
+    for path in ("ets", "ets/relative", "ets/management", "ets/management/relative"):
+        assert ask.get(f"/nodes/{node}/memory/{path}") == {"ets_tables_memory": "no_tables"}
+    assert ask("POST", "/queues/%2F/q/actions", {"action": "sync"}).status == 204
+    assert ask("POST", "/queues/%2F/q/actions", {"action": "fly"}).status == 400
+
+
+def test_a_cluster_always_has_a_name_that_nobody_chose(ask):
+    found = {each["name"]: each["value"] for each in ask.get("/global-parameters")}
+    assert found["internal_cluster_id"].startswith("rabbitmq-cluster-id-")
+    assert ask.get("/global-parameters/internal_cluster_id")["value"] in found.values()
+
+
+@pytest.mark.parametrize(
+    "path",
+    [
+        "/aliveness-test/%2F",
+        "/healthchecks/node",
+        "/health/checks/alarms",
+        "/health/checks/virtual-hosts",
+    ],
+)
+def test_a_broker_that_works_is_well(ask, path):
+    assert ask("GET", path).content == b'{"status":"ok"}'
+
+
+def test_an_alarm_and_a_missing_listener_are_failures(ask, broker):
+    with broker.host.guard:
+        broker.host.gate.shut("memory", lambda: "full")
+    answer = ask("GET", "/health/checks/alarms")
+    assert (answer.status, answer.json["status"]) == (503, "failed")
+    with broker.host.guard:
+        broker.host.gate.open("memory")
+    port = int(ask.url.rpartition(":")[2])
+    assert ask("GET", f"/health/checks/port-listener/{port}").status == 200
+    assert ask("GET", "/health/checks/port-listener/1").json["missing"] == 1
+    assert ask("GET", "/health/checks/protocol-listener/mqtt").status == 503
