@@ -2,6 +2,8 @@
 
 `app` can be mounted in another program, `serve` gives it a port and a thread of its own. What they
 need is the extra `management`, and is imported when it is asked for.
+
+A request goes from `hosting` through `application` and `access` to a module in `routes`.
 """
 
 from __future__ import annotations
@@ -59,13 +61,13 @@ def serve(
     """
     history, prefix = History(broker), prefix.rstrip("/")
 
-    def made() -> Starlette:
+    def application() -> Starlette:
         from .application import below, make  # noqa: PLC0415 -- an optional dependency
 
         found = make(broker, history, origins, control, lambda: hosted.closing)
         return below(prefix, found) if prefix else found
 
-    hosted = HostedApp(made, broker.host.failed, host, port, beat=history.look)
+    hosted = HostedApp(application, broker.host.failed, host, port, beat=history.look)
     hosted.urls = [f"{each}{prefix}" for each in hosted.urls]
     broker.listeners += hosted.listeners
     broker.on_close(hosted.close)

@@ -6,9 +6,10 @@ what is in them in each version.
 
 from __future__ import annotations
 
+from .changes import Changes
 from .exporting import export_definitions
 from .importing import import_definitions
-from .reading import Changes, DefinitionsError, read_definitions
+from .reading import DefinitionsError, read_definitions
 
 __all__ = [
     "Changes",

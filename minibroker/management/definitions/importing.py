@@ -22,8 +22,9 @@ from ...model.users import GUEST
 from ...model.vhost import VHost
 from ..from_json import JsonObject
 from ..to_json import VERBS
+from .changes import SECTIONS, Changes, difference
 from .exporting import export_definitions
-from .reading import SECTIONS, Changes, DefinitionsError, checked, difference, items, misspelled
+from .reading import DefinitionsError, checked, items, misspelled
 
 if TYPE_CHECKING:
     from ...broker.broker import Broker
