@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Literal, TypeAlias, get_args
 
-from ..wire.fields import FieldValue, Table
+from ..wire.fields import FieldValue
 from .arguments import QueueKind, QueueSettings
 from .arguments.checks import parse_age
 from .arguments.queue_settings import is_known, quorum_overflow
@@ -58,15 +58,13 @@ _KINDS: dict[str, tuple[QueueKind, ...]] = {
     **{key: ("classic",) for key in KEYS_WITHOUT_EFFECT if key.startswith("ha-")},
 }
 """Which queues a policy with this key applies to, where that is not who has the argument."""
-_WITH_EXCHANGE: Table = {"x-dead-letter-exchange": ""}
-"""A routing key for dead letters may come from another policy than their exchange."""
 
 
 def _is_valid(key: str, value: FieldValue) -> bool:
     if key == "alternate-exchange":
         return isinstance(value, str)
     check = QUEUE_ARGUMENTS[f"x-{key}"].check
-    if check is not None and check(value, _WITH_EXCHANGE) is not None:
+    if check is not None and check(value) is not None:
         return False
     return key != "delayed-retry-type" or value in {"disabled", "all", "failed", "returned"}
 

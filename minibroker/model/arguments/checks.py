@@ -1,7 +1,7 @@
 """What the value of an argument may be: each check says why not, as an Erlang term, or None.
 
-The source of order and wording is
-RabbitMQ's `rabbit_amqqueue` (`declare_args`, `consume_args`) and `rabbit_misc:check_expiry`.
+Source of order and wording: RabbitMQ's `rabbit_amqqueue` (`declare_args`, `consume_args`) and
+`rabbit_misc:check_expiry`.
 """
 
 from __future__ import annotations
@@ -10,10 +10,10 @@ import re
 from collections.abc import Callable
 from typing import TypeAlias
 
-from ...wire.fields import FieldValue, Table, type_class, type_name
+from ...wire.fields import FieldValue, type_class, type_name
 from .texts import erlang_string
 
-Check: TypeAlias = Callable[[FieldValue, Table], str | None]
+Check: TypeAlias = Callable[[FieldValue], str | None]
 
 MAX_EXPIRY = 315_360_000_000
 """The longest TTL, expiration and `x-expires`: ten years in milliseconds."""
@@ -46,12 +46,12 @@ def begins_with_number(text: str) -> bool:
 def integer(
     values: str, least: int | None = None, most: int | None = None, above: str = ""
 ) -> Check:
-    """A check for integers of any width from 0 or 1 on, up to one above which `above` is said.
+    """A check for integers from `least` (0 or 1) to `most`; `above` is the word for a larger one.
 
-    `values` says in the manual which these are.
+    `values` describes them in the manual.
     """
 
-    def check(value: FieldValue, arguments: Table) -> str | None:  # noqa: ARG001 -- a Check
+    def check(value: FieldValue) -> str | None:
         if type_class(value) != "int" or not isinstance(value, int):
             return erlang_string(f"expected integer, got {type_name(value)}")
         if least is not None and value < least:
@@ -70,57 +70,49 @@ check_expires = integer("Milliseconds from 1 up to ten years", 1, MAX_EXPIRY, "v
 check_max_priority = integer("An integer from 0 to 255", 0, 255, "max_value_exceeded")
 
 
-def check_text(value: FieldValue, arguments: Table) -> str | None:  # noqa: ARG001 -- a Check
+def check_text(value: FieldValue) -> str | None:
     """Text."""
     return None if isinstance(value, str) else f"{{unacceptable_type,{type_name(value)}}}"
 
 
-def check_bool(value: FieldValue, arguments: Table) -> str | None:  # noqa: ARG001 -- a Check
+def check_bool(value: FieldValue) -> str | None:
     """True or false."""
     return None if isinstance(value, bool) else f"{{unacceptable_type,{type_name(value)}}}"
 
 
-def check_dead_letter_routing_key(value: FieldValue, arguments: Table) -> str | None:
-    """Text, where there is an exchange for it."""
-    error = check_text(value, arguments)
-    if error is None and "x-dead-letter-exchange" not in arguments:
-        return "routing_key_but_no_dlx_defined"
-    return error
-
-
-def check_max_age(value: FieldValue, arguments: Table) -> str | None:
+def check_max_age(value: FieldValue) -> str | None:
     """An age, such as "7D"."""
-    error = check_text(value, arguments)
+    error = check_text(value)
     if error is None and parse_age(str(value)) is None:
         return "invalid_max_age"
     return error
 
 
-def check_queue_version(value: FieldValue, arguments: Table) -> str | None:
+def check_queue_version(value: FieldValue) -> str | None:
     """1 or 2."""
-    error = check_not_negative(value, arguments)
+    error = check_not_negative(value)
     if error is None and value not in {1, 2}:
         return erlang_string(f"unsupported queue version '{value!r}'")
     return error
 
 
-def refuse_queue_version_1(value: FieldValue, arguments: Table) -> str | None:
+def refuse_queue_version_1(value: FieldValue) -> str | None:
     """What `x-queue-version` may be where version 1 is gone."""
-    if value == 1 and check_integer(value, arguments) is None:
+    if value == 1 and check_integer(value) is None:
         return erlang_string("unsupported queue version '1'")
-    return check_queue_version(value, arguments)
+    return check_queue_version(value)
 
 
-def refuse_queue_mode(value: FieldValue, arguments: Table) -> str | None:
+def refuse_queue_mode(value: FieldValue) -> str | None:
     """`x-queue-mode` where no value is taken any more."""
-    return check_text(value, arguments) or erlang_string(f"unsupported queue mode '{value!s}'")
+    return check_text(value) or erlang_string(f"unsupported queue mode '{value!s}'")
 
 
 def one_of(choices: tuple[str, ...], refusal: str) -> Check:
     """A check for text out of `choices`; `{}` in the refusal stands for the value."""
 
-    def check(value: FieldValue, arguments: Table) -> str | None:
-        error = check_text(value, arguments)
+    def check(value: FieldValue) -> str | None:
+        error = check_text(value)
         if error is None and value not in choices:
             return refusal.format(value)
         return error

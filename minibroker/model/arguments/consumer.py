@@ -64,7 +64,7 @@ def parse_consumer(
     taken = consumer_arguments(kind, profile)
     given = {key: value for key, value in arguments.items() if key in taken}
     for key, check in _CHECKS.items():
-        if key in given and (reason := check(given[key], arguments)):
+        if key in given and (reason := check(given[key])):
             raise invalid_argument(key, where, reason)
     settings = ConsumerSettings(
         priority=cast("int", given.get("x-priority", 0)),

@@ -98,14 +98,17 @@ def _check_dead_letter_exchange(declaration: QueueDeclaration) -> None:
 
 
 def _check_value(declaration: QueueDeclaration, key: str, stricter: Check | None = None) -> None:
-    arguments, check = declaration.arguments, stricter or QUEUE_ARGUMENTS[key].check
-    age = arguments.get("x-max-age") if key == "x-max-age" else None
-    if isinstance(age, str) and not begins_with_number(age):
-        raise InternalError(f"x-max-age of {declaration} is no age: '{age}'")
-    if key in arguments and check is not None:
-        reason = check(arguments[key], arguments)
-        if reason is not None:
-            raise invalid_argument(key, str(declaration), reason)
+    check = stricter or QUEUE_ARGUMENTS[key].check
+    if check is None or key not in declaration.arguments:
+        return
+    value = declaration.arguments[key]
+    if key == "x-max-age" and isinstance(value, str) and not begins_with_number(value):
+        raise InternalError(f"x-max-age of {declaration} is no age: '{value}'")
+    reason = check(value)
+    if key == "x-dead-letter-routing-key" and "x-dead-letter-exchange" not in declaration.arguments:
+        reason = reason or "routing_key_but_no_dlx_defined"
+    if reason is not None:
+        raise invalid_argument(key, str(declaration), reason)
 
 
 def _check_values(declaration: QueueDeclaration, kind: QueueKind, profile: Profile) -> None:

@@ -61,7 +61,7 @@ QUEUE_ARGUMENTS = {
                  "where what is rejected, expired or too much goes",
                  checks.check_text, "argument wins"),
         Argument("x-dead-letter-routing-key", MESSAGES, "with which key; needs the exchange",
-                 checks.check_dead_letter_routing_key, "argument wins"),
+                 checks.check_text, "argument wins"),
         Argument("x-dead-letter-strategy", QUORUM,
                  "`at-most-once`, `at-least-once`: both do the same, a letter is in its queues "
                  "when the source lets go of it",

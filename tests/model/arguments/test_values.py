@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from minibroker.errors import PreconditionFailed
 from minibroker.model.arguments.checks import (
     MAX_EXPIRY,
     parse_age,
@@ -18,6 +19,7 @@ from minibroker.model.arguments.checks import (
 from minibroker.model.arguments.table import QUEUE_ARGUMENTS
 
 if TYPE_CHECKING:
+    from minibroker.model.channel import Channel
     from minibroker.wire.fields import FieldValue
 
 INTEGERS = [
@@ -42,14 +44,14 @@ TEXTS = [
     ],
 )  # fmt: skip
 def test_an_integer_argument_refuses_every_other_type(value: FieldValue, name: str) -> None:
-    said = {key: QUEUE_ARGUMENTS[key].check(value, {}) for key in INTEGERS}
+    said = {key: QUEUE_ARGUMENTS[key].check(value) for key in INTEGERS}
     assert said == dict.fromkeys(INTEGERS, f'"expected integer, got {name}"')
 
 
 @pytest.mark.semantics(32)
 @pytest.mark.parametrize("key", TEXTS)
 def test_a_text_argument_refuses_every_other_type(key: str) -> None:
-    assert QUEUE_ARGUMENTS[key].check(5, {}) == "{unacceptable_type,signedint}"
+    assert QUEUE_ARGUMENTS[key].check(5) == "{unacceptable_type,signedint}"
 
 
 def test_every_argument_has_been_looked_at_here() -> None:
@@ -92,7 +94,6 @@ def test_every_argument_has_been_looked_at_here() -> None:
         ("x-queue-mode", "lazy", None),
         ("x-queue-mode", "busy", "\"unsupported queue mode 'busy'\""),
         ("x-dead-letter-exchange", "", None),
-        ("x-dead-letter-routing-key", "k", "routing_key_but_no_dlx_defined"),
         ("x-dead-letter-strategy", "at-least-once", None),
         ("x-dead-letter-strategy", "maybe", "invalid_dlx_strategy"),
         ("x-queue-leader-locator", "balanced", None),
@@ -108,22 +109,24 @@ def test_every_argument_has_been_looked_at_here() -> None:
 def test_a_value_is_taken_or_refused_with_a_reason(
     key: str, value: FieldValue, reason: str | None
 ) -> None:
-    assert QUEUE_ARGUMENTS[key].check(value, {key: value}) == reason
+    assert QUEUE_ARGUMENTS[key].check(value) == reason
 
 
 @pytest.mark.semantics(32)
-def test_a_dead_letter_routing_key_needs_a_dead_letter_exchange() -> None:
-    check = QUEUE_ARGUMENTS["x-dead-letter-routing-key"].check
-    assert check("k", {"x-dead-letter-exchange": "dlx"}) is None
+def test_a_dead_letter_routing_key_needs_a_dead_letter_exchange(channel: Channel) -> None:
+    key = {"x-dead-letter-routing-key": "k"}
+    with pytest.raises(PreconditionFailed, match=r": routing_key_but_no_dlx_defined$"):
+        channel.declare_queue("q", arguments=key)
+    channel.declare_queue("q", arguments={**key, "x-dead-letter-exchange": "dlx"})
 
 
 @pytest.mark.semantics(44)
 def test_where_lazy_queues_are_gone_the_mode_is_refused_and_so_is_version_1() -> None:
-    assert refuse_queue_mode("lazy", {}) == "\"unsupported queue mode 'lazy'\""
-    assert refuse_queue_mode(1, {}) == "{unacceptable_type,signedint}"
-    assert refuse_queue_version_1(1, {}) == "\"unsupported queue version '1'\""
-    assert refuse_queue_version_1(2, {}) is None
-    assert refuse_queue_version_1(True, {}) == '"expected integer, got bool"'
+    assert refuse_queue_mode("lazy") == "\"unsupported queue mode 'lazy'\""
+    assert refuse_queue_mode(1) == "{unacceptable_type,signedint}"
+    assert refuse_queue_version_1(1) == "\"unsupported queue version '1'\""
+    assert refuse_queue_version_1(2) is None
+    assert refuse_queue_version_1(True) == '"expected integer, got bool"'
 
 
 @pytest.mark.parametrize(
