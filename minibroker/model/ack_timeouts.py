@@ -30,7 +30,7 @@ def timeout_of(queue: BaseQueue, consumer: Consumer | None) -> int | None:
 
 
 class AckTimeouts:
-    """The notes of one channel. Times are milliseconds since the epoch."""
+    """One channel's notes of a time and the last tag then, and the timer that checks them."""
 
     def __init__(self) -> None:
         self.notes: deque[tuple[int, int]] = deque()

@@ -176,7 +176,7 @@ class Channel:
         self.choose_path()
 
     def choose_path(self) -> None:
-        """Something changed that `plain` depends on."""
+        """Work out `plain` anew, after something changed that it depends on."""
         usual = self.transaction is None and not self.connection.access.restricted
         self.plain = usual and self.publishes and not self.closed
 
@@ -501,7 +501,7 @@ class Channel:
         return self.put(message, queues, mandatory)
 
     def put(self, message: Message, queues: tuple[BaseQueue, ...], mandatory: bool) -> int:
-        """Take a message over that was checked and routed; returns as `publish`."""
+        """Put a checked and routed message into its queues; returns what `publish` returns."""
         if self.confirms:
             return self._publish_confirmed(message, queues, mandatory)
         self._put_into_all(message, queues, mandatory)
@@ -533,7 +533,7 @@ class Channel:
         return self.vhost.router.route(exchange, message)
 
     def answer(self, tag: int, ok: bool) -> None:
-        """The log has all messages up to this one, or could not be written."""
+        """Confirm all messages up to `tag`: the log has them, or (not `ok`) cannot be written."""
         if not self.closed:
             self.connection.send(Confirmed(self, tag, True, ok))
 
@@ -573,8 +573,10 @@ class Channel:
             raise commit.error
 
     def begin_commit(self, answers: bool = False) -> Commit:
-        """As `tx_commit`, without waiting for it: with `answers` a `Committed` event says how it
-        ended. Raises PreconditionFailed on a channel that is not transactional.
+        """Start what `tx_commit` does, without waiting for it.
+
+        With `answers` a `Committed` event says how it ended. Raises PreconditionFailed on a channel
+        that is not transactional.
         """
         with self.guard:
             self.ensure_open()
@@ -593,7 +595,7 @@ class Channel:
                     self._watch_timeouts(entry)
 
     def begin_transaction(self) -> Transaction:
-        """The transaction that ends now; the next one has begun.
+        """Begin the next transaction, and return the one that ends with that.
 
         Raises PreconditionFailed on a channel that is not transactional.
         """
@@ -937,9 +939,9 @@ class Channel:
             self._beginning, self._passed = first, 0
 
     def settle(self, settlement: Settlement) -> None:
-        """Carry a settlement out, group by group, and let go on who has credit again.
+        """Carry a settlement out, and resume the consumers that have credit again.
 
-        Much of it in pieces, see `Unsettled`.
+        A large one goes to the `SettlementBacklog`, which carries it out in pieces.
         """
         if self.shared.most is not None:
             self.shared.settled(sum(entry.consumer is not None for entry in settlement.entries))
@@ -985,7 +987,7 @@ class Channel:
             queue.pump(able)
 
     def finish(self) -> None:
-        """Return when everything that was settled is carried out, if a thread may wait for that.
+        """Wait until the backlog of settlements is carried out, where a thread may wait.
 
         Not to be called under the lock, or nobody else is served meanwhile.
         """
@@ -1049,7 +1051,7 @@ class Channel:
         return consumer.paused and self.may_take(consumer)
 
     def delivered(self, entry: Entry) -> None:
-        """An entry was handed out, and `watches` asks to be told."""
+        """Note a delivery for the shared limit and the timeouts; called while `watches` is set."""
         consumer = entry.consumer
         limited = self.shared.most is not None
         if limited and consumer is not None and consumer.shares:
@@ -1066,11 +1068,10 @@ class Channel:
         self.resume(sorted(among, key=_place) if len(among) > 1 else among)
 
     def resume(self, among: Iterable[Consumer] | None = None) -> None:
-        """Credit came back: whoever was paused for want of it may go on.
+        """Let paused consumers go on that have credit again.
 
-        All consumers of a queue before it deals, or the first one would go before one of a higher
-        priority. `among` are those who may have been paused, in the order of their places; None:
-        all.
+        All consumers of a queue are admitted before it deals, or the first one would go before one
+        of a higher priority. `among` are the candidates, in the order of their places; None: all.
         """
         paused: dict[BaseQueue, list[Consumer]] = {}
         for consumer in self.consumers.values() if among is None else among:

@@ -61,10 +61,10 @@ class Work:
 
 
 class Commits:
-    """The transactions, and the like, of one broker that are being carried out. Not thread-safe.
+    """The transactions and imports of one broker that are being carried out. Not thread-safe.
 
-    A log takes no batch while there are any: whoever wants one calls `go_on` first, until nothing
-    is left. So do threads that wait for a commit; otherwise it happens as if it fell due.
+    A log takes no batch while there are any, so it calls `go_on` first until nothing is left. So
+    do threads that wait for a commit; otherwise a timer does.
     """
 
     def __init__(self, timers: Timers, now: Callable[[], int]) -> None:

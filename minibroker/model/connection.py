@@ -77,7 +77,7 @@ class Connection:
         """Whether consumers are paused because there is no room."""
 
     def congest(self) -> None:
-        """There is no room: whoever consumes here is passed over until there is."""
+        """Pause the consumers of this connection, because its outbox is full."""
         self.congested = True
         for channel in self.channels:
             for consumer in channel.consumers.values():
@@ -85,7 +85,7 @@ class Connection:
                     consumer.queue.consumers.pause(consumer)
 
     def relieve(self, room: int) -> None:
-        """The outbox was emptied: it has room for so many bytes."""
+        """Resume the consumers: the outbox was emptied, and has room for so many bytes."""
         self.room = room
         if self.congested:
             self.congested = False
@@ -191,9 +191,9 @@ class Connection:
         self._take_out(lambda consumer: not consumer.no_ack)  # others need not wait for that
 
     def finish(self, go_on: Callable[[], bool]) -> None:
-        """Call `go_on` until it says that nothing is left, in turns with others.
+        """Call `go_on` until it returns False, letting other threads in between the calls.
 
-        Here nobody can wait for that: what was begun goes on by itself.
+        Only for connections whose thread may wait. This one does nothing: timers finish the work.
         """
 
     def leave_to_parent(self, guard: Guard) -> None:

@@ -1,7 +1,7 @@
-"""What happened to messages, in the words of RabbitMQ's statistics, from counts that are there.
+"""What happened to messages, under the names of RabbitMQ's statistics.
 
-Queues, exchanges and channels count what they do. Here this is put together, also with what those
-did that are gone, so that sums only grow.
+Queues, exchanges and channels count what they do. This module adds that up, including the counts of
+those that were deleted, so that sums only grow.
 """
 
 from __future__ import annotations
@@ -85,8 +85,9 @@ def exchange_counts(exchange: Exchange) -> Counts:
 
 
 def channel_counts(channel: Channel) -> Counts:
-    """What was done on a channel, as far as it is known without a count for each message: what it
-    published in confirm mode, what its consumers got unless only some of them ack.
+    """What was done on a channel, as far as that is known without a count for each message.
+
+    Publishes are known in confirm mode only, deliveries unless only some of the consumers ack.
     """
     sent = {"publish": channel.published} if channel.confirms else {}
     dealt = {}

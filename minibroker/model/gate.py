@@ -24,10 +24,10 @@ memory as often (`vm_memory_monitor`), and near a limit that would change with e
 
 
 class Gate:
-    """The one gate of a broker, before everything that is published. Not thread-safe.
+    """The one gate of a broker, which every publish passes. Not thread-safe.
 
-    `on` says that nothing may be published, and `holds` that it is worth waiting for that: else who
-    publishes is told why, at once.
+    `on` says that nothing may be published. `holds` says that this will pass, so that publishers
+    wait; otherwise they are refused at once.
     """
 
     def __init__(

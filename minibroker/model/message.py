@@ -152,7 +152,7 @@ class Death:
     """What the header shows of it, once it did."""
 
     def again(self) -> Death:
-        """The same death once more. A new row, for others may share this one."""
+        """A copy with the count one higher: other messages may share the original."""
         return replace(self, count=counted_up(self.count), row=None)
 
 

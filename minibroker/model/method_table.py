@@ -1,7 +1,7 @@
-"""What the methods of AMQP do to a channel: the record goes in, that of the answer comes out.
+"""What the methods of AMQP do to a channel: a record goes in, and that of the answer comes out.
 
-All that is not done for each message. Whoever speaks for a client (a server, a transport in this
-process) passes on what it got.
+The table has all methods but those that come with each message. Servers and the transports in this
+process pass on the records that they get.
 """
 
 from __future__ import annotations

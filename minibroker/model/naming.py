@@ -35,7 +35,7 @@ def name_of_channel(channel: Channel) -> str:
 
 
 def number_of_channel(channel: Channel) -> str:
-    """The same by numbers alone, where it was named before."""
+    """A channel by numbers alone, for a text that has named it before."""
     return (
         f"channel {channel.number} of {name_of_connection(channel.connection).partition(' (')[0]}"
     )

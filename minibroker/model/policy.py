@@ -179,7 +179,7 @@ class PolicySet:
         return self._by_name[operator].pop(name, None) is not None
 
     def copy(self) -> PolicySet:
-        """The same policies, for another virtual host."""
+        """A copy that can be changed independently."""
         copied = PolicySet()
         copied._by_name = {operator: dict(some) for operator, some in self._by_name.items()}
         return copied

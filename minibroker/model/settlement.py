@@ -35,11 +35,11 @@ class Settlement:
 
 
 def groups(settlement: Settlement) -> Iterable[list[Entry]]:
-    """The entries by queue and consumer, in the order of both names.
+    """The entries by queue and consumer, sorted by the names of both.
 
-    So does RabbitMQ tell its queues, and each group is dealt again before the next one is there
-    (`rabbit_channel:foreach_per_queue`). So each `get` that comes back is by itself. A classic
-    queue sees all of a lost channel at once.
+    RabbitMQ tells its queues in this order, and each group is dealt again before the next one
+    arrives (`rabbit_channel:foreach_per_queue`). Each `get` that is requeued is a group of its own.
+    A classic queue gets all that a lost channel held as one group.
     """
     entries = settlement.entries
     if len(entries) > 1 and _is_of_one_consumer(entries):
@@ -98,12 +98,12 @@ def _place_of(group: list[Entry]) -> tuple[str, bool, int, str]:
     return entry.queue.name, True, 0, consumer.tag
 
 
-class Unsettled:
-    """Many deliveries of one virtual host that were settled at one time. Not thread-safe.
+class SettlementBacklog:
+    """Large settlements of one virtual host, which are carried out in pieces. Not thread-safe.
 
-    Their tags mean nothing any more, but the queues hear of it in pieces, and until then the
-    entries count as unacked. Others are served between. Whoever has settled so much may call
-    `go_on` until nothing is left; otherwise it happens as if it fell due.
+    Their tags are invalid at once, but their entries count as unacked until the queues are told.
+    Others are served between the pieces. The caller may run `go_on` until nothing is left;
+    otherwise a timer does.
     """
 
     def __init__(self, vhost: VHost) -> None:
@@ -118,7 +118,7 @@ class Unsettled:
         return bool(self._left)
 
     def add(self, channel: Channel, settlement: Settlement) -> None:
-        """A channel has settled this, which belongs to nobody else."""
+        """Take over a settlement of a channel; its list of entries is changed from now on."""
         self._left.append((channel, settlement))
         self._timer.set(self._vhost.now())
 

@@ -86,8 +86,9 @@ class SharedLimit:
                     consumers.admit((consumer,))
 
     def _in_turn(self, paused: bool) -> list[Consumer]:
-        """Those of the crowd who are paused, or are not, as their queues serve them: so each has
-        its place at an end of those who wait there, and is found without a look at the others.
+        """The paused or the other consumers of the crowd, in the order in which queues serve them.
+
+        In that order each is at an end of its queue's line, and is found without a search.
         """
         return sorted([each for each in self.crowd if each.paused is paused], key=_order)
 

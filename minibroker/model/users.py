@@ -36,7 +36,7 @@ class User:
     """Hashed; None: it cannot log in with one."""
 
     def copy(self) -> User:
-        """The same user, for another broker."""
+        """A copy whose permissions can be changed independently."""
         topics = {vhost: list(several) for vhost, several in self.topics.items()}
         return replace(self, permissions=dict(self.permissions), topics=topics)
 

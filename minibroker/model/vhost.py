@@ -31,7 +31,7 @@ from .policy import PolicySet
 from .queues import KINDS, BaseQueue, Entry
 from .queues.ledgers import both
 from .routing import Router
-from .settlement import Unsettled
+from .settlement import SettlementBacklog
 
 if TYPE_CHECKING:
     from ..server.mqtt.shared import Shared
@@ -50,10 +50,10 @@ PREDECLARED = {
 
 
 class Follower(Protocol):
-    """Who wants to hear that a queue was deleted, and is no consumer of it."""
+    """Something that wants to be told when a queue is deleted, and is no consumer of it."""
 
     def queue_deleted(self) -> None:
-        """It was. Called with the broker's lock held: only to note it."""
+        """Called with the broker's lock held, so it may only take note."""
 
 
 class VHost:
@@ -89,7 +89,7 @@ class VHost:
         self.gone: Counter[str] = Counter()
         """What the queues, exchanges and channels did that are not there any more."""
         self.deaths = host.deaths
-        self.unsettled = Unsettled(self)
+        self.unsettled = SettlementBacklog(self)
         self.router = Router(self.exchanges, host.profile.replies_leave_at_once)
         self.dead_letters = DeadLetters(self)
         self.declarations = Declarations(self)
@@ -157,7 +157,7 @@ class VHost:
                 self.journal.bound(self.name, binding)
 
     def bind_later(self, source: Exchange, bindings: Iterable[Binding]) -> None:
-        """Have these from when somebody asks: see `Exchange.bind_later`. Nothing is kept."""
+        """Add bindings when they are first needed (`Exchange.bind_later`); no log is told."""
         source.bind_later(bindings)
         self._sources.forget()
         self.router.forget()

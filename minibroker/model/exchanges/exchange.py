@@ -108,7 +108,7 @@ class Exchange(ABC):
         self._bindings: dict[Identity, Binding] = {}
         self._by_destination: dict[Destination, dict[Identity, Binding]] = {}
         self._late: Iterable[Binding] = ()
-        """See `bind_later`."""
+        """What `bind_later` got, until somebody looks at the bindings."""
         self._next_place = 0
         self.published = 0
         """Messages that came in."""
@@ -136,7 +136,7 @@ class Exchange(ABC):
         return True
 
     def bind_later(self, bindings: Iterable[Binding]) -> None:
-        """Have these bindings from when anybody asks for one; for an exchange that has none.
+        """Add these bindings only when they are first needed; for an exchange that has none.
 
         A broker that a test forks has many exchanges, and its test uses few.
         """

@@ -32,7 +32,7 @@ PLAIN = frozenset({int, float, bytes, FarTimestamp, *LETTERED.values()})
 MODES = ("all", "any", "all-with-x", "any-with-x")
 
 
-Wanted: TypeAlias = "tuple[str, FieldValue, object]"
+WantedHeader: TypeAlias = "tuple[str, FieldValue, object]"
 """A header that a binding asks for: its name, its value, and that as `_content` has it."""
 
 
@@ -42,7 +42,7 @@ class Pattern:
 
     destination: Destination
     wants_all: bool
-    wanted: tuple[Wanted, ...]
+    wanted: tuple[WantedHeader, ...]
 
     def matches(self, headers: Table) -> bool:
         """Whether these headers satisfy the binding."""
@@ -104,7 +104,7 @@ class HeadersExchange(Exchange):
         assert list(self._patterns) == [binding.identity for binding in self.bindings]
 
 
-def wanted_by(arguments: Table) -> tuple[Wanted, ...]:
+def wanted_by(arguments: Table) -> tuple[WantedHeader, ...]:
     """The headers that a binding with these arguments asks for."""
     with_x = str(arguments.get(X_MATCH)).endswith("-with-x")
     return tuple(

@@ -8,9 +8,9 @@ from .exchange import Destination, Exchange
 
 
 class Sources:
-    """Found out when first asked for, and kept from then on.
+    """An index from destinations to their sources, built when something is first deleted.
 
-    Whoever deletes nothing does without it: a broker that a test forks, most often.
+    A broker that deletes nothing, as most that a test forks, never pays for it.
     """
 
     __slots__ = ("_exchanges", "_known")
@@ -43,7 +43,7 @@ class Sources:
         return self._known.pop(destination, set())
 
     def forget(self) -> None:
-        """There are bindings that nobody has told of."""
+        """Drop the index, because bindings were added without `bound`."""
         self._known = None
 
     def _found(self) -> dict[Destination, set[Exchange]]:

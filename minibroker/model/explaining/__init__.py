@@ -3,7 +3,15 @@
 `explain` asks a virtual host, and changes nothing in it.
 """
 
-from .records import Alternate, BindingReport, Explanation, Held, Hop, QueueReport
+from .records import Alternate, BindingReport, Explanation, HoldReport, Hop, QueueReport
 from .walk import explain
 
-__all__ = ["Alternate", "BindingReport", "Explanation", "Held", "Hop", "QueueReport", "explain"]
+__all__ = [
+    "Alternate",
+    "BindingReport",
+    "Explanation",
+    "HoldReport",
+    "Hop",
+    "QueueReport",
+    "explain",
+]

@@ -84,7 +84,7 @@ class Hop(Record):
 
 
 @dataclass(slots=True)
-class Held(Record):
+class HoldReport(Record):
     """An exchange that would hold the message, and for how many milliseconds."""
 
     exchange: str
@@ -123,7 +123,7 @@ class Explanation(Record):
     """The queues in the order of the router, each once."""
     replies: tuple[str, ...] = ()
     """Direct reply-to addresses that get it at once, and do not count as queues."""
-    held: list[Held] = field(default_factory=list)
+    held: list[HoldReport] = field(default_factory=list)
     """The exchanges that would hold it for later."""
     later: tuple[str, ...] = ()
     """The queues it would come to when those let it go, as things are now, each once."""

@@ -25,7 +25,7 @@ from ..exchanges import (
 from ..exchanges.headers import X_MATCH, Pattern, wanted_by
 from ..message import Message
 from .hints import only_in
-from .topic import mismatch, taken, taken_text
+from .topic_patterns import mismatch, wildcards, wildcards_text
 
 
 @dataclass(slots=True)
@@ -92,7 +92,7 @@ def _by_key(binding: Binding, keys: list[Key]) -> BindingMatch:
     if len(keys) > 1:
         return BindingMatch(binding, f"none of {', '.join(map(str, keys))} is {wanted!r}", [])
     because = f"{keys[0]} is not {wanted!r}{only_in(keys[0].text, wanted)}"
-    if taken(wanted, keys[0].text) is not None:
+    if wildcards(wanted, keys[0].text) is not None:
         because += "; only a topic exchange would take it for a pattern"
     return BindingMatch(binding, because, [])
 
@@ -103,12 +103,12 @@ def _by_pattern(binding: Binding, keys: list[Key]) -> BindingMatch:
     hits: list[str] = []
     misses: list[str] = []
     for place, key in enumerate(keys):
-        found = taken(pattern, key.text)
+        found = wildcards(pattern, key.text)
         if found is None:
             misses.append(f"{key} does not match: {mismatch(pattern, key.text)}")
             continue
         by.append(place)
-        how = f": {taken_text(found)}" if found else ", word for word"
+        how = f": {wildcards_text(found)}" if found else ", word for word"
         hits.append(f"{key} matches{how}")
     return BindingMatch(binding, "; ".join(hits or misses), by)
 

@@ -24,7 +24,7 @@ from ..vhost import VHost
 from .hints import suggestion
 from .in_queue import report
 from .notes import named_exchanges, notes_on, on_unknown
-from .records import Alternate, BindingReport, Explanation, Held, Hop
+from .records import Alternate, BindingReport, Explanation, HoldReport, Hop
 from .rules import BindingMatch, Key, Question, matches_of
 
 
@@ -93,7 +93,7 @@ def _fill(made: Explanation, walk: Walk, message: Message) -> None:
     for exchange in walk.holders:
         hop = walk.hops[exchange]
         assert hop.held_for is not None
-        made.held.append(Held(exchange.name, hop.held_for))
+        made.held.append(HoldReport(exchange.name, hop.held_for))
         then = Walk(walk.vhost, released(message), walk.keys)
         then.run(exchange, f"after {hop.held_for} ms")
         hop.later = list(then.hops.values())

@@ -1,6 +1,6 @@
-"""What a queue has left to do: when it goes on, and why it could not finish at once.
+"""Work that a queue could not finish at once, and goes on with by a timer.
 
-Others were to be served first, or the log could not be read: such a fault may pass.
+Either others were to be served first, or the log could not be read, which may pass.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class DeferredWork:
         return self._timer.when is not None
 
     def tell(self) -> None:
-        """Raise, once, why the log cannot be read: for who keeps time, as no client asked."""
+        """Raise, once, why the log cannot be read. For timers, where no client gets the error."""
         if self.error is not None and not self._told:
             self._told = True
             raise self.error

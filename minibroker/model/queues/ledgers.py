@@ -28,7 +28,7 @@ class Ledger(Protocol):
 
 
 class Watcher(Ledger, Protocol):
-    """Who wants to know what becomes of every message: the test kit. Usually there is none."""
+    """Is told what becomes of every message. Only the test kit has one."""
 
     def given_up(self, entry: Entry, reason: str) -> None:
         """A queue is about to be done with an entry, for one of the reasons of `x-death`."""

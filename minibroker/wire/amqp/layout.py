@@ -95,19 +95,24 @@ class Layout:
     def encode(self, values: Iterable[Any]) -> bytes:
         """The fields as bytes. Raises TypeError, ValueError or struct.error for what is none."""
         given = iter(values)
-        data = bytearray()
-        count = 0  # of the bits that came in a row
+        parts: list[bytes] = []
+        bits = count = 0
         for domain, reserved in self._fields:
             value = _BLANK[domain] if reserved else next(given)
             if domain == "bit":
-                if count % 8 == 0:
-                    data.append(0)
-                data[-1] |= bool(value) << count % 8
+                if count == 8:
+                    parts.append(bytes((bits,)))
+                    bits = count = 0
+                bits |= bool(value) << count
                 count += 1
-            else:
-                data += _DOMAINS[domain][1](value)
-                count = 0
-        return bytes(data)
+                continue
+            if count:
+                parts.append(bytes((bits,)))
+                bits = count = 0
+            parts.append(_DOMAINS[domain][1](value))
+        if count:
+            parts.append(bytes((bits,)))
+        return b"".join(parts)
 
     def decode(self, data: bytes, at: int = 0) -> list[Any]:
         """The values of the fields that are not reserved; `data` ends where they end.

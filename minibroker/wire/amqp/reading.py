@@ -18,9 +18,9 @@ from .properties import decode_properties
 from .spec import BasicDeliver, BasicGetOk, BasicPublish, BasicReturn, MethodRecord, decode_method
 
 STOP = "stop"
-"""What takes a frame says: no more of them for now."""
+"""A handler's answer: this frame is taken, and no more are wanted for now."""
 LATER = "later"
-"""The same, and this frame was not taken, either."""
+"""A handler's answer: no frame is wanted for now, not even this one."""
 UNLIMITED = 1 << 32
 CARRIERS = (BasicPublish, BasicDeliver, BasicReturn, BasicGetOk)
 """The methods that content follows."""
@@ -31,16 +31,15 @@ SHOWN = 16
 _read_frame = struct.Struct(">BHI").unpack_from
 _read_body_size = struct.Struct(">Q").unpack_from
 
-Take: TypeAlias = Callable[[int, int, bytes], str | None]
+FrameHandler: TypeAlias = Callable[[int, int, bytes], str | None]
 """Gets the type, the channel and the payload of a frame; returns None, `STOP` or `LATER`."""
-Quick: TypeAlias = Callable[[int, bytes, int], int]
-"""Gets the channel and the place of a method's frame that may not have come whole, and returns
-where that ends which it has taken: for what comes so often that cutting frames out costs too much.
-"""
+FastPath: TypeAlias = Callable[[int, bytes, int], int]
+"""Handles frequent methods without the cost of cutting frames out. Gets the channel, the data and
+the offset of a method frame that may be incomplete; returns the offset behind what it took."""
 
 
 class MalformedFrame(FrameInvalid):
-    """What is no frame. The text shows some of it as RabbitMQ does; `why` shows none of it."""
+    """Bytes that are no frame. The text quotes some of them, as RabbitMQ does; `why` does not."""
 
     def __init__(self, kind: int, payload: bytes, rabbitmq: str, why: str) -> None:
         super().__init__(shown(kind, payload, rabbitmq))
@@ -53,7 +52,9 @@ class FrameReader:
 
     __slots__ = ("_missing", "_parts", "_quick", "_take", "limit")
 
-    def __init__(self, take: Take, quick: Quick | None = None, limit: int = UNLIMITED) -> None:
+    def __init__(
+        self, take: FrameHandler, quick: FastPath | None = None, limit: int = UNLIMITED
+    ) -> None:
         self._take = take
         self._quick = quick
         self.limit = limit

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from minibroker.model.explaining import BindingReport, Explanation, Held, Hop, QueueReport
+from minibroker.model.explaining import BindingReport, Explanation, HoldReport, Hop, QueueReport
 
 
 def told(*hops: Hop) -> Explanation:
@@ -17,7 +17,7 @@ def test_queues_are_the_names_of_the_reports_and_none_is_unroutable() -> None:
     explanation.reports.append(QueueReport("q", "classic", True, []))
     assert (explanation.queues, explanation.unroutable) == (("q",), False)
     held = told()
-    held.held.append(Held("d", 5))
+    held.held.append(HoldReport("d", 5))
     assert not held.unroutable
     refused = told()
     refused.refused = "404 NOT_FOUND"

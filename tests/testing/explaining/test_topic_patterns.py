@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from minibroker.model.exchanges import Binding, ExchangeDeclaration, TopicExchange
-from minibroker.model.explaining.topic import mismatch, taken, taken_text
+from minibroker.model.explaining.topic_patterns import mismatch, wildcards, wildcards_text
 from minibroker.model.host import Host
 from minibroker.model.message import Message
 from minibroker.model.vhost import VHost
@@ -28,15 +28,15 @@ def exchange_takes(pattern: str, key: str) -> bool:
 def test_a_pattern_takes_what_the_exchange_takes_and_its_words_add_up(
     pattern: str, key: str
 ) -> None:
-    found = taken(pattern, key)
+    found = wildcards(pattern, key)
     assert (found is not None) == exchange_takes(pattern, key)
     if found is None:
         assert mismatch(pattern, key)
         return
-    wildcards = iter(found)
+    in_pattern = iter(found)
     words: list[str] = []
     for word in pattern.split(".") if pattern else []:
-        words += next(wildcards)[1] if word in {"*", "#"} else [word]
+        words += next(in_pattern)[1] if word in {"*", "#"} else [word]
     assert words == (key.split(".") if key else [])
 
 
@@ -55,8 +55,8 @@ def test_a_pattern_takes_what_the_exchange_takes_and_its_words_add_up(
 def test_what_wildcards_take_is_said_in_their_order(
     pattern: str, key: str, text: str | None
 ) -> None:
-    found = taken(pattern, key)
-    assert (None if found is None else taken_text(found)) == text
+    found = wildcards(pattern, key)
+    assert (None if found is None else wildcards_text(found)) == text
 
 
 @pytest.mark.parametrize(
@@ -75,5 +75,5 @@ def test_what_wildcards_take_is_said_in_their_order(
     ],
 )
 def test_the_first_word_that_does_not_fit_is_named(pattern: str, key: str, text: str) -> None:
-    assert taken(pattern, key) is None
+    assert wildcards(pattern, key) is None
     assert mismatch(pattern, key) == text

@@ -8,11 +8,11 @@ from __future__ import annotations
 from ..exchanges.topic import words_of
 from .hints import only_in
 
-Taken = list[tuple[str, list[str]]]
+Wildcards = list[tuple[str, list[str]]]
 """Each `*` and `#` of a pattern, in order, with the words that it stands for."""
 
 
-def taken(pattern: str, key: str) -> Taken | None:
+def wildcards(pattern: str, key: str) -> Wildcards | None:
     """What the wildcards of a pattern stand for in a key; None where it does not match.
 
     O(words of the pattern x words of the key). A `#` takes as few words as it can.
@@ -21,7 +21,7 @@ def taken(pattern: str, key: str) -> Taken | None:
     ends = _table(wanted, words)
     if not ends[0][0]:
         return None
-    found: Taken = []
+    found: Wildcards = []
     at = 0
     for number, word in enumerate(wanted, 1):
         end = at + 1
@@ -33,7 +33,7 @@ def taken(pattern: str, key: str) -> Taken | None:
     return found
 
 
-def taken_text(found: Taken) -> str:
+def wildcards_text(found: Wildcards) -> str:
     """What the wildcards stand for, in words: "'*' takes 'a', '#' takes nothing"."""
     return ", ".join(
         f"{word!r} takes {'.'.join(words)!r}" if words else f"{word!r} takes nothing"
