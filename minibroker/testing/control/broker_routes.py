@@ -1,5 +1,6 @@
-"""The routes about what is in a broker: to look at it, to publish, to begin anew, to save it and to
-bring it back; and those about its time. Everything that falls due has happened when they answer.
+"""The routes that show a broker's contents, publish, reset, keep snapshots and move the clock.
+
+Everything that falls due has happened when they answer.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from .target import Target, number_of
 DEFAULT_LIMIT = 1000
 """Messages that are shown if nobody says how many."""
 AT_ONCE = 0.0
-"""Seconds that a publish waits at the gate: whoever asks is told that it is shut."""
+"""Seconds that a publish waits while publishers are blocked: the test is told at once."""
 
 
 def _queues(target: Target, request: Request) -> object:
@@ -69,17 +70,12 @@ def _bindings(target: Target, request: Request) -> object:
 
 
 def _connections(target: Target, request: Request) -> object:
-    names = (
-        [target.vhost(request.vhost).name] if request.has("vhost") else list(target.broker.vhosts)
-    )
+    names = [request.vhost] if request.has("vhost") else list(target.broker.vhosts)
     with target.vhost("/").guard:
         found = [each for name in names for each in target.vhost(name).connections]
         found.sort(key=number_of)
-        return {
-            "connections": [
-                {"number": number_of(each), **views.of_connection(each)} for each in found
-            ]
-        }
+        listed = [{"number": number_of(each), **views.of_connection(each)} for each in found]
+        return {"connections": listed}
 
 
 def _close_connection(target: Target, request: Request) -> object:
@@ -93,7 +89,7 @@ def _close_connection(target: Target, request: Request) -> object:
 
 
 def _publish(target: Target, request: Request) -> object:
-    target.vhost(request.vhost)
+    vhost = target.vhost(request.vhost)
     exchange, key = request.text("exchange", ""), request.text("routing_key", "")
     body, properties = request.content() or b"", _properties(request)
     mandatory = request.flag("mandatory")
@@ -102,7 +98,7 @@ def _publish(target: Target, request: Request) -> object:
         encode_properties(properties)  # a broker in memory would only warn
         with target.broker.connect(request.vhost, user) as connection:
             channel = connection.channel()
-            with target.vhost(request.vhost).guard:
+            with vhost.guard:
                 channel.publish(exchange, key, body, properties, mandatory, AT_ONCE)
                 return views.of_published(target.at(request.vhost).published()[-1])
     except NotFound as error:

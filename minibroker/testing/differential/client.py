@@ -14,17 +14,9 @@ from ...wire.amqp import encode_properties, spec
 from ...wire.amqp.reading import Command
 from ...wire.as_json import properties_from_json, table_from_json
 from .channel_view import Arrival, ChannelView, Counts, QueueCounter
+from .method_json import as_event, method_called, name_of, reply_of
 from .program import Operation, Symbols
-from .raw_connection import (
-    END,
-    TIMEOUT,
-    Address,
-    RawConnection,
-    as_event,
-    method_called,
-    name_of,
-    reply_of,
-)
+from .raw_connection import END, TIMEOUT, Address, RawConnection
 
 SPARE_CHANNEL = 1999
 """Opened where there is no other to be asked on."""
@@ -45,7 +37,7 @@ class Client:
         self.channels: dict[int, ChannelView] = {0: ChannelView()}
         self.counter = QueueCounter(COUNTING_CHANNEL)
         self.events = 0
-        """How many things came that were not asked for to see whether they come."""
+        """How many methods came, not counting the answers to `ask` and `count`."""
 
     @property
     def busy(self) -> bool:
@@ -154,9 +146,8 @@ class Client:
 
     def _send(self, link: RawConnection, view: ChannelView, operation: Operation) -> bool:
         fields = self.symbols.actual(operation.arguments)
-        multiple = bool(fields.get("multiple"))
         if "delivery_tag" in fields:
-            tag = view.resolve(fields["delivery_tag"], multiple)
+            tag = view.resolve(fields["delivery_tag"], bool(fields.get("multiple")))
             if tag is None:
                 return False
             fields["delivery_tag"] = tag

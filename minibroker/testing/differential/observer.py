@@ -15,7 +15,8 @@ from ...wire.fields import Table
 from ...wire.properties import PLAIN
 from .channel_view import Counts, QueueCounter
 from .client import Client
-from .raw_connection import END, TIMEOUT, Address, RawConnection, as_event
+from .method_json import as_event
+from .raw_connection import END, TIMEOUT, Address, RawConnection
 
 _COUNTING, _QUORUM, _WORK = 1, 2, 3
 _NO_ANSWER = spec.ConnectionClose(0, "no answer")
@@ -126,9 +127,8 @@ class Observer:
         deadline = monotonic() + TIMEOUT
         while True:
             last = self._receive(deadline)
-            if last.channel in {channel, 0} and isinstance(
-                last.method, (wanted, spec.ConnectionClose)
-            ):
+            is_wanted = isinstance(last.method, (wanted, spec.ConnectionClose))
+            if is_wanted and last.channel in {channel, 0}:
                 return last
 
     def _receive(self, deadline: float) -> Command:

@@ -1,25 +1,35 @@
 """An AMQP connection that sends whatever it is told to, and hands over whatever comes.
 
 Blocking, with a time-out wherever it waits. It logs in, and it answers nothing by itself: closing,
-channels and replies are its owner's. What came is shown as JSON by which two servers can be
-compared: left out is only the time of a death.
+channels and replies are its owner's.
 """
 
 from __future__ import annotations
 
 import socket
 from contextlib import suppress
-from hashlib import sha256
 from typing import NamedTuple, TypeVar
 
 from ...common.real_time import monotonic
 from ...common.urls import read_url
-from ...wire.amqp import decode_properties, spec
+from ...wire.amqp import spec
 from ...wire.amqp.constants import PROTOCOL_HEADER
 from ...wire.amqp.frames import content_frames, method_frame
 from ...wire.amqp.reading import Command, Contents, FrameReader
-from ...wire.as_json import Json, properties_to_json
 from ...wire.fields import Table
+
+T = TypeVar("T")
+TIMEOUT = 10.0
+"""Seconds that connecting may take, and an answer that is no part of a program."""
+END = Command(0, spec.ConnectionClose(0, "the socket has ended"))
+"""Comes last."""
+_CAPABILITIES = (
+    "authentication_failure_close",
+    "basic.nack",
+    "connection.blocked",
+    "consumer_cancel_notify",
+    "publisher_confirms",
+)
 
 
 class Address(NamedTuple):
@@ -47,79 +57,6 @@ class Address(NamedTuple):
             raise ValueError(f"{parts.scheme}://{parts.host} is not amqp://host")
         user, password = parts.user or "guest", parts.password or "guest"
         return cls(parts.host, parts.port or 5672, user, password, parts.vhost or "/")
-
-
-SHOWN = 100
-"""Bytes of a body that are kept; a longer one is known by its length and its hash."""
-
-_NAMES = {record: spec.method_name(*ids) for ids, record in spec.BY_ID.items()}
-_RECORDS = {name: record for record, name in _NAMES.items()}
-
-
-def name_of(method: spec.MethodRecord) -> str:
-    """Such as "queue.declare-ok"."""
-    return _NAMES[type(method)]
-
-
-def method_called(name: str) -> type[spec.MethodRecord]:
-    """The record of that name. Raises ValueError if there is none."""
-    try:
-        return _RECORDS[name]
-    except KeyError:
-        raise ValueError(f"no method {name!r}") from None
-
-
-def reply_of(name: str) -> str | None:
-    """The name of the method that answers a method; None if nothing does."""
-    return f"{name}-ok" if f"{name}-ok" in _RECORDS else None
-
-
-def as_event(
-    method: spec.MethodRecord, properties: bytes | None = None, body: bytes | None = None
-) -> Json:
-    """A method with its fields, and with its content if it has one."""
-    event: Json = {"method": name_of(method)}
-    event.update(zip(getattr(method, "_fields", ()), method, strict=True))
-    if isinstance(method, spec.ChannelClose | spec.ConnectionClose):
-        ids = event.pop("class_id"), event.pop("method_id")
-        event["failed"] = spec.method_name(*ids)
-    if properties:
-        event["properties"] = _readable(properties)
-        event["body"] = _shortened(body or b"")
-    return event
-
-
-def _readable(encoded: bytes) -> Json:
-    """Properties; the headers as a list, for their order counts."""
-    properties = properties_to_json(decode_properties(encoded)[0])
-    headers = properties.get("headers", {})
-    for death in headers.get("x-death") or ():  # an application may have set it to null
-        if isinstance(death, dict) and "time" in death:
-            death["time"] = "<time>"
-    if headers:
-        properties["headers"] = [[name, value] for name, value in headers.items()]
-    return properties
-
-
-def _shortened(body: bytes) -> str:
-    text = body[:SHOWN].decode("utf-8", "surrogateescape")
-    if len(body) <= SHOWN:
-        return text
-    return f"{text}... ({len(body)} bytes, sha256 {sha256(body).hexdigest()[:16]})"
-
-
-T = TypeVar("T")
-TIMEOUT = 10.0
-"""Seconds that connecting may take, and an answer that is no part of a program."""
-END = Command(0, spec.ConnectionClose(0, "the socket has ended"))
-"""Comes last."""
-_CAPABILITIES = (
-    "authentication_failure_close",
-    "basic.nack",
-    "connection.blocked",
-    "consumer_cancel_notify",
-    "publisher_confirms",
-)
 
 
 class CannotConnect(OSError):

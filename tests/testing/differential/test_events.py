@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from minibroker.testing.differential.raw_connection import (
+from minibroker.testing.differential.method_json import (
     as_event,
     method_called,
     name_of,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 
 from minibroker.testing.differential.generate import generate
-from minibroker.testing.differential.raw_connection import method_called
+from minibroker.testing.differential.method_json import method_called
 from minibroker.wire.amqp import encode_properties, encode_table
 from minibroker.wire.as_json import properties_from_json, table_from_json
 

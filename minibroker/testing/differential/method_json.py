@@ -1,0 +1,69 @@
+"""AMQP's methods by name, and as JSON by which two brokers can be compared.
+
+Only the time of a death is left out.
+"""
+
+from __future__ import annotations
+
+from hashlib import sha256
+
+from ...wire.amqp import decode_properties, spec
+from ...wire.as_json import Json, properties_to_json
+
+SHOWN = 100
+"""Bytes of a body that are kept; a longer one is known by its length and its hash."""
+
+_NAMES = {record: spec.method_name(*ids) for ids, record in spec.BY_ID.items()}
+_RECORDS = {name: record for record, name in _NAMES.items()}
+
+
+def name_of(method: spec.MethodRecord) -> str:
+    """Such as "queue.declare-ok"."""
+    return _NAMES[type(method)]
+
+
+def method_called(name: str) -> type[spec.MethodRecord]:
+    """The record of that name. Raises ValueError if there is none."""
+    try:
+        return _RECORDS[name]
+    except KeyError:
+        raise ValueError(f"no method {name!r}") from None
+
+
+def reply_of(name: str) -> str | None:
+    """The name of the method that answers a method; None if nothing does."""
+    return f"{name}-ok" if f"{name}-ok" in _RECORDS else None
+
+
+def as_event(
+    method: spec.MethodRecord, properties: bytes | None = None, body: bytes | None = None
+) -> Json:
+    """A method with its fields, and with its content if it has one."""
+    event: Json = {"method": name_of(method)}
+    event.update(zip(getattr(method, "_fields", ()), method, strict=True))
+    if isinstance(method, spec.ChannelClose | spec.ConnectionClose):
+        ids = event.pop("class_id"), event.pop("method_id")
+        event["failed"] = spec.method_name(*ids)
+    if properties:
+        event["properties"] = _readable(properties)
+        event["body"] = _shortened(body or b"")
+    return event
+
+
+def _readable(encoded: bytes) -> Json:
+    """Properties; the headers as a list, for their order counts."""
+    properties = properties_to_json(decode_properties(encoded)[0])
+    headers = properties.get("headers", {})
+    for death in headers.get("x-death") or ():  # an application may have set it to null
+        if isinstance(death, dict) and "time" in death:
+            death["time"] = "<time>"
+    if headers:
+        properties["headers"] = [[name, value] for name, value in headers.items()]
+    return properties
+
+
+def _shortened(body: bytes) -> str:
+    text = body[:SHOWN].decode("utf-8", "surrogateescape")
+    if len(body) <= SHOWN:
+        return text
+    return f"{text}... ({len(body)} bytes, sha256 {sha256(body).hexdigest()[:16]})"
