@@ -1,12 +1,229 @@
-"""`minibroker record`: its arguments."""
+"""`minibroker record`: what it says and writes, and how it ends."""
 
 from __future__ import annotations
 
+import signal
+import socket
+import stat
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
 import pytest
 
+from minibroker import Broker
 from minibroker.cli import main
+from minibroker.recording import Event, read_trace
+from minibroker.recording.events import Closed, Opened, Published
 
+from ..interop.needed import needed_module
+from ..interop.servers import AmqpServer
+from .recorder import RecordProcess
+
+pika = needed_module("pika")
 Capture = pytest.CaptureFixture[str]
+WAITING_END = """
+import asyncio, sys
+from minibroker.recording import RecordingProxy
+async def waiting(proxy):
+    print("closing", file=sys.stderr, flush=True)
+    await asyncio.Event().wait()
+RecordingProxy.close = waiting
+"""
+
+
+@pytest.fixture
+def upstream() -> Iterator[str]:
+    with Broker() as broker, broker.listen(port=0) as server:
+        yield server.url
+
+
+@pytest.fixture
+def out(tmp_path: Path) -> Path:
+    return tmp_path / "trace"
+
+
+def published(out: Path) -> list[Published]:
+    return [each for each in read_trace(out) if isinstance(each, Published)]
+
+
+def connected(url: str) -> Any:
+    return pika.BlockingConnection(pika.URLParameters(url))
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+def test_it_records_until_a_signal_comes(upstream: str, out: Path, number: signal.Signals) -> None:
+    with RecordProcess(upstream, out) as record:
+        assert record.ready.startswith("ready amqp://127.0.0.1:")
+        with connected(record.login) as connection:
+            connection.channel().basic_publish("amq.fanout", "k", b"hello")
+        status, log = record.end(number)
+    assert status == 0
+    assert "events were recorded" in log
+    assert "Traceback" not in log
+    trace = read_trace(out)
+    assert trace.header.upstream == upstream
+    assert [each.body for each in published(out)] == [b"hello"]
+    assert stat.S_IMODE(out.stat().st_mode) == 0o600
+
+
+def test_on_a_real_broker_nothing_of_a_login_is_in_the_file(
+    amqp_server: AmqpServer, out: Path
+) -> None:
+    wrong = pika.PlainCredentials("guest", "dontwritethis")
+    with RecordProcess(amqp_server.url, out) as record:
+        parameters = pika.URLParameters(record.login)
+        parameters.credentials = wrong
+        with pytest.raises(pika.exceptions.ProbableAuthenticationError):
+            pika.BlockingConnection(parameters)
+        with connected(record.login) as connection:
+            connection.channel().basic_publish("amq.fanout", "k", b"seen")
+        assert record.end()[0] == 0
+        log = record.ready
+    content = out.read_bytes()
+    for secret in (b"dontwritethis", b"\\u0000guest", b"guest:guest", b'"guest"'):
+        assert secret not in content
+    assert "guest" not in log
+    assert [each.body for each in published(out)] == [b"seen"]
+    ends = [each for each in read_trace(out) if isinstance(each, Closed) and not each.channel]
+    assert [each.code for each in ends] == [403, 200]
+
+
+def test_a_file_is_of_use_while_it_is_written_and_after_a_kill(upstream: str, out: Path) -> None:
+    with RecordProcess(upstream, out) as record:
+        connection = connected(record.login)
+        channel = connection.channel()
+        channel.confirm_delivery()
+        for number in range(10):
+            channel.basic_publish("amq.fanout", "k", b"%d" % number)
+            assert len(published(out)) == number + 1
+        record.process.kill()
+        record.process.wait()
+        with pytest.raises(pika.exceptions.AMQPError):
+            connection.channel()
+    assert len(published(out)) == 10
+
+
+def test_bodies_and_headers_can_be_left_out(upstream: str, out: Path) -> None:
+    options = ("--no-bodies", "--redact", "token", "--redact", "Key")
+    with RecordProcess(upstream, out, *options) as record:
+        with connected(record.login) as connection:
+            headers = {"Token": "secret1", "KEY": "secret2", "n": 1}
+            properties = pika.BasicProperties(headers=headers)
+            connection.channel().basic_publish("amq.fanout", "k", b"secret3", properties)
+        assert record.end()[0] == 0
+    assert b"secret" not in out.read_bytes()
+    (message,) = published(out)
+    assert (message.body, message.size) == (None, 7)
+    assert message.properties.headers == {"Token": "<redacted>", "KEY": "<redacted>", "n": 1}
+
+
+def test_connections_that_are_there_are_closed_and_that_is_in_the_trace(
+    upstream: str, out: Path
+) -> None:
+    with RecordProcess(upstream, out) as record:
+        connection = connected(record.login)
+        assert record.end()[0] == 0
+        with pytest.raises(pika.exceptions.AMQPError):
+            connection.channel()
+    events: list[Event] = list(read_trace(out))
+    assert isinstance(events[0], Opened)
+    assert isinstance(events[-1], Closed)
+    assert events[-1].text == "the proxy was closed"
+
+
+def test_a_second_signal_ends_it_at_once(upstream: str, out: Path) -> None:
+    with RecordProcess(upstream, out, first=WAITING_END) as record:
+        record.process.send_signal(signal.SIGTERM)
+        record.line("closing")
+        assert record.end()[0] == 1
+
+
+def test_a_full_disk_ends_the_recording_and_not_the_proxy(upstream: str, out: Path) -> None:
+    with RecordProcess(upstream, out, file_size=3000) as record:
+        with connected(record.login) as connection:
+            channel = connection.channel()
+            channel.confirm_delivery()
+            channel.queue_declare("q")
+            channel.basic_publish("", "q", b"x")
+            channel.basic_publish("", "q", bytes(5000))
+            assert f"{out} cannot be written: File too large" in record.line("cannot be written")
+            channel.basic_publish("", "q", b"x")
+            assert channel.queue_declare("q", passive=True).method.message_count == 3
+        with connected(record.login) as connection:
+            connection.channel()
+        status, log = record.end()
+    assert status == 1
+    assert "Traceback" not in log
+    trace = read_trace(out)
+    assert len([each for each in trace if isinstance(each, Published)]) == 1
+    assert trace.torn is not None
+
+
+def test_clients_are_turned_away_while_the_broker_is_gone(out: Path) -> None:
+    with Broker() as broker:
+        server = broker.listen(port=0)
+        with RecordProcess(server.url, out) as record:
+            server.close()
+            with pytest.raises(pika.exceptions.AMQPConnectionError):
+                connected(record.login)
+            assert f"{server.url} cannot be reached" in record.line("connection ")
+            status, log = record.end()
+    assert status == 0
+    assert "Traceback" not in log
+
+
+def wrong(capsys: Capture, *arguments: str) -> str:
+    """What it says when it cannot start."""
+    assert main(["record", *arguments]) == 2
+    captured = capsys.readouterr()
+    assert captured.out == ""
+    assert captured.err.startswith("minibroker: ")
+    assert captured.err.count("\n") == 1
+    return captured.err
+
+
+def test_what_keeps_it_from_starting_is_one_line(
+    upstream: str, out: Path, tmp_path: Path, capsys: Capture
+) -> None:
+    def said(*options: str, url: str = upstream, to: Path = out) -> str:
+        return wrong(capsys, "--upstream", url, "--out", str(to), *options)
+
+    assert "amqp://127.0.0.1:1 cannot be reached" in said(url="amqp://guest:secret@127.0.0.1:1")
+    assert "is not amqp://host or amqps://host" in said(url="http://host")
+    assert "--listen: 'x' is not HOST:PORT; for any free port: 127.0.0.1:0" in said("--listen", "x")
+    assert "is not HOST:PORT" in said("--listen", "127.0.0.1:99999")
+    assert "--upstream-ca: nowhere cannot be used" in said("--upstream-ca", "nowhere")
+    nowhere = tmp_path / "no" / "trace"
+    assert f"--out: {nowhere} cannot be written: No such file" in said(to=nowhere)
+    if Path("/dev/full").exists():
+        assert "cannot be written: No space left" in said("--overwrite", to=Path("/dev/full"))
+    assert not out.exists()
+    out.write_text("precious")
+    assert f"--out: {out} is there already: take another name, or --overwrite" in said()
+    assert out.read_text() == "precious"
+
+
+def test_a_port_that_is_taken_leaves_no_file(upstream: str, out: Path, capsys: Capture) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        address = f"127.0.0.1:{taken.getsockname()[1]}"
+        said = wrong(
+            capsys, "--upstream", upstream, "--out", str(out), "--listen", address
+        )  # fmt: skip
+    assert "--listen: cannot listen on 127.0.0.1:" in said
+    assert "in use" in said
+    assert not out.exists()
+
+
+def test_a_trace_is_written_over_only_when_told_to(upstream: str, out: Path) -> None:
+    out.write_text("old")
+    with RecordProcess(upstream, out, "--overwrite", "--listen", "[::1]:0") as record:
+        assert record.ready.startswith("ready amqp://[::1]:")
+        assert record.end()[0] == 0
+    assert list(read_trace(out)) == []
+
+
+# -- its arguments
 
 
 def test_the_help_reads_as_what_it_does(capsys: Capture) -> None:

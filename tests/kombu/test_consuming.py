@@ -1,3 +1,5 @@
+"""Consumers, gets, and what settles a delivery."""
+
 from __future__ import annotations
 
 import logging

@@ -1,3 +1,5 @@
+"""Exchanges, queues and bindings, by the methods of py-amqp."""
+
 from __future__ import annotations
 
 from importlib import import_module

@@ -1,3 +1,5 @@
+"""The serializer `amqp-table`."""
+
 from __future__ import annotations
 
 from datetime import UTC, datetime

@@ -1,3 +1,5 @@
+"""What Kombu may expect of the transport: logins, failover, options, bindings."""
+
 from __future__ import annotations
 
 from importlib import import_module
@@ -111,3 +113,32 @@ def test_a_misspelled_option_is_told_and_one_of_another_transport_is_not() -> No
     with pytest.warns(UsageWarning, match="did you mean 'confirm_publish'") as told:
         kombu.Connection("minibroker://", transport_options=options).connect()
     assert [each.filename for each in told] == [__file__]
+
+
+# -- looking into the broker
+
+
+def test_all_bindings_are_told_but_those_of_the_default_exchange(
+    connection: Any, channel: Any
+) -> None:
+    channel.exchange_declare("x", "headers", auto_delete=False)
+    channel.queue_declare("q")
+    channel.queue_bind("q", "x", "k", arguments={"x-match": "any", "a": 1})
+    channel.exchange_bind("x", "amq.topic", "#")
+    assert connection.manager.get_bindings() == [
+        {
+            "source": "amq.topic",
+            "destination": "x",
+            "routing_key": "#",
+            "arguments": {},
+            "vhost": "/",
+        },
+        {
+            "source": "x",
+            "destination": "q",
+            "routing_key": "k",
+            "arguments": {"x-match": "any", "a": 1},
+            "vhost": "/",
+        },
+    ]
+    assert connection.get_manager().get_bindings() == connection.manager.get_bindings()

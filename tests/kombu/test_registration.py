@@ -1,4 +1,4 @@
-"""How a fresh process comes to know the names: each in a Python of its own."""
+"""How Kombu comes to know the transport, mostly in a Python of its own."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ import pytest
 
 import minibroker.kombu
 from minibroker.kombu.registration import CLASS, NAMES, make_known
+from minibroker.kombu.transport import Transport
 
 table: Any = import_module("kombu.transport")
 
@@ -147,3 +148,17 @@ def test_the_package_puts_its_file_where_python_reads_it() -> None:
     project = Path(__file__).parents[2] / "pyproject.toml"
     wheel = tomllib.loads(project.read_text())["tool"]["hatch"]["build"]["targets"]["wheel"]
     assert wheel["force-include"] == {f"minibroker/kombu/{START.name}": START.name}
+
+
+# -- the names of the package
+
+
+def test_its_names_are_there_when_they_are_wanted() -> None:
+    assert minibroker.kombu.Transport is Transport
+    assert set(minibroker.kombu.__all__) <= set(dir(minibroker.kombu))
+    assert all(hasattr(minibroker.kombu, name) for name in minibroker.kombu.__all__)
+
+
+def test_a_name_that_is_not_there_is_named() -> None:
+    with pytest.raises(AttributeError, match=r"'minibroker\.kombu' has no attribute 'nothing'"):
+        _ = minibroker.kombu.nothing

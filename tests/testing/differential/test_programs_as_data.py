@@ -1,4 +1,4 @@
-"""Programs as data."""
+"""Programs as data: in JSON, in words, and with symbols for the names of a run."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from minibroker.testing.differential.program import Operation, Program
+from minibroker.testing.differential.program import Operation, Program, Symbols
 
 QUORUM = {"queue": "~q", "arguments": {"x-queue-type": "quorum"}}
 PROGRAM = Program(
@@ -81,3 +81,37 @@ def test_messages_can_be_published_one_by_one() -> None:
     assert apart[:3] == PROGRAM.operations[:3]
     assert [(each.body, each.times) for each in apart[3:]] == [("m1", 1), ("m2", 1), ("m3", 1)]
     assert Program(PROGRAM.operations[:3]).one_by_one() == Program(PROGRAM.operations[:3])
+
+
+# -- symbols
+
+
+def test_names_become_symbols_at_any_depth() -> None:
+    names = Symbols("p1-", "me", "/v")
+    text = "NOT_FOUND - no queue 'p1-q' in vhost '/v', access refused for user 'me'"
+    assert names.symbolic([{"a": text, "n": 1}, ("me", None)]) == [
+        {
+            "a": "NOT_FOUND - no queue '~q' in vhost '<vhost>', access refused for user '<user>'",
+            "n": 1,
+        },
+        ["<user>", None],
+    ]
+
+
+def test_what_the_server_makes_is_numbered() -> None:
+    names = Symbols("p1-")
+    shown = names.symbolic(["amq.gen-Xy_1", "amq.gen-2", "amq.ctag-z", "amq.gen-Xy_1"])
+    assert shown == ["<queue-1>", "<queue-2>", "<tag-1>", "<queue-1>"]
+    assert names.symbolic("no queue 'amq.rabbitmq.reply-to.g2d/=+x.' here") == (
+        "no queue '<reply-1>' here"
+    )
+    assert names.symbolic("amq.rabbitmq.reply-to") == "amq.rabbitmq.reply-to"
+
+
+def test_symbols_become_names_again() -> None:
+    names = Symbols("p1-", "me")
+    names.symbolic("amq.gen-Xy_1")
+    assert names.actual({"queue": "<queue-1>", "to": ["~q", "<user>", "<tag-1>", 5]}) == {
+        "queue": "amq.gen-Xy_1",
+        "to": ["p1-q", "me", "<tag-1>", 5],
+    }

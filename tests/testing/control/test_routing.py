@@ -1,11 +1,17 @@
-"""Which path leads where."""
+"""Which method and path lead where, and the list of all routes."""
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 import pytest
 
+from minibroker.testing.control import Target, routes, serve_control
 from minibroker.testing.control.request import HttpError, Request
 from minibroker.testing.control.routing import Route, Table
+
+if TYPE_CHECKING:
+    from .asking import Caller
 
 
 def told(about: str, asked: Request) -> object:
@@ -46,3 +52,39 @@ def test_what_there_is_not_is_named(
         TABLE.answer("x", method, path, fields)
     assert caught.value.status == status
     assert said in str(caught.value)
+
+
+# -- all routes together
+
+
+def test_what_there_is_is_listed(ask: Caller) -> None:
+    said = ask.get("/")
+    assert said["minibroker"] == "test"
+    listed = {(each["method"], each["path"]): each for each in said["routes"]}
+    assert listed["GET", "/"] == {
+        "method": "GET",
+        "path": "/",
+        "does": "what there is",
+        "fields": [],
+    }
+    assert listed["POST", "/clock/advance"]["fields"] == ["by", "heartbeats"]
+    assert len(listed) == len(said["routes"]) == len(routes().routes)
+
+
+def test_no_route_is_hidden_by_another_one() -> None:
+    table = routes()
+    for route in table.routes:
+        path = route.path.replace("{name}", "x")
+        assert table._find(route.method, path)[0] is route
+
+
+def test_every_get_that_needs_nothing_answers(ask: Caller) -> None:
+    for route in routes().routes:
+        if route.method == "GET" and "{" not in route.path and route.path != "/journey":
+            assert ask.call("GET", route.path)[0] == 200
+
+
+def test_it_can_be_opened_anywhere_on_this_machine(target: Target) -> None:
+    endpoint = serve_control(target, "::1")
+    assert endpoint.url.startswith("http://[::1]:")
+    endpoint.close()

@@ -1,3 +1,5 @@
+"""Messages and tables between py-amqp's forms and the broker's."""
+
 from __future__ import annotations
 
 from datetime import UTC, datetime

@@ -1,4 +1,4 @@
-"""A look from outside."""
+"""What is in the queues of a broker, seen from outside of the programs."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from time import monotonic
 import pytest
 
 from minibroker import Broker
+from minibroker.testing.differential.channel_view import QueueCounter
 from minibroker.testing.differential.client import Client
 from minibroker.testing.differential.observer import Observer
 from minibroker.testing.differential.program import Operation, Symbols
@@ -93,3 +94,40 @@ def test_a_broker_that_goes_away_is_not_asked_again() -> None:
         server.close(0)
         with pytest.raises(CannotConnect, match="refused"):
             observer.exists("amq.topic")
+
+
+# -- counts
+
+
+def look(counter: QueueCounter, link: RawConnection, *queues: str) -> None:
+    counter.ask(link, queues)
+    while counter.busy:
+        for incoming in link.receive(monotonic() + 10):
+            if incoming.channel == counter.channel and incoming.method is not None:
+                counter.take(link, incoming.method)
+
+
+def test_counts_also_behind_queues_that_are_not_there(
+    address: Address, link: RawConnection
+) -> None:
+    link.send(1, spec.ChannelOpen())
+    link.send(1, spec.QueueDeclare("here"))
+    link.send(1, spec.QueueDeclare("mine", exclusive=True))
+    link.publish(1, spec.BasicPublish("", "here"), encode_properties(Properties()), b"")
+    link.send(1, spec.BasicConsume("mine"))
+    counter = QueueCounter(9)
+    look(counter, link, "none", "here", "gone", "mine")
+    assert counter.take_counts() == {"none": None, "here": (1, 0), "gone": None, "mine": (0, 1)}
+    other = RawConnection(address)
+    stranger = QueueCounter(9)
+    look(stranger, other, "mine", "here")
+    assert stranger.take_counts() == {"here": (1, 0)}
+    other.close()
+
+
+def test_without_its_connection_it_begins_anew(link: RawConnection) -> None:
+    counter = QueueCounter(9)
+    counter.ask(link, ["q"])
+    assert counter.busy
+    counter.reset()
+    assert not counter.busy

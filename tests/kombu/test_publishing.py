@@ -1,15 +1,15 @@
+"""Publishing: confirms, returns, transactions, and a broker that takes nothing."""
+
 from __future__ import annotations
 
 import threading
 from contextlib import suppress
-from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from minibroker import Broker, ManualClock
-from minibroker.errors import PreconditionFailed
+from minibroker import Broker
 from minibroker.kombu import use
 
 if TYPE_CHECKING:
@@ -30,9 +30,6 @@ def confirming(behind_the_url: TestBroker) -> Iterator[Any]:
 
 def message(channel: Any, body: str = "1") -> Any:
     return channel.prepare_message(body)
-
-
-# -- publishing
 
 
 def test_a_publish_is_confirmed_before_it_returns(confirming: Any) -> None:
@@ -179,82 +176,3 @@ def test_immediate_is_refused_and_ends_the_connection(
     with pytest.raises(exceptions.AMQPNotImplementedError):
         channel.basic_publish(message(channel), "", "q", immediate=True)
     assert not connection.connected
-
-
-# -- the channel
-
-
-def test_an_error_closes_the_channel_with_all_that_was_on_it(channel: Any) -> None:
-    channel.queue_declare("q")
-    channel.basic_publish(message(channel), "", "q")
-    got = channel.basic_get("q")
-    before = channel.inner
-    with pytest.raises(exceptions.PreconditionFailed, match="unknown delivery tag 7"):
-        channel.basic_ack(7)
-    assert before.closed
-    assert channel.is_open
-    assert channel.queue_declare("q", passive=True).message_count == 1
-    with pytest.raises(exceptions.PreconditionFailed, match="unknown delivery tag 1"):
-        channel.basic_ack(got.delivery_tag)
-
-
-def test_other_channels_live_on_where_one_is_closed_by_an_error(connection: Any) -> None:
-    one, other = connection.channel(), connection.channel()
-    other.queue_declare("q", exclusive=True)
-    with pytest.raises(exceptions.NotFound):
-        one.queue_bind("q", "nowhere")
-    assert other.queue_declare("q", passive=True).queue == "q"
-
-
-def test_a_channel_that_the_broker_closes_says_so_once(connection: Any, channel: Any) -> None:
-    for use_it in (
-        partial(connection.drain_events, timeout=0),
-        partial(channel.queue_declare, "q"),
-    ):
-        with channel.inner.guard:
-            channel.inner.end(PreconditionFailed("for a reason"))
-        with pytest.raises(exceptions.PreconditionFailed, match="for a reason"):
-            use_it()
-        assert channel.queue_declare("q").queue == "q"
-
-
-def test_an_ack_that_does_not_come_closes_the_channel_when_it_is_time(
-    connection: Any, channel: Any, broker_clock: ManualClock
-) -> None:
-    channel.queue_declare("q", auto_delete=False)
-    channel.basic_publish(message(channel), "", "q")
-    channel.basic_consume("q", callback=lambda _: None)
-    connection.drain_events(timeout=0)
-    broker_clock.advance("32m")
-    with pytest.raises(exceptions.PreconditionFailed, match="acknowledgement.*timed out"):
-        connection.drain_events(timeout=0)
-    assert channel.basic_get("q").delivery_info["redelivered"]
-
-
-def test_a_closed_channel_is_closed_for_everything(connection: Any) -> None:
-    channel = connection.channel()
-    channel.close()
-    channel.close()
-    channel.basic_cancel("c")
-    assert not channel.is_open
-    with pytest.raises(exceptions.RecoverableConnectionError, match="already closed"):
-        channel.queue_declare("q")
-    with connection.channel() as other:
-        assert other.is_open
-    assert not other.is_open
-
-
-def test_flow_cannot_be_stopped_as_in_rabbitmq(channel: Any) -> None:
-    channel.flow(True)
-    with pytest.raises(exceptions.AMQPNotImplementedError, match="active=false"):
-        channel.flow(False)
-
-
-def test_kombu_gets_its_own_message(connection: Any, channel: Any) -> None:
-    queue = connection.SimpleQueue("q")
-    queue.put({"a": 1}, headers={"h": [1]})
-    got = queue.get(timeout=5)
-    assert type(got) is type(channel).Message
-    assert (got.payload, got.headers, got.channel) == ({"a": 1}, {"h": [1]}, queue.channel)
-    got.ack()
-    assert got.acknowledged

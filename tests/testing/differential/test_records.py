@@ -1,4 +1,4 @@
-"""Programs performed on a broker."""
+"""Programs performed on a broker, and the records of that."""
 
 from __future__ import annotations
 

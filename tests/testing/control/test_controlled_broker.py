@@ -1,12 +1,16 @@
-"""What the routes find, and what they say of what is not there."""
+"""The broker that the routes act on: what they find there, and what they say is missing."""
 
 from __future__ import annotations
+
+import asyncio
+import threading
 
 import pytest
 
 from minibroker.clock import ManualClock, SystemClock
+from minibroker.server import Server
 from minibroker.testing import TestBroker
-from minibroker.testing.control import HttpError, Target
+from minibroker.testing.control import BorrowedServer, HttpError, Target
 from minibroker.testing.control.target import number_of
 
 from .asking import Caller
@@ -92,3 +96,25 @@ def test_without_a_virtual_host_all_of_them_have_to_settle(target: Target, ask: 
         status, said = ask.call("POST", "/settle", timeout=0)
         assert status == 409
         assert "holds 1 unacked of queue 'q': b'held'" in said["error"]
+
+
+# -- a server that somebody else runs
+
+
+def test_it_is_asked_in_its_loop_and_not_closed() -> None:
+    async def main() -> None:
+        with TestBroker() as broker:
+            server = Server(broker)
+            await server.listen("127.0.0.1", 0)
+            asked = BorrowedServer(server)
+            broker.hosted.append(asked)
+            assert broker.url == f"amqp://guest:guest@{server.url[7:]}/%2F"
+            found = await asyncio.to_thread(asked.ask, lambda each: (each, threading.get_ident()))
+            assert found == (server, threading.get_ident())
+            await asyncio.to_thread(broker.settle, 1.0)
+            broker.close()  # which closes what it hosts
+            _, writer = await asyncio.open_connection("127.0.0.1", int(server.url[17:]))
+            writer.close()
+            await server.close()
+
+    asyncio.run(main())

@@ -1,6 +1,11 @@
+"""A connection waits for what comes: by itself, or in a hub of Kombu."""
+
 from __future__ import annotations
 
+import os
+import select
 import threading
+from collections.abc import Iterator
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
@@ -9,6 +14,7 @@ import pytest
 from minibroker import Broker
 from minibroker.errors import ConnectionForced
 from minibroker.kombu import use
+from minibroker.kombu.connection import Pipe
 
 if TYPE_CHECKING:
     from minibroker.testing import TestBroker
@@ -196,3 +202,43 @@ def test_closing_twice_does_nothing(connection: Any, hub: Any) -> None:
     low.close()
     assert not channel.is_open
     assert not low.connected
+
+
+# -- the pipe that wakes a hub
+
+
+@pytest.fixture
+def pipe() -> Iterator[Pipe]:
+    made = Pipe()
+    yield made
+    made.close()
+
+
+def ready(pipe: Pipe) -> bool:
+    return bool(select.select([pipe.fileno()], [], [], 0)[0])
+
+
+def test_it_is_ready_from_a_write_until_it_is_cleared(pipe: Pipe) -> None:
+    assert not ready(pipe)
+    pipe.write()
+    assert ready(pipe)
+    pipe.clear()
+    assert not ready(pipe)
+    pipe.clear()
+    pipe.write()
+    assert ready(pipe)
+
+
+def test_it_never_fills(pipe: Pipe) -> None:
+    for _ in range(100_000):
+        pipe.write()
+    pipe.clear()
+    assert not ready(pipe)
+
+
+def test_it_gives_its_descriptors_back() -> None:
+    made = Pipe()
+    place = made.fileno()
+    made.close()
+    with pytest.raises(OSError, match="Bad file descriptor"):
+        os.fstat(place)

@@ -1,4 +1,4 @@
-"""Programs made smaller."""
+"""Programs are cut down to what shows a difference."""
 
 from __future__ import annotations
 

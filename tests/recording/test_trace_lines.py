@@ -1,17 +1,18 @@
-"""Events as lines, and back."""
+"""Events as lines of a trace, and back."""
 
 from __future__ import annotations
 
 import json
-from dataclasses import replace
+from dataclasses import fields, replace
 from datetime import UTC, datetime
 from typing import Any
 
 import pytest
 
-from minibroker.recording.events import KINDS, Delivered, Event, Returned
+from minibroker.recording import events
+from minibroker.recording.events import KINDS, Delivered, Event, Published, Returned
 from minibroker.recording.trace import REDACTED, Header, event_of, line_of, redacted
-from minibroker.wire.properties import Properties
+from minibroker.wire.properties import PLAIN, Properties
 
 from .samples import CLIENT, SAMPLES, published
 
@@ -153,3 +154,26 @@ def test_a_header_says_the_format_and_its_version_first() -> None:
 def test_another_header_is_refused(line: bytes, said: str) -> None:
     with pytest.raises(ValueError, match=said):
         Header.parse(line)
+
+
+# -- the kinds of events
+
+
+def test_each_kind_of_event_has_a_name_in_a_trace() -> None:
+    every = {
+        each for each in vars(events).values() if isinstance(each, type) and issubclass(each, Event)
+    }
+    assert set(KINDS.values()) == every - {Event}
+    assert {name for name in KINDS if name.lower() != name or " " in name} == set()
+
+
+def test_all_events_begin_with_where_and_when() -> None:
+    common = ["connection", "channel", "sender", "at", "vhost"]
+    for kind in KINDS.values():
+        assert [each.name for each in fields(kind)][:5] == common
+
+
+def test_bodies_do_not_flood_what_is_printed() -> None:
+    event = Published(1, 1, "client", 0.0, "/", "e", "k", False, 0, 9, PLAIN, b"secret123")
+    assert "secret123" not in repr(event)
+    assert "routing_key='k'" in repr(event)
