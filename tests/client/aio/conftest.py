@@ -7,23 +7,19 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker import Broker
+from minibroker_client import aio
 
 from ..remote.places import KINDS, howto_driver, own_database, server_of
+from ..resilience.conftest import proxy, real_broker, scheme
+from .running import SECONDS, Run
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
     from pathlib import Path
 
+__all__ = ["proxy", "real_broker", "scheme"]
+
 SYSTEMS = [kind for kind in KINDS if kind in {"redis", "nats"}]
-Run = "Callable[[Callable[[Any], Awaitable[Any]]], Any]"
-
-
-@pytest.fixture
-def real_broker() -> Iterator[Broker]:
-    """A broker on the system's clock."""
-    with Broker() as broker:
-        yield broker
-        broker._check()
 
 
 @pytest.fixture(params=["memory", "file", "amqp", "minibroker", "sqlite", *SYSTEMS])
@@ -46,17 +42,16 @@ def where(request: pytest.FixtureRequest, real_broker: Broker, tmp_path: Path) -
 
 
 @pytest.fixture
-def run(where: Any) -> Callable[[Callable[[Any], Awaitable[Any]]], Any]:
-    """`run(test)`: runs a coroutine function with a connection, for at most 100 seconds.
+def run(where: Any) -> Run:
+    """`run(test)`: runs a coroutine function with a connection, for at most `SECONDS`.
 
     One of the places has asyncio's debug mode, which finds calls of a wrong thread and takes as
     long as the test itself.
     """
-    from minibroker_client import aio  # noqa: PLC0415 -- only here
 
     def runs(test: Callable[[Any], Awaitable[Any]]) -> Any:
         async def main() -> Any:
-            async with asyncio.timeout(100), aio.connect(where) as connection:
+            async with asyncio.timeout(SECONDS), aio.connect(where) as connection:
                 return await test(connection)
 
         return asyncio.run(main(), debug=str(where).startswith("amqp:"))

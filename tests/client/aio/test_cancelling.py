@@ -4,25 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
+from minibroker import Broker
 from minibroker_client import aio
+from minibroker_client.aio import Channel, Connection, Queue
 
 from ..remote.places import howto_driver
+from .running import Run, until
 from .stepping import MODES, cancelled_at_each_await
 
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from minibroker import Broker
-    from minibroker_client.aio import Channel, Connection, Queue
-
-    Run = Callable[[Callable[[Connection], Awaitable[Any]]], Any]
-    Way = Callable[[Queue, list[bytes]], Awaitable[None]]
-
+Way = Callable[[Queue, list[bytes]], Awaitable[None]]
 BODIES = [b"0", b"1", b"2"]
 WAYS: list[Way] = []
 
@@ -150,6 +146,9 @@ def test_a_publish_arrives_once_or_not_at_all(run: Run, mode: str) -> None:
     run(test)
 
 
+BROKERS = pytest.mark.parametrize("where", ["memory", "amqp", "minibroker"], indirect=True)
+
+
 @pytest.fixture
 def counts(real_broker: Broker) -> Callable[[], tuple[int, int]]:
     """How many connections and channels the broker has."""
@@ -162,32 +161,18 @@ def counts(real_broker: Broker) -> Callable[[], tuple[int, int]]:
     return counted
 
 
-@pytest.fixture(params=["memory", "amqp", "minibroker"])
-def place(request: pytest.FixtureRequest, real_broker: Broker) -> Any:
-    if request.param == "memory":
-        yield real_broker
-    else:
-        with real_broker.listen() as server:
-            yield server.url if request.param == "amqp" else server.native_url
-
-
-async def until(is_so: Callable[[], bool]) -> None:
-    async with asyncio.timeout(100):
-        while not is_so():
-            await asyncio.sleep(0.001)
-
-
+@BROKERS
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("recover", [False, True])
 def test_no_connection_stays_behind(
-    place: Any, counts: Callable[[], tuple[int, int]], mode: str, recover: bool
+    where: Any, counts: Callable[[], tuple[int, int]], mode: str, recover: bool
 ) -> None:
     async def use() -> None:
-        async with aio.connect(place, recover=recover) as connection:
+        async with aio.connect(where, recover=recover) as connection:
             await connection.producer(routing_key="q")
 
     async def connect() -> None:
-        await (await aio.connect(place, recover=recover)).close()
+        await (await aio.connect(where, recover=recover)).close()
 
     async def main() -> None:
         before = asyncio.all_tasks()
@@ -198,12 +183,13 @@ def test_no_connection_stays_behind(
     asyncio.run(main(), debug=True)
 
 
+@BROKERS
 @pytest.mark.parametrize("mode", MODES)
 def test_no_channel_stays_behind(
-    place: Any, counts: Callable[[], tuple[int, int]], mode: str
+    where: Any, counts: Callable[[], tuple[int, int]], mode: str
 ) -> None:
     async def main() -> None:
-        async with aio.connect(place) as connection:
+        async with aio.connect(where) as connection:
 
             async def use() -> None:
                 async with await connection.channel():

@@ -1,17 +1,15 @@
-from __future__ import annotations
+"""Declaring, binding and deleting from an event loop."""
 
-from typing import TYPE_CHECKING, Any
+from __future__ import annotations
 
 import pytest
 
-from minibroker_client.exceptions import PreconditionFailed
+from minibroker_client.aio import Connection
+from minibroker_client.exceptions import (
+    PreconditionFailed,
+)
 
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from minibroker_client.aio import Connection
-
-    Run = Callable[[Callable[[Connection], Awaitable[Any]]], Any]
+from .running import Run
 
 
 def test_what_is_declared_is_there_and_recorded(run: Run) -> None:
@@ -52,5 +50,28 @@ def test_exchanges_are_bound_to_exchanges_and_everything_is_undone(run: Run) -> 
         await channel.delete_exchange("s")
         assert not connection.topology.exchanges
         assert await channel.delete_queue("q", if_empty=True) == 0
+
+    run(test)
+
+
+def test_exchanges_are_objects_to_publish_to_and_bind(run: Run) -> None:
+    async def test(connection: Connection) -> None:
+        channel = await connection.channel()
+        inner = await channel.declare_exchange("inner", "fanout")
+        outer = await channel.declare_exchange("outer", "topic")
+        queue = await channel.declare_queue("q")
+        await inner.bind(outer, "a.*")
+        await queue.bind(inner)
+        await outer.publish({"a": 1}, "a.b")
+        message = await queue.get()
+        assert message is not None
+        assert (message.payload, message.exchange) == ({"a": 1}, "outer")
+        message.ack()
+        await queue.unbind(inner)
+        await inner.unbind(outer, "a.*")
+        await inner.publish(2)
+        assert await queue.get() is None
+        await outer.delete()
+        assert repr(inner) == "<Exchange 'inner'>"
 
     run(test)

@@ -7,35 +7,19 @@ next finds are all five, each once and in order.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
 
 import pytest
 
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator
-    from pathlib import Path
+from minibroker_client.aio import Connection, Queue
+from minibroker_client.message import Message
 
-    from minibroker import Broker
-    from minibroker_client.aio import Connection, Queue
-    from minibroker_client.message import Message
+from .running import Run, until
 
-    Run = Callable[[Callable[[Connection], Awaitable[Any]]], Any]
-    Way = Callable[[Queue, list[bytes]], Awaitable[None]]
-
+Way = Callable[[Queue, list[bytes]], Awaitable[None]]
 ALL = [b"0", b"1", b"2", b"3", b"4"]
 WAYS: list[Way] = []
-
-
-@pytest.fixture(params=["memory", "file", "amqp", "minibroker"])
-def where(request: pytest.FixtureRequest, real_broker: Broker, tmp_path: Path) -> Iterator[Any]:
-    if request.param == "memory":
-        yield real_broker
-    elif request.param == "file":
-        yield f"file://{tmp_path}/queues"
-    else:
-        with real_broker.listen() as server:
-            yield server.url if request.param == "amqp" else server.native_url
 
 
 def way(function: Way) -> Way:
@@ -47,11 +31,6 @@ def way(function: Way) -> Way:
 def handle(handled: list[bytes], message: Message) -> None:
     handled.append(message.body)
     message.ack()
-
-
-async def until(is_so: Callable[[], object]) -> None:
-    while not is_so():
-        await asyncio.sleep(0.001)
 
 
 @way
@@ -180,6 +159,7 @@ async def the_channel_is_closed(queue: Queue, handled: list[bytes]) -> None:
     await channel.close()
 
 
+@pytest.mark.parametrize("where", ["memory", "file", "amqp", "minibroker"], indirect=True)
 @pytest.mark.parametrize("leave", WAYS, ids=lambda leave: leave.__name__)
 def test_each_message_was_handled_or_is_in_its_queue(run: Run, leave: Way) -> None:
     async def test(connection: Connection) -> None:

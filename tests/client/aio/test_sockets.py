@@ -1,35 +1,33 @@
+"""A connection over a socket: heartbeats, TLS, answers, and a broker that does not read."""
+
 from __future__ import annotations
 
 import asyncio
 import ssl
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
 import trustme
 
+from minibroker import Broker
 from minibroker.model.gate import MEMORY
 from minibroker.server.tls import server_context
 from minibroker_client import aio
 from minibroker_client.aio.shells import sockets
+from minibroker_client.aio.shells.sockets import Answer, ReadingSwitch
 from minibroker_client.exceptions import (
     ConnectionLost,
     PublisherBlocked,
     RecoverableConnectionError,
 )
+from minibroker_client.protocol.shell import Pending
+from minibroker_client.resilience.recovery import resolve
 
-from ..resilience.proxy import answering
+from ..resilience.proxy import Proxy, answering
 from ..transport.test_giving_up import Stopping
-from .test_connection import proxy, scheme, within
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from minibroker import Broker
-
-    from ..resilience.proxy import Proxy
-
-__all__ = ["proxy", "scheme"]
+from .running import within
 
 
 def test_a_silent_broker_is_found_by_its_missing_heartbeats(proxy: Proxy, scheme: str) -> None:
@@ -209,3 +207,41 @@ def test_closing_ends_in_time_though_the_broker_reads_nothing_more(
             proxy.stopped = False
 
     within(test)
+
+
+def answer(pending: Pending, timeout: float | None = None) -> Answer:
+    return Answer(pending, timeout, ReadingSwitch(lambda: 0.0))
+
+
+def test_an_answer_is_awaited_or_there_already() -> None:
+    async def main() -> None:
+        pending = Pending("queue.declare")
+        task = asyncio.ensure_future(resolve(answer(pending)))
+        await asyncio.sleep(0)
+        pending.succeed(5)
+        assert await task == 5
+        assert await answer(pending) == 5
+        assert await resolve(7) == 7
+
+    asyncio.run(main())
+
+
+def test_an_answer_that_does_not_come_in_time() -> None:
+    async def main() -> None:
+        with pytest.raises(TimeoutError, match=r"queue.declare: no answer within 0.01 seconds"):
+            await answer(Pending("queue.declare"), 0.01)
+
+    asyncio.run(main())
+
+
+def test_who_stops_waiting_does_not_disturb_the_answer() -> None:
+    async def main() -> None:
+        pending = Pending("queue.declare")
+        task = asyncio.ensure_future(resolve(answer(pending)))
+        await asyncio.sleep(0)
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+        pending.succeed(1)
+        assert pending.result() == 1
+
+    asyncio.run(main())

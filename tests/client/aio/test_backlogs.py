@@ -1,91 +1,80 @@
+"""An application that is slower than its broker is not flooded, and holds up nobody else."""
+
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
 from minibroker_client import aio
+from minibroker_client.aio import Connection, Queue
 from minibroker_client.aio import backlog as module
-from minibroker_client.exceptions import AMQPError, NotFound, RecoverableConnectionError
+from minibroker_client.aio.queue import QueueIterator
+from minibroker_client.aio.shells.sockets import ReadingSwitch
 
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from minibroker_client.aio import Connection, Queue
-    from minibroker_client.aio.queue import QueueIterator
-
-    Run = Callable[[Callable[[Connection], Awaitable[Any]]], Any]
+from .running import Run
 
 
-def test_a_queue_is_iterated_over(run: Run) -> None:
-    async def test(connection: Connection) -> None:
-        channel = await connection.channel()
-        queue = await channel.declare_queue("q")
-        for number in range(5):
-            await channel.publish("", "q", b"%d" % number)
-        got = []
-        async for message in queue:
-            message.ack()
-            got.append(message.body)
-            if len(got) == 5:
-                break
-        assert got == [b"%d" % number for number in range(5)]
+class Transport(asyncio.ReadTransport):
+    """One that is told whether to read."""
 
-    run(test)
+    def __init__(self) -> None:
+        super().__init__()
+        self.told: list[str] = []
+        self.closing = False
 
+    def is_closing(self) -> bool:
+        return self.closing
 
-def test_at_the_end_of_the_block_what_was_not_asked_for_goes_back(run: Run) -> None:
-    async def test(connection: Connection) -> None:
-        channel = await connection.channel()
-        queue = await channel.declare_queue("q")
-        for number in range(5):
-            await channel.publish("", "q", b"%d" % number)
-        async with queue.iterator() as messages:
-            async for message in messages:
-                message.ack()
-                break
-        in_order = not connection.as_uri().startswith("nats")  # there it only comes before new ones
-        again = await channel.declare_queue("q", passive=True)
-        while in_order and again.declared.message_count < 4:
-            again = await channel.declare_queue("q", passive=True)
-        assert again.declared.consumer_count == 0
-        first = await queue.get()
-        assert first is not None
-        assert first.body in ([b"1"] if in_order else [b"1", b"2", b"3", b"4"])
+    def pause_reading(self) -> None:
+        self.told.append("pause")
 
-    run(test)
+    def resume_reading(self) -> None:
+        self.told.append("resume")
 
 
-def test_waiting_for_a_message_can_be_cancelled_without_losing_one(run: Run) -> None:
-    async def test(connection: Connection) -> None:
-        channel = await connection.channel()
-        queue = await channel.declare_queue("q")
-        async with queue.iterator() as messages:
-            for _ in range(3):
-                with pytest.raises(TimeoutError):
-                    async with asyncio.timeout(0.01):
-                        await anext(messages)
-            await channel.publish("", "q", b"x")
-            message = await anext(messages)
-            assert message.body == b"x"
-            message.ack()
+def test_it_goes_on_for_as_long_as_somebody_waits_for_an_answer() -> None:
+    reading, transport = ReadingSwitch(lambda: 7.0), Transport()
+    reading.transport = transport
+    reading.ask(1)
+    reading.hold(True)
+    assert (transport.told, reading.on) == ([], True)
+    reading.ask(-1)
+    assert (transport.told, reading.on) == (["pause"], False)
+    reading.ask(1)
+    reading.ask(1)
+    reading.ask(-1)
+    assert (transport.told[1:], reading.since) == (["resume"], 7.0)
+    reading.ask(-1)
+    reading.hold(False)
+    reading.hold(False)
+    assert transport.told[2:] == ["pause", "resume"]
 
-    run(test)
+
+def test_nothing_is_said_to_a_socket_that_is_not_there_or_closed() -> None:
+    reading, transport = ReadingSwitch(lambda: 0.0), Transport()
+    reading.hold(True)
+    reading.hold(False)
+    reading.transport = transport
+    transport.closing = True
+    reading.hold(True)
+    assert transport.told == []
 
 
-def test_the_iteration_ends_when_the_queue_is_deleted(run: Run) -> None:
-    async def test(connection: Connection) -> None:
-        channel = await connection.channel()
-        queue = await channel.declare_queue("q")
-        await channel.publish("", "q", b"last")
-        async with queue.iterator(no_ack=True) as messages:
-            assert (await anext(messages)).body == b"last"
-            other = await connection.channel()
-            await other.delete_queue("q")
-            assert [message.body async for message in messages] == []
-
-    run(test)
+def test_it_waits_while_what_was_read_is_to_be_dealt_with() -> None:
+    reading, transport = ReadingSwitch(lambda: 0.0), Transport()
+    reading.transport = transport
+    reading.behind(True)
+    reading.hold(True)
+    reading.behind(False)
+    assert transport.told == ["pause"]
+    reading.behind(True)
+    reading.ask(1)
+    reading.hold(False)
+    reading.ask(-1)
+    reading.behind(False)
+    assert transport.told == ["pause", "resume", "pause", "resume"]
 
 
 @pytest.fixture
@@ -254,125 +243,6 @@ def test_an_overflowing_backlog_stops_the_whole_connection(
             for _ in range(80):
                 (await anext(messages)).ack()
             assert not connection._held
-
-    run(test)
-
-
-def test_several_iterate_over_one_queue(run: Run) -> None:
-    async def test(connection: Connection) -> None:
-        channel = await connection.channel()
-        await channel.qos(1)
-        queue = await channel.declare_queue("q")
-        done: list[bytes] = []
-
-        async def work() -> None:
-            async for message in queue:
-                await asyncio.sleep(0)
-                message.ack()
-                done.append(message.body)
-                if len(done) == 30:
-                    everything.set()
-
-        everything = asyncio.Event()
-        workers = [asyncio.create_task(work()) for _ in range(3)]
-        for number in range(30):
-            await channel.publish("", "q", b"%d" % number)
-        await everything.wait()
-        for worker in workers:
-            worker.cancel()
-        await asyncio.gather(*workers, return_exceptions=True)
-        assert sorted(map(int, done)) == list(range(30))
-
-    run(test)
-
-
-def test_who_iterates_hears_why_the_channel_was_closed(run: Run) -> None:
-    async def test(connection: Connection) -> None:
-        channel = await connection.channel()
-        queue = await channel.declare_queue("q")
-
-        async def work() -> None:
-            async for message in queue:
-                message.ack()
-                message.channel.ack(999)
-
-        await channel.publish("", "q", b"1")
-        with pytest.raises(AMQPError):
-            await work()
-
-    run(test)
-
-
-def test_tasks_that_share_an_iterator_each_get_a_message(run: Run) -> None:
-    async def test(connection: Connection) -> None:
-        channel = await connection.channel()
-        queue = await channel.declare_queue("q")
-        async with queue.iterator() as messages:
-
-            async def work() -> bytes:
-                message = await anext(messages)
-                message.ack()
-                return message.body
-
-            tasks = [asyncio.create_task(work()) for _ in range(4)]
-            await asyncio.sleep(0)
-            tasks.pop(0).cancel()
-            for number in range(3):
-                await channel.publish("", "q", b"%d" % number)
-            assert sorted(await asyncio.gather(*tasks)) == [b"0", b"1", b"2"]
-
-    run(test)
-
-
-def test_tasks_that_share_a_loop_go_on_when_one_is_cancelled(run: Run) -> None:
-    async def test(connection: Connection) -> None:
-        channel = await connection.channel()
-        queue = await channel.declare_queue("q")
-        for messages in (aiter(queue), queue.iterator()):
-            tasks = [asyncio.create_task(anext(messages)) for _ in range(4)]
-            await asyncio.sleep(0)
-            tasks.pop(0).cancel()
-            while (await channel.declare_queue("q", passive=True)).declared.consumer_count != 1:
-                await asyncio.sleep(0)
-            tasks.pop(0).cancel()
-            for number in range(2):
-                await channel.publish("", "q", b"%d" % number)
-            got = await asyncio.gather(*tasks)
-            assert sorted(each.body for each in got) == [b"0", b"1"]
-            for each in got:
-                each.ack()
-            await messages.aclose()
-
-    run(test)
-
-
-def test_iterators_hear_why_another_call_has_closed_their_channel(run: Run) -> None:
-    async def test(connection: Connection) -> None:
-        channel = await connection.channel()
-        queue = await channel.declare_queue("q")
-        waiting = [asyncio.create_task(anext(aiter(queue))) for _ in range(2)]
-        ended: list[str] = []
-        tag = await channel.consume("q", print, on_cancel=ended.append)
-        while (await channel.declare_queue("q")).declared.consumer_count < 3:
-            await asyncio.sleep(0)
-        with pytest.raises(NotFound, match="nowhere"):
-            await channel.get("nowhere")
-        for each in waiting:
-            with pytest.raises(NotFound, match="nowhere"):
-                await each
-        assert ended == [tag]
-
-    run(test)
-
-
-def test_a_channel_that_is_closed_here_ends_its_iterators(run: Run) -> None:
-    async def test(connection: Connection) -> None:
-        channel = await connection.channel()
-        waiting = asyncio.create_task(anext(aiter(await channel.declare_queue("q"))))
-        await asyncio.sleep(0.01)
-        await channel.close()
-        with pytest.raises(RecoverableConnectionError, match="channel is closed"):
-            await waiting
 
     run(test)
 

@@ -1,3 +1,5 @@
+"""Programs made of `ConsumerMixin`, which consume through lost connections."""
+
 from __future__ import annotations
 
 import logging

@@ -1,3 +1,5 @@
+"""What a broker URL says, and how it is shown."""
+
 from __future__ import annotations
 
 import re

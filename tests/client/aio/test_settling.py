@@ -1,16 +1,14 @@
+"""A message in an event loop: its properties, and the ways to settle it."""
+
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any
 
 import pytest
 
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+from minibroker_client.aio import Connection
 
-    from minibroker_client.aio import Connection
-
-    Run = Callable[[Callable[[Connection], Awaitable[Any]]], Any]
+from .running import Run
 
 
 def test_amqps_properties_are_attributes(run: Run) -> None:
@@ -93,5 +91,40 @@ def test_settling_is_done_when_it_returns_and_may_be_awaited(run: Run) -> None:
             assert message.acknowledged
         settled = await queue.get(no_ack=True)
         assert await settled.ack() is None
+
+    run(test)
+
+
+def test_settling_in_every_way(run: Run) -> None:
+    async def test(connection: Connection) -> None:
+        channel = await connection.channel()
+        queue = await channel.declare_queue("q")
+        for body in (b"1", b"2", b"3"):
+            await channel.publish("", "q", body)
+        first, second, third = [await queue.get() for _ in range(3)]
+        assert first is not None
+        assert second is not None
+        assert third is not None
+        channel.nack(first.delivery_tag or 0, requeue=True)
+        second.reject()
+        third.requeue()
+        again = await queue.get()
+        assert again is not None
+        assert (again.body, again.delivery_info["redelivered"]) == (b"1", True)
+        assert (await queue.purge()) == 1
+
+    run(test)
+
+
+def test_what_is_unacked_is_taken_back(run: Run) -> None:
+    async def test(connection: Connection) -> None:
+        channel = await connection.channel()
+        queue = await channel.declare_queue("q")
+        await channel.publish("", "q", b"x")
+        assert await queue.get() is not None
+        await channel.recover()
+        again = await queue.get(no_ack=True)
+        assert again is not None
+        assert again.delivery_info["redelivered"]
 
     run(test)

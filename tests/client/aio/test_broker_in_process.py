@@ -1,11 +1,13 @@
+"""An event loop and a broker in the same process."""
+
 from __future__ import annotations
 
 import asyncio
 import threading
-from typing import TYPE_CHECKING
 
 import pytest
 
+from minibroker import Broker
 from minibroker.model.gate import DISK, MEMORY
 from minibroker_client import aio
 from minibroker_client.exceptions import (
@@ -14,9 +16,6 @@ from minibroker_client.exceptions import (
     PublisherRefused,
     RecoverableConnectionError,
 )
-
-if TYPE_CHECKING:
-    from minibroker import Broker
 
 
 def test_messages_from_other_threads_wake_the_loop(real_broker: Broker) -> None:

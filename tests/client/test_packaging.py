@@ -1,8 +1,9 @@
-"""Programs that PyInstaller has frozen find what the client imports by name."""
+"""What the extras of the package bring, and that frozen programs find what is imported by name."""
 
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 import tomllib
@@ -72,3 +73,14 @@ def test_a_frozen_program_reaches_every_broker(tmp_path: Path) -> None:
         timeout=120,
     )  # fmt: skip
     assert ran.stdout == "works\n", ran.stderr
+
+
+FOR_DEVELOPERS = {"bench", "dev", "interop", "test"}
+
+
+def test_all_brings_every_driver_and_format() -> None:
+    project = tomllib.loads((PROJECT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+    extras = project["optional-dependencies"]
+    [named] = extras["all"]
+    brought = set(re.findall(r"\w+", named)) - {"minibroker"}
+    assert brought == extras.keys() - FOR_DEVELOPERS - {"all", "speed"}

@@ -1,92 +1,26 @@
+"""A connection that is lost: raised, or with `recover` made again with all that it had."""
+
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
 
+from minibroker import Broker
 from minibroker_client import aio
 from minibroker_client.ahead import FEW
 from minibroker_client.exceptions import (
-    AccessRefused,
     ConnectionLost,
-    NotAllowed,
     NotFound,
     RecoverableConnectionError,
 )
 
 from ..resilience.proxy import Proxy
+from .running import within
 
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator
-
-    from minibroker import Broker
-
-SECONDS = 100
 QUICK = {"interval_start": 0, "interval_step": 0.05, "interval_max": 0.1}
-
-
-@pytest.fixture(params=["amqp", "minibroker"])
-def scheme(request: pytest.FixtureRequest) -> str:
-    name: str = request.param
-    return name
-
-
-@pytest.fixture
-def proxy(real_broker: Broker) -> Iterator[Proxy]:
-    with real_broker.listen() as server, Proxy(urlsplit(server.url).port or 0) as proxy:
-        yield proxy
-
-
-def within(test: Callable[[], Awaitable[Any]]) -> Any:
-    async def main() -> Any:
-        async with asyncio.timeout(SECONDS):
-            return await test()
-
-    return asyncio.run(main(), debug=True)
-
-
-def test_it_is_awaited_or_entered(proxy: Proxy, scheme: str) -> None:
-    async def test() -> None:
-        connection = await aio.connect(proxy.url(scheme))
-        assert connection.connected
-        assert repr(connection).startswith("<aio.Connection ")
-        await connection.close()
-        await connection.close()
-        assert not connection.connected
-        async with aio.connect(proxy.url(scheme)) as other:
-            await other.channel()
-
-    within(test)
-
-
-def test_the_first_url_that_answers_is_used(proxy: Proxy, scheme: str) -> None:
-    async def test() -> None:
-        dead = f"{scheme}://127.0.0.1:1/"
-        async with aio.connect([dead, proxy.url(scheme)]) as connection:
-            assert str(proxy.port) in connection.as_uri()
-        with pytest.raises(ConnectionRefusedError, match="127.0.0.1:1"):
-            await aio.connect(f"{dead};{dead}")
-
-    within(test)
-
-
-def test_refusals_name_the_url_without_its_password(proxy: Proxy, scheme: str) -> None:
-    async def test() -> None:
-        url = f"{scheme}://guest:secret@127.0.0.1:{proxy.port}/"
-        with pytest.raises(AccessRefused, match=r"guest:\*\*@") as caught:
-            await aio.connect(url)
-        assert "secret" not in str(caught.value)
-        with pytest.raises(NotAllowed, match="vhost x not found"):
-            await aio.connect(proxy.url(scheme), virtual_host="x")
-
-    within(test)
-
-
-def test_an_unknown_scheme_is_refused_at_once() -> None:
-    with pytest.raises(ValueError, match="gopher"):
-        aio.connect("gopher://x")
 
 
 def test_a_lost_connection_is_raised_where_one_waits(proxy: Proxy, scheme: str) -> None:
@@ -307,17 +241,6 @@ def test_who_waits_for_a_broker_that_is_away_hears_of_the_end(proxy: Proxy, sche
     within(test)
 
 
-def test_a_failed_connect_leaves_no_task(scheme: str) -> None:
-    async def test() -> None:
-        before = asyncio.all_tasks()
-        for _ in range(2):
-            with pytest.raises(ConnectionRefusedError):
-                await aio.connect(f"{scheme}://127.0.0.1:1/", recover=True)
-        assert asyncio.all_tasks() == before
-
-    within(test)
-
-
 def test_a_refused_login_after_a_restart_is_tried_again(real_broker: Broker, scheme: str) -> None:
     real_broker.add_user("u", password="a")
     real_broker.set_permissions("u")
@@ -353,30 +276,5 @@ def test_an_error_is_for_the_call_that_made_it(proxy: Proxy, scheme: str) -> Non
             assert sum(each is None for each in told) == 6
             await channel.publish("", "q", b"x")
             assert connection.channels == {channel}
-
-    within(test)
-
-
-def test_channels_that_the_broker_closed_are_forgotten(proxy: Proxy, scheme: str) -> None:
-    async def test() -> None:
-        async with aio.connect(proxy.url(scheme)) as connection:
-            for _ in range(3):
-                with pytest.raises(NotFound):
-                    await (await connection.channel()).get("nowhere")
-            assert not connection.channels
-
-    within(test)
-
-
-def test_connecting_can_be_a_task_that_is_cancelled(proxy: Proxy, scheme: str) -> None:
-    async def test() -> None:
-        connection = await asyncio.create_task(aio.connect(proxy.url(scheme)))
-        await connection.close()
-        proxy.deaf = True
-        task = asyncio.create_task(aio.connect(proxy.url(scheme)))
-        await asyncio.sleep(0.01)
-        task.cancel()
-        with pytest.raises(asyncio.CancelledError):
-            await task
 
     within(test)

@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any
+from collections.abc import Awaitable, Callable
+from typing import Any
 
 import pytest
 
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+from minibroker_client.aio import Connection
 
-    from minibroker_client.aio import Connection
-
-    Run = Callable[[Callable[[Connection], Awaitable[Any]]], Any]
+from .running import Run
 
 
 def test_another_event_loop_is_refused(run: Run) -> None:

@@ -1,16 +1,15 @@
+"""Consumers with callbacks: functions and coroutine functions."""
+
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
 
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+from minibroker_client.aio import Connection
 
-    from minibroker_client.aio import Connection
-
-    Run = Callable[[Callable[[Connection], Awaitable[Any]]], Any]
+from .running import Run
 
 
 def test_a_coroutine_function_gets_messages_so_many_at_a_time(run: Run) -> None:
@@ -85,24 +84,61 @@ def test_an_error_of_a_coroutine_goes_to_the_loop_and_the_next_message_on(run: R
     run(test)
 
 
-def test_exchanges_are_objects_to_publish_to_and_bind(run: Run) -> None:
+def test_a_callback_gets_messages_until_it_is_cancelled(run: Run) -> None:
     async def test(connection: Connection) -> None:
         channel = await connection.channel()
-        inner = await channel.declare_exchange("inner", "fanout")
-        outer = await channel.declare_exchange("outer", "topic")
+        await channel.qos(1)
+        await channel.declare_queue("q")
+        got: list[bytes] = []
+        arrived = asyncio.Event()
+
+        def take(message: Any) -> None:
+            got.append(message.body)
+            message.ack()
+            if len(got) == 3:
+                arrived.set()
+
+        tag = await channel.consume("q", take)
+        for body in (b"1", b"2", b"3"):
+            await channel.publish("", "q", body)
+        await arrived.wait()
+        await channel.cancel(tag)
+        await channel.publish("", "q", b"4")
+        assert got == [b"1", b"2", b"3"]
+        assert await channel.get("q") is not None
+
+    run(test)
+
+
+def test_the_broker_may_end_a_consumer(run: Run) -> None:
+    async def test(connection: Connection) -> None:
+        channel = await connection.channel()
         queue = await channel.declare_queue("q")
-        await inner.bind(outer, "a.*")
-        await queue.bind(inner)
-        await outer.publish({"a": 1}, "a.b")
-        message = await queue.get()
-        assert message is not None
-        assert (message.payload, message.exchange) == ({"a": 1}, "outer")
-        message.ack()
-        await queue.unbind(inner)
-        await inner.unbind(outer, "a.*")
-        await inner.publish(2)
-        assert await queue.get() is None
-        await outer.delete()
-        assert repr(inner) == "<Exchange 'inner'>"
+        cancelled: list[str] = []
+        tag = await channel.consume("q", print, on_cancel=cancelled.append)
+        other = await connection.channel()
+        await other.delete_queue(queue.name)
+        while not cancelled:
+            await asyncio.sleep(0)
+        assert cancelled == [tag]
+
+    run(test)
+
+
+def test_an_error_in_a_callback_goes_to_the_loop(run: Run) -> None:
+    async def test(connection: Connection) -> None:
+        told: list[dict[str, Any]] = []
+        asyncio.get_running_loop().set_exception_handler(lambda _, context: told.append(context))
+        channel = await connection.channel()
+        await channel.declare_queue("q")
+
+        def fail(_: object) -> None:
+            raise KeyError("broken")
+
+        await channel.consume("q", fail, no_ack=True)
+        await channel.publish("", "q", b"x")
+        while not told:
+            await asyncio.sleep(0)
+        assert isinstance(told[0]["exception"], KeyError)
 
     run(test)

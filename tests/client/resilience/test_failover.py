@@ -1,3 +1,5 @@
+"""When a connection is made, how often that is tried, and at which of its URLs."""
+
 from __future__ import annotations
 
 from itertools import islice

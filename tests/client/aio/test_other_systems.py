@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from collections.abc import Iterator
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -16,21 +18,9 @@ from minibroker_client.exceptions import ConnectionForced, LeaseLost, Recoverabl
 
 from ...external.servers import RedisServer
 from ..remote.places import KINDS, howto_driver
+from .running import SECONDS, within
 
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator
-    from pathlib import Path
-
-SECONDS = 100
 needs_redis = pytest.mark.skipif("redis" not in KINDS, reason="not one of the systems to test")
-
-
-def within(test: Callable[[], Awaitable[Any]]) -> Any:
-    async def main() -> Any:
-        async with asyncio.timeout(SECONDS):
-            return await test()
-
-    return asyncio.run(main(), debug=True)
 
 
 @pytest.fixture

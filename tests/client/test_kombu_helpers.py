@@ -1,3 +1,5 @@
+"""What Kombu has in `common`: declaring once, draining in loops, replies, prefetch counts."""
+
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any

@@ -1,0 +1,97 @@
+"""What an error, or a cancelled call, does to a channel and its neighbours."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import pytest
+
+from minibroker_client import aio
+from minibroker_client.aio import Connection
+from minibroker_client.exceptions import (
+    ChannelException,
+    NotFound,
+    RecoverableConnectionError,
+)
+
+from ..resilience.proxy import Proxy
+from .running import Run, within
+
+
+def test_an_error_closes_the_channel_and_leaves_the_connection(run: Run) -> None:
+    async def test(connection: Connection) -> None:
+        channel = await connection.channel()
+        with pytest.raises(NotFound, match="nowhere"):
+            await channel.get("nowhere")
+        assert channel.closed
+        with pytest.raises(RecoverableConnectionError, match="channel is closed"):
+            await channel.declare_queue("q")
+        async with await connection.channel() as other:
+            await other.declare_queue("q")
+        assert other.closed
+        await other.close()
+
+    run(test)
+
+
+def test_an_answer_that_nobody_waits_for_any_more_harms_nobody(run: Run) -> None:
+    async def test(connection: Connection) -> None:
+        channel = await connection.channel()
+        for _ in range(3):
+            declaring = asyncio.ensure_future(channel.declare_queue("q"))
+            await asyncio.sleep(0)
+            declaring.cancel()
+            await asyncio.gather(declaring, return_exceptions=True)
+        assert (await channel.declare_queue("other")).name == "other"
+        task = asyncio.ensure_future(channel.publish("", "q", b"x"))
+        await asyncio.sleep(0)
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+        await channel.publish("", "other", b"y")
+        assert await channel.get("other") is not None
+
+    run(test)
+
+
+WRONG: dict[str, Callable[[Any], Awaitable[Any]]] = {
+    "text": lambda channel: channel.publish("", "q", "x"),
+    "long text": lambda channel: channel.publish("", "q", "x" * 100_000),
+    "nothing": lambda channel: channel.publish("", "q", None),
+    "a key of bytes": lambda channel: channel.publish("", b"q", b"x"),
+    "a long key": lambda channel: channel.publish("", "q" * 300, b"x"),
+    "a property": lambda channel: channel.publish("", "q", b"x", {"priorty": 5}),
+    "a queue": lambda channel: channel.declare_queue(5),
+    "a prefetch": lambda channel: channel.qos(-1),
+    "a callback": lambda channel: channel.consume("q", None),
+}
+
+
+def test_a_value_of_the_wrong_type_is_the_error_of_its_call_alone(run: Run) -> None:
+    async def test(connection: Connection) -> None:
+        other = await connection.channel()
+        queue = await other.declare_queue("q")
+        for call in WRONG.values():
+            channel = await connection.channel()
+            told = await asyncio.gather(
+                call(channel), *(other.publish("", "q", b"x") for _ in range(2)),
+                return_exceptions=True,
+            )  # fmt: skip
+            assert isinstance(told[0], (TypeError, ValueError, ChannelException)), told
+            assert told[1:] == [None, None]
+            await channel.close()
+        assert await queue.purge() == 2 * len(WRONG)
+
+    run(test)
+
+
+def test_channels_that_the_broker_closed_are_forgotten(proxy: Proxy, scheme: str) -> None:
+    async def test() -> None:
+        async with aio.connect(proxy.url(scheme)) as connection:
+            for _ in range(3):
+                with pytest.raises(NotFound):
+                    await (await connection.channel()).get("nowhere")
+            assert not connection.channels
+
+    within(test)

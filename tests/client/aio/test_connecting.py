@@ -1,0 +1,102 @@
+"""Making a connection in an event loop."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from minibroker import Broker
+from minibroker_client import aio
+from minibroker_client.exceptions import (
+    AccessRefused,
+    NotAllowed,
+)
+
+from ..resilience.proxy import Proxy
+from .running import within
+
+
+def test_the_example_of_the_module_runs() -> None:
+    async def main() -> list[object]:
+        got: list[object] = []
+        with Broker() as broker:
+            async with aio.connect(broker) as connection:
+                channel = await connection.channel()
+                queue = await channel.declare_queue("jobs")
+                producer = await connection.producer()
+                await producer.publish({"hello": "world"}, routing_key="jobs")
+                async for message in queue:
+                    got.append(message.payload)
+                    message.ack()
+                    break
+        return got
+
+    assert asyncio.run(main()) == [{"hello": "world"}]
+
+
+def test_it_is_awaited_or_entered(proxy: Proxy, scheme: str) -> None:
+    async def test() -> None:
+        connection = await aio.connect(proxy.url(scheme))
+        assert connection.connected
+        assert repr(connection).startswith("<aio.Connection ")
+        await connection.close()
+        await connection.close()
+        assert not connection.connected
+        async with aio.connect(proxy.url(scheme)) as other:
+            await other.channel()
+
+    within(test)
+
+
+def test_the_first_url_that_answers_is_used(proxy: Proxy, scheme: str) -> None:
+    async def test() -> None:
+        dead = f"{scheme}://127.0.0.1:1/"
+        async with aio.connect([dead, proxy.url(scheme)]) as connection:
+            assert str(proxy.port) in connection.as_uri()
+        with pytest.raises(ConnectionRefusedError, match="127.0.0.1:1"):
+            await aio.connect(f"{dead};{dead}")
+
+    within(test)
+
+
+def test_refusals_name_the_url_without_its_password(proxy: Proxy, scheme: str) -> None:
+    async def test() -> None:
+        url = f"{scheme}://guest:secret@127.0.0.1:{proxy.port}/"
+        with pytest.raises(AccessRefused, match=r"guest:\*\*@") as caught:
+            await aio.connect(url)
+        assert "secret" not in str(caught.value)
+        with pytest.raises(NotAllowed, match="vhost x not found"):
+            await aio.connect(proxy.url(scheme), virtual_host="x")
+
+    within(test)
+
+
+def test_an_unknown_scheme_is_refused_at_once() -> None:
+    with pytest.raises(ValueError, match="gopher"):
+        aio.connect("gopher://x")
+
+
+def test_a_failed_connect_leaves_no_task(scheme: str) -> None:
+    async def test() -> None:
+        before = asyncio.all_tasks()
+        for _ in range(2):
+            with pytest.raises(ConnectionRefusedError):
+                await aio.connect(f"{scheme}://127.0.0.1:1/", recover=True)
+        assert asyncio.all_tasks() == before
+
+    within(test)
+
+
+def test_connecting_can_be_a_task_that_is_cancelled(proxy: Proxy, scheme: str) -> None:
+    async def test() -> None:
+        connection = await asyncio.create_task(aio.connect(proxy.url(scheme)))
+        await connection.close()
+        proxy.deaf = True
+        task = asyncio.create_task(aio.connect(proxy.url(scheme)))
+        await asyncio.sleep(0.01)
+        task.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await task
+
+    within(test)
