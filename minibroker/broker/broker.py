@@ -39,7 +39,8 @@ from ..model.vhost import VHost
 from ..storage.commit import Durability, DurabilityOptions
 from ..storage.journal import facts, kinds
 from ..storage.journal.facts import Fact
-from ..storage.segments import SEGMENT_SIZE, FileSystem
+from ..storage.segments.filesystem import FileSystem
+from ..storage.segments.log import SEGMENT_SIZE
 from ..wire.fields import FieldValue, copy_table
 from .blocked_notices import BlockedNotices
 from .contents import Contents

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from faulty import FaultyFiles
 from minibroker import Broker, ManualClock, Properties
-from minibroker.storage.segments import worth_rewriting
+from minibroker.storage.segments.reclaim import worth_rewriting
 
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel

@@ -15,7 +15,8 @@ import pytest
 
 from minibroker import Broker
 from minibroker.storage.journal import checkpoint
-from minibroker.storage.segments import DiskFileSystem, Recovery
+from minibroker.storage.segments.filesystem import DiskFileSystem
+from minibroker.storage.segments.recovery import Recovery
 
 pytestmark = pytest.mark.integration
 CYCLES = 10

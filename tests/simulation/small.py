@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from contextlib import ExitStack, contextmanager
-from importlib import import_module
 from typing import TYPE_CHECKING
 from unittest.mock import patch
 
 from minibroker.broker import broker
 from minibroker.model.queues import offsets, paged
-from minibroker.storage.journal import journal, places, state
+from minibroker.storage.journal import journal, places, restore, state
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -25,7 +24,7 @@ SIZES = (
     (paged, "PAGE", 3),
     (paged, "AT_ONCE", 2),
     (offsets, "PAGE", 3),
-    (import_module("minibroker.storage.journal.restore"), "PAGE", 3),
+    (restore, "PAGE", 3),
     (offsets, "LOADED", 2),
     (state, "MANY", 10),
     (journal, "MOST_PLACES", 3),

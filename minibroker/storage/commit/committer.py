@@ -13,8 +13,10 @@ from collections.abc import Callable
 
 from ...errors import InternalError
 from ...model.gate import BEHIND
-from ..journal import BATCH, Journal, LogClock, Storage
-from ..segments import Reserve
+from ..journal.journal import BATCH, Journal
+from ..journal.log_clock import LogClock
+from ..journal.opening import Storage
+from ..segments.space import Reserve
 from .options import DurabilityOptions, SyncPolicy
 from .upkeep import Upkeep
 from .worker import Worker

@@ -17,20 +17,15 @@ from typing import Any
 from ...common.userfiles import expanded
 from ...errors import InternalError, LogError
 from ...model.host import Host
-from ..journal import LogClock, open_storage, restore
 from ..journal import checkpoint as checkpoints
 from ..journal.facts import Fact
-from ..segments import (
-    DirectoryLock,
-    File,
-    FileSystem,
-    Reserve,
-    Sizes,
-    copy_file,
-    on_disk,
-    room_of,
-    sync_directory,
-)
+from ..journal.log_clock import LogClock
+from ..journal.opening import open_storage
+from ..journal.restore import restore
+from ..segments.filesystem import File, FileSystem, copy_file, sync_directory
+from ..segments.lock import DirectoryLock
+from ..segments.space import Reserve, Sizes, room_of
+from ..segments.windows import on_disk
 from .committer import Committer
 from .options import DurabilityOptions
 

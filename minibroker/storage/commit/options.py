@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from ...clock import parse_duration
-from ..segments import SEGMENT_SIZE
+from ..segments.log import SEGMENT_SIZE
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,11 +13,14 @@ from itertools import chain
 from ...common.failures import reason_of
 from ...common.signals import is_of_a_handler
 from ...errors import LogDamaged
-from ..journal import Storage, capture, is_timed, needed
 from ..journal import checkpoint as checkpoints
+from ..journal.capture import capture, needed
 from ..journal.facts import Fact, fact
 from ..journal.kinds import NEXT_PLACE
-from ..segments import Rewrite, Sizes, room_of, worth_rewriting
+from ..journal.log_clock import is_timed
+from ..journal.opening import Storage
+from ..segments.reclaim import Rewrite, worth_rewriting
+from ..segments.space import Sizes, room_of
 from .writer import LogWriter
 
 RATE = 32 << 20

@@ -22,8 +22,10 @@ from ...model.channel import Channel
 from ...model.commits import Commit
 from ...model.gate import BEHIND, DISK
 from ...model.queues import BaseQueue
-from ..journal import Batch, Journal
-from ..segments import Log, Reserve, Segment
+from ..journal.journal import Batch, Journal
+from ..segments.log import Log
+from ..segments.segment import Segment
+from ..segments.space import Reserve
 from .options import SyncPolicy
 
 FULL = {errno.ENOSPC, errno.EDQUOT, errno.EFBIG}

@@ -14,8 +14,12 @@ from ...errors import LogDamaged
 from ...model.host import Host
 from ..commit.committer import Committer
 from ..commit.options import DurabilityOptions
-from ..journal import LogClock, checkpoint, open_storage, restore
-from ..segments import FileSystem, Reserve
+from ..journal import checkpoint
+from ..journal.log_clock import LogClock
+from ..journal.opening import open_storage
+from ..journal.restore import restore
+from ..segments.filesystem import FileSystem
+from ..segments.space import Reserve
 from .consistency import mend
 from .entries import name_of_place, stored_entries
 from .salvage import SalvagedLog, salvage

@@ -9,9 +9,10 @@ from pathlib import Path
 
 from ...errors import LogError
 from ..journal.checkpoint import is_checkpoint
-from ..segments import DirectoryLock, DiskFileSystem, copy_file, on_disk
-from ..segments.lock import LOCK_FILE
+from ..segments.filesystem import DiskFileSystem, copy_file
+from ..segments.lock import LOCK_FILE, DirectoryLock
 from ..segments.segment import is_segment
+from ..segments.windows import on_disk
 
 REPORT = "report.txt"
 

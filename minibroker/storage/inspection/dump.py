@@ -12,7 +12,7 @@ from ...wire.as_json import for_people
 from ...wire.properties import FIELDS
 from ..journal import checkpoint, facts, kinds
 from ..journal.messages import NONSENSE, decode, places_of
-from ..segments import FileSystem
+from ..segments.filesystem import FileSystem
 from ..segments.segment import position_of
 from .scanner import DamagedRange, LogScanner, Record, checkpoint_items
 

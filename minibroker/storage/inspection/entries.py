@@ -15,8 +15,9 @@ from ...model.queues.paged import Page
 from ..journal import kinds
 from ..journal.messages import NONSENSE, decode, places_of
 from ..journal.state import Level, PlaceState, State
-from ..segments import FileSystem, Log, Segment
-from ..segments.segment import HEADER_SIZE, Index
+from ..segments.filesystem import FileSystem
+from ..segments.log import Log
+from ..segments.segment import HEADER_SIZE, Index, Segment
 from .scanner import Problem, Record, records_of
 
 

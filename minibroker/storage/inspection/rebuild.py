@@ -12,7 +12,8 @@ from ..journal.facts import Fact
 from ..journal.log_clock import Times
 from ..journal.messages import PLACE, places_of
 from ..journal.state import PlaceState, State
-from ..segments import FRAME_HEADER, SEGMENT_SIZE, Log, record
+from ..segments import record
+from ..segments.log import FRAME_HEADER, SEGMENT_SIZE, Log
 from .entries import stored_entries
 
 FRAME = 1 << 20

@@ -21,7 +21,7 @@ from dataclasses import dataclass, field
 from ...errors import LogError
 from ..journal import checkpoint
 from ..journal.state import State
-from ..segments import TEMPORARY, FileSystem
+from ..segments.filesystem import TEMPORARY, FileSystem
 from ..segments.segment import is_segment, position_of
 from .check import check
 from .consistency import mend

@@ -13,7 +13,8 @@ from ..journal import kinds
 from ..journal.facts import NUMBER, values_of
 from ..journal.messages import NONSENSE, places_of
 from ..journal.state import PlaceState, State, apply, replay
-from ..segments import FileSystem, record
+from ..segments import record
+from ..segments.filesystem import FileSystem
 from ..segments.segment import HEADER_SIZE, position_of
 from .entries import entries_of, name_of_place
 from .scanner import (

@@ -17,10 +17,12 @@ from zlib import crc32
 
 from ...errors import LogDamaged
 from ..journal import checkpoint, kinds
-from ..segments import FRAME_END, FRAME_HEADER, File, FileSystem, Log, Segment, frame, record
+from ..segments import frame, record
+from ..segments.filesystem import File, FileSystem
 from ..segments.frame import Frames, frames_behind
+from ..segments.log import FRAME_END, FRAME_HEADER, Log
 from ..segments.recovery import Recovery
-from ..segments.segment import HEADER_SIZE
+from ..segments.segment import HEADER_SIZE, Segment
 
 UNFINISHED = "the checkpoint does not end where it should"
 

@@ -6,23 +6,6 @@
 `reader` gives queues their messages back, `log_clock` is the time by which all of it is due.
 """
 
-from __future__ import annotations
+from .journal import Journal
 
-from .capture import capture, needed
-from .journal import BATCH, Batch, Journal
-from .log_clock import LogClock, is_timed
-from .opening import Storage, open_storage
-from .restore import restore
-
-__all__ = [
-    "BATCH",
-    "Batch",
-    "Journal",
-    "LogClock",
-    "Storage",
-    "capture",
-    "is_timed",
-    "needed",
-    "open_storage",
-    "restore",
-]
+__all__ = ["Journal"]

@@ -11,8 +11,8 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 
 from ...errors import LogDamaged
-from ..segments import TEMPORARY, FileSystem, record
-from ..segments.filesystem import PIECE
+from ..segments import record
+from ..segments.filesystem import PIECE, TEMPORARY, FileSystem
 from ..segments.segment import is_numbered, pack_header, unpack_header
 from .facts import Fact
 from .kinds import END

@@ -18,7 +18,9 @@ from ...model.exchanges import Binding, DelayedExchange, Exchange
 from ...model.message import Message, copied
 from ...model.queues import BaseQueue, Entry
 from ...model.queues.paged import Page
-from ..segments import FRAME_HEADER, Log, Segment, record
+from ..segments import record
+from ..segments.log import FRAME_HEADER, Log
+from ..segments.segment import Segment
 from . import facts, kinds
 from .facts import Fact
 from .log_clock import LogClock

@@ -8,7 +8,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from ...errors import LogDamaged
-from ..segments import SEGMENT_SIZE, FileSystem, Log, Recovery
+from ..segments.filesystem import FileSystem
+from ..segments.log import SEGMENT_SIZE, Log
+from ..segments.recovery import Recovery
 from . import checkpoint
 from .messages import NONSENSE
 from .state import State, apply, replay

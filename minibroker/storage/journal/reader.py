@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from ..segments import Log
+from ..segments.log import Log
 from .messages import FIXED, MOST_PLACES, PLACE, PlacedMessage, decode, find_place
 
 MANY = 32

@@ -24,7 +24,8 @@ from ...model.queues.paged import PAGE, PAGE_BYTES, Page, Piece, first_number
 from ...model.queues.quorum import QuorumEntry
 from ...model.vhost import VHost
 from ...wire.amqp import decode_table
-from ..segments import Log, record
+from ..segments import record
+from ..segments.log import Log
 from .journal import Journal, number_of
 from .messages import FIXED, NO_PRIORITY, decode
 from .places import HeldPlace

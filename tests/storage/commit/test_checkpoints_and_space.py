@@ -10,7 +10,7 @@ import pytest
 
 from minibroker.storage.commit import upkeep as module
 from minibroker.storage.journal import checkpoint as checkpoints
-from minibroker.storage.segments import TEMPORARY
+from minibroker.storage.segments.filesystem import TEMPORARY
 
 from ...broker.described import accounted, described
 from ...broker.restarts import PERSISTENT, Restarts

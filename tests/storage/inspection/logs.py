@@ -11,7 +11,8 @@ from minibroker.model.access import TopicPermissions
 from minibroker.model.queues import Queue
 from minibroker.storage.journal import facts, kinds
 from minibroker.storage.journal.checkpoint import is_checkpoint
-from minibroker.storage.segments import Recovery, record
+from minibroker.storage.segments import record
+from minibroker.storage.segments.recovery import Recovery
 from minibroker.storage.segments.segment import is_segment, parse_header
 from minibroker.wire.properties import Properties
 
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from minibroker.model.channel import Channel
-    from minibroker.storage.segments import FileSystem
+    from minibroker.storage.segments.filesystem import FileSystem
 
 PERSISTENT = Properties(delivery_mode=2)
 

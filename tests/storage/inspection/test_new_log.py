@@ -6,8 +6,8 @@ from faulty import FaultyFiles
 from minibroker import Broker, ManualClock
 from minibroker.storage.inspection.rebuild import RemainingEntries, left_of, rebuild
 from minibroker.storage.inspection.salvage import SalvagedLog, salvage
-from minibroker.storage.journal import open_storage
 from minibroker.storage.journal.log_clock import Step
+from minibroker.storage.journal.opening import open_storage
 
 from .logs import PERSISTENT, checkpoint_of, counted
 

@@ -14,8 +14,8 @@ from minibroker.storage.inspection.scanner import (
     records_of,
 )
 from minibroker.storage.journal.kinds import MESSAGE, USER_ADDED
-from minibroker.storage.segments import Segment, frame, record
-from minibroker.storage.segments.segment import HEADER_SIZE, segment_name
+from minibroker.storage.segments import frame, record
+from minibroker.storage.segments.segment import HEADER_SIZE, Segment, segment_name
 
 from .logs import checkpoint_of, damaged, segments_of, small_log, sparse_of
 

@@ -6,7 +6,7 @@ from faulty import FaultyFiles
 from minibroker.storage.inspection.consistency import mend
 from minibroker.storage.inspection.salvage import salvage
 from minibroker.storage.inspection.scanner import DamagedRange, checkpoint_items
-from minibroker.storage.journal import open_storage
+from minibroker.storage.journal.opening import open_storage
 from minibroker.storage.journal.state import PlaceState, QueueState, State
 from minibroker.storage.segments.segment import position_of
 

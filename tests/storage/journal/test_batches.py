@@ -18,7 +18,7 @@ from ...broker.restarts import PERSISTENT, Restarts, persistent
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel
     from minibroker.model.message import Message
-    from minibroker.storage.journal import Journal
+    from minibroker.storage.journal.journal import Journal
 
 KINDS = {"c": "classic", "q": "quorum", "s": "stream"}
 

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import sys
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from minibroker.storage.journal import kinds, needed
-from minibroker.storage.journal.capture import capture
+from minibroker.storage.journal import kinds
+from minibroker.storage.journal.capture import capture, needed
 from minibroker.storage.journal.state import State, apply
 from minibroker.wire.properties import Properties
 
@@ -108,7 +107,7 @@ def test_what_is_held_stands_one_by_one_and_the_rest_as_pages(world: Restarts) -
 def test_pages_with_gaps_are_in_it_and_many_pages_take_several_records(
     world: Restarts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sys.modules[capture.__module__], "PAGES", 2)
+    monkeypatch.setattr("minibroker.storage.journal.capture.PAGES", 2)
     channel = declared(world)
     for _ in range(500):
         publish(channel)

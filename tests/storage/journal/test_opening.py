@@ -11,16 +11,18 @@ import pytest
 from faulty import FaultyFiles
 from minibroker.errors import LogDamaged, LogVersionUnknown
 from minibroker.storage.journal import checkpoint as checkpoints
-from minibroker.storage.journal import facts, kinds, open_storage
+from minibroker.storage.journal import facts, kinds
+from minibroker.storage.journal.opening import open_storage
 from minibroker.storage.journal.state import PlaceState
-from minibroker.storage.segments import Recovery, record
+from minibroker.storage.segments import record
+from minibroker.storage.segments.recovery import Recovery
 
 from ...broker.restarts import PERSISTENT, Restarts
 
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel
-    from minibroker.storage.journal import Storage
     from minibroker.storage.journal.facts import Fact
+    from minibroker.storage.journal.opening import Storage
 
 IDENTITY = bytes(range(16))
 

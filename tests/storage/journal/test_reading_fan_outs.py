@@ -6,7 +6,7 @@ import pytest
 
 from minibroker import Broker, ManualClock, Properties
 from minibroker.storage.journal import reader
-from minibroker.storage.segments import Log
+from minibroker.storage.segments.log import Log
 
 PERSISTENT = Properties(delivery_mode=2)
 NAMES = [f"q{number}" for number in range(2 * reader.MANY)]

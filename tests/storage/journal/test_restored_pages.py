@@ -11,12 +11,13 @@ from minibroker.model.queues.paged import PAGE, PAGE_BYTES, Page
 from minibroker.storage.journal.messages import Encoder
 from minibroker.storage.journal.restore import merged, remaining
 from minibroker.storage.journal.state import Level
-from minibroker.storage.segments import FRAME_HEADER, Recovery
+from minibroker.storage.segments.log import FRAME_HEADER
+from minibroker.storage.segments.recovery import Recovery
 
 from .items import item
 
 if TYPE_CHECKING:
-    from minibroker.storage.segments import Log
+    from minibroker.storage.segments.log import Log
 
 
 def written(

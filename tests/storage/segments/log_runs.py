@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from faulty import PowerCut
-from minibroker.storage.segments import Log, record
+from minibroker.storage.segments import record
+from minibroker.storage.segments.log import Log
 from small_logs import body, open_log, read_all
 
 if TYPE_CHECKING:

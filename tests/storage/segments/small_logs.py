@@ -7,12 +7,14 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from faulty import FaultyFiles
-from minibroker.storage.segments import FRAME_HEADER, Log, Recovery, record
+from minibroker.storage.segments import record
+from minibroker.storage.segments.log import FRAME_HEADER, Log
+from minibroker.storage.segments.recovery import Recovery
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from minibroker.storage.segments import FileSystem
+    from minibroker.storage.segments.filesystem import FileSystem
 
 __all__ = [
     "IDENTITY",

@@ -10,9 +10,10 @@ from hypothesis import strategies as st
 
 from faulty import FaultyFiles
 from minibroker.errors import LogDamaged
-from minibroker.storage.segments import FRAME_END, FRAME_HEADER, Log, Rewrite, Segment, record
-from minibroker.storage.segments.log import LEAST_ROOM
-from minibroker.storage.segments.segment import HEADER_SIZE
+from minibroker.storage.segments import record
+from minibroker.storage.segments.log import FRAME_END, FRAME_HEADER, LEAST_ROOM, Log
+from minibroker.storage.segments.reclaim import Rewrite
+from minibroker.storage.segments.segment import HEADER_SIZE, Segment
 from small_logs import SEGMENT, body, create, fill, open_log, read_all
 
 

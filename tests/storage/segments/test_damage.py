@@ -8,7 +8,8 @@ import pytest
 
 from faulty import FaultyFiles
 from minibroker.errors import LogDamaged, LogVersionUnknown
-from minibroker.storage.segments import Rewrite, record
+from minibroker.storage.segments import record
+from minibroker.storage.segments.reclaim import Rewrite
 from small_logs import body, create, open_log, read_all
 
 if TYPE_CHECKING:

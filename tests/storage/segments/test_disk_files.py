@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from faulty import FaultyFiles
-from minibroker.storage.segments import DiskFileSystem, copy_file
+from minibroker.storage.segments.filesystem import DiskFileSystem, copy_file
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

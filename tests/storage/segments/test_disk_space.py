@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING
 import pytest
 
 from faulty import FaultyFiles
-from minibroker.storage.segments import SEGMENT_SIZE, DiskFileSystem, Reserve, Sizes, room_of
-from minibroker.storage.segments.space import RESERVE_FILE
+from minibroker.storage.segments.filesystem import DiskFileSystem
+from minibroker.storage.segments.log import SEGMENT_SIZE
+from minibroker.storage.segments.space import RESERVE_FILE, Reserve, Sizes, room_of
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -13,7 +13,7 @@ from log_runs import Run, check
 from small_logs import body, create, fill, open_log, read_all
 
 if TYPE_CHECKING:
-    from minibroker.storage.segments import Log
+    from minibroker.storage.segments.log import Log
 
 STEPS = "aas aaaas ar aaas s aaaaaa s ra as"
 FAULTS: dict[str, dict[str, Any]] = {

@@ -14,8 +14,7 @@ from pathlib import Path
 import pytest
 
 from minibroker.errors import LogLocked
-from minibroker.storage.segments import DirectoryLock
-from minibroker.storage.segments.lock import LOCK_FILE
+from minibroker.storage.segments.lock import LOCK_FILE, DirectoryLock
 
 HOLDER = """
 import sys

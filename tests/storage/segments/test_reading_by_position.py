@@ -15,7 +15,7 @@ from minibroker.storage.segments.segment import HEADER_SIZE, Index, Segment
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from minibroker.storage.segments import File
+    from minibroker.storage.segments.filesystem import File
 
 
 class Watched:

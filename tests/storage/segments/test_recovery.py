@@ -9,7 +9,9 @@ import pytest
 
 from faulty import FaultyFiles
 from minibroker.errors import LogDamaged, LogVersionUnknown
-from minibroker.storage.segments import Recovery, Rewrite, record
+from minibroker.storage.segments import record
+from minibroker.storage.segments.reclaim import Rewrite
+from minibroker.storage.segments.recovery import Recovery
 from minibroker.storage.segments.segment import (
     HEADER_SIZE,
     Index,

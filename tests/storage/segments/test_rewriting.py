@@ -11,16 +11,11 @@ import pytest
 
 from faulty import FaultyFiles, PowerCut
 from minibroker.errors import LogDamaged
-from minibroker.storage.segments import (
-    TEMPORARY,
-    Log,
-    Rewrite,
-    Segment,
-    reclaim,
-    record,
-    worth_rewriting,
-)
-from minibroker.storage.segments.segment import Index
+from minibroker.storage.segments import reclaim, record
+from minibroker.storage.segments.filesystem import TEMPORARY
+from minibroker.storage.segments.log import Log
+from minibroker.storage.segments.reclaim import Rewrite, worth_rewriting
+from minibroker.storage.segments.segment import Index, Segment
 from small_logs import IDENTITY, body, create, open_log, read_all
 
 SIZE = 1 << 16

@@ -9,7 +9,8 @@ import pytest
 
 from minibroker import Broker, Properties
 from minibroker.errors import LogLocked
-from minibroker.storage.segments import TEMPORARY, DirectoryLock
+from minibroker.storage.segments.filesystem import TEMPORARY
+from minibroker.storage.segments.lock import DirectoryLock
 from minibroker.storage.segments.windows import WindowsFileSystem
 
 from .windows_files import WindowsOs, as_on_windows
