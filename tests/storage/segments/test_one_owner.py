@@ -18,7 +18,7 @@ from minibroker.storage.segments.lock import LOCK_FILE, DirectoryLock
 
 HOLDER = """
 import sys
-from minibroker.storage.segments import DirectoryLock
+from minibroker.storage.segments.lock import DirectoryLock
 lock = DirectoryLock(sys.argv[1])
 print("taken", flush=True)
 sys.stdin.read()
@@ -26,7 +26,7 @@ sys.stdin.read()
 TAKER = """
 import sys
 from minibroker.errors import LogLocked
-from minibroker.storage.segments import DirectoryLock
+from minibroker.storage.segments.lock import DirectoryLock
 try:
     DirectoryLock(sys.argv[1])
 except LogLocked as error:

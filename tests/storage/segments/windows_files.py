@@ -14,7 +14,6 @@ from typing import Any
 
 import pytest
 
-from minibroker.storage import segments
 from minibroker.storage.commit import durability
 from minibroker.storage.inspection import directory
 from minibroker.storage.segments import lock, windows
@@ -107,6 +106,6 @@ def as_on_windows(patch: pytest.MonkeyPatch) -> WindowsOs:
     patch.setattr(windows, "PATIENCE", 0.05)
     patch.setattr(lock, "msvcrt", Msvcrt())
     patch.setattr(lock, "fcntl", None)
-    for module in (segments, durability, directory):
+    for module in (durability, directory):
         patch.setattr(module, "on_disk", WindowsFileSystem)
     return system
