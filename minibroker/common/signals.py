@@ -7,7 +7,7 @@ from traceback import walk_tb
 from types import CodeType
 
 
-def is_of_a_handler(error: BaseException) -> bool:
+def raised_by_signal_handler(error: BaseException) -> bool:
     """Whether a signal's handler raised it, as for a time limit: it is for the caller, and says
     nothing of the work that it has interrupted.
     """

@@ -64,14 +64,14 @@ class Peek:
     """What `after` has to be for the next page; None: there is none."""
 
 
-Found: TypeAlias = Iterator[tuple[Mark, PeekedMessage]]
+Messages: TypeAlias = Iterator[tuple[Mark, PeekedMessage]]
 
 
 @dataclass(slots=True)
 class PageReader:
     """Fills one page, in any number of steps."""
 
-    messages_from: Callable[[Mark], Found]
+    messages_from: Callable[[Mark], Messages]
     since: Mark
     count: int
     page: Peek = field(default_factory=Peek)
@@ -91,7 +91,7 @@ class PageReader:
         return False
 
 
-def in_queue(vhost: VHost, name: str, unacked: bool, truncate: int | None, since: Mark) -> Found:
+def in_queue(vhost: VHost, name: str, unacked: bool, truncate: int | None, since: Mark) -> Messages:
     """The messages of a queue from a mark on, with so many bytes of their bodies."""
     queue = vhost.queues.get(name)
     if queue is None:  # it is gone since the last step
@@ -117,7 +117,7 @@ def in_queue(vhost: VHost, name: str, unacked: bool, truncate: int | None, since
         yield sight.mark, peeked
 
 
-def in_exchange(vhost: VHost, held: DelayedExchange, truncate: int | None, since: Mark) -> Found:
+def in_exchange(vhost: VHost, held: DelayedExchange, truncate: int | None, since: Mark) -> Messages:
     """As `in_queue`, for what an exchange holds until it is due: the next one first."""
     for due, arrival, message in held.held_from(*since):
         peeked = PeekedMessage(

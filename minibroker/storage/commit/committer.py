@@ -15,7 +15,7 @@ from ...errors import InternalError
 from ...model.gate import BEHIND
 from ..journal.journal import BATCH, Journal
 from ..journal.log_clock import LogClock
-from ..journal.opening import Storage
+from ..journal.opening import OpenedLog
 from ..segments.space import Reserve
 from .options import DurabilityOptions, SyncPolicy
 from .upkeep import Upkeep
@@ -37,7 +37,7 @@ class Committer:
 
     def __init__(
         self,
-        storage: Storage,
+        storage: OpenedLog,
         clock: LogClock,
         lock: threading.RLock,
         reserve: Reserve,

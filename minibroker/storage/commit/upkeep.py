@@ -11,14 +11,14 @@ from contextlib import suppress
 from itertools import chain
 
 from ...common.failures import reason_of
-from ...common.signals import is_of_a_handler
+from ...common.signals import raised_by_signal_handler
 from ...errors import LogDamaged
 from ..journal import checkpoint as checkpoints
 from ..journal.capture import capture, needed
 from ..journal.facts import Fact, fact
 from ..journal.kinds import NEXT_PLACE
 from ..journal.log_clock import is_timed
-from ..journal.opening import Storage
+from ..journal.opening import OpenedLog
 from ..segments.reclaim import Rewrite, worth_rewriting
 from ..segments.space import Sizes, room_of
 from .writer import LogWriter
@@ -41,7 +41,7 @@ class Upkeep:
     """Checkpoints and space of one log. All but what says otherwise is for the one who commits."""
 
     def __init__(
-        self, writer: LogWriter, storage: Storage, segment_size: int, now: Callable[[], float]
+        self, writer: LogWriter, storage: OpenedLog, segment_size: int, now: Callable[[], float]
     ) -> None:
         """`segment_size` is how large segments may be where the disk has room for many."""
         self.writer = writer
@@ -89,7 +89,7 @@ class Upkeep:
         try:
             work()
         except Exception as error:
-            if is_of_a_handler(error):
+            if raised_by_signal_handler(error):
                 raise
             self._postpone()
             self._give_up()
@@ -137,7 +137,7 @@ class Upkeep:
                     facts.append([self.writer.journal.clock.fact()])
                 facts.append(capture(self.writer.host))
             except Exception as error:
-                if is_of_a_handler(error):
+                if raised_by_signal_handler(error):
                     raise
                 wrong.append(error)  # the batch is written all the same
 
@@ -232,7 +232,7 @@ class Upkeep:
                 return 0
             return next(self._steps, 0) or self._finish_rewrite()
         except (OSError, LogDamaged) as error:
-            if is_of_a_handler(error):
+            if raised_by_signal_handler(error):
                 raise
             self._tell("segments cannot be rewritten: %s", error)
             self._give_up()

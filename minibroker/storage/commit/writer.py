@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from ...common.failures import Outage, reason_of
-from ...common.signals import is_of_a_handler
+from ...common.signals import raised_by_signal_handler
 from ...common.turns import in_turns
 from ...model.channel import Channel
 from ...model.commits import Commit
@@ -140,7 +140,7 @@ class LogWriter:
         try:
             self._write(sync, captured, later)
         except Exception as error:
-            if is_of_a_handler(error):
+            if raised_by_signal_handler(error):
                 raise
             self.give_up(error)
         if self.error is not None:
@@ -162,7 +162,7 @@ class LogWriter:
             if sync or (self._has_to_sync() and not later):
                 self.log.sync()
         except BaseException as error:
-            if not isinstance(error, OSError) or is_of_a_handler(error):
+            if not isinstance(error, OSError) or raised_by_signal_handler(error):
                 # Such as an interrupt from the keyboard: the next one who commits does this again.
                 self.error = InterruptedError("a commit was interrupted")
                 self.sync_asked = True

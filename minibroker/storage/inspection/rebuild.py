@@ -9,7 +9,7 @@ from functools import partial
 
 from ..journal import checkpoint, facts, kinds
 from ..journal.facts import Fact
-from ..journal.log_clock import Times
+from ..journal.log_clock import LogTime
 from ..journal.messages import PLACE, places_of
 from ..journal.state import PlaceState, State
 from ..segments import record
@@ -101,7 +101,7 @@ def rebuild(
         if each.moved
     }
     with closing(Log(old.files, identity, [], start, SEGMENT_SIZE)) as new:
-        adjust = partial(_adjusted, offsets, Times.restored(state.times))
+        adjust = partial(_adjusted, offsets, LogTime.restored(state.times))
         moved = _copy_messages(old, new, _positions(state, left), adjust)
         new.roll()
     checkpoint.write(old.files, new.end, identity, _facts(state, left, offsets, moved))
@@ -115,7 +115,7 @@ def _new_offsets(place: PlaceState, left: RemainingEntries) -> dict[int, int]:
 
 
 def _adjusted(
-    offsets: dict[int, dict[int, int]], times: Times, payload: bytes, position: int
+    offsets: dict[int, dict[int, int]], times: LogTime, payload: bytes, position: int
 ) -> bytes:
     """A message for the new log: with the new `offsets` of streams, by place and old offset, and
     with the times that followed from its position in the old one.
@@ -162,7 +162,7 @@ def _facts(
     """A state as `capture` gives the broker that it would fill."""
     yield facts.fact(kinds.NEXT_PLACE, state.next_place)
     if state.times is not None:
-        yield facts.fact(kinds.TIME, *Times.restored(state.times).moved())
+        yield facts.fact(kinds.TIME, *LogTime.restored(state.times).moved())
     for name in state.vhosts:
         yield facts.fact(kinds.VHOST_ADDED, name)
     for kind, several in (

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 from typing import NamedTuple
 
-from ...model.exchanges import Binding, DelayedExchange, Exchange
+from ...model.exchanges import DelayedExchange, Exchange
 from ...model.host import Host
 from ...model.message import Message
 from ...model.queues import BaseQueue, Entry, Queue, QuorumQueue, Stream
@@ -27,7 +27,7 @@ PAGES = 4096
 """Pages in one record."""
 
 
-class _Contents(NamedTuple):
+class _QueueSnapshot(NamedTuple):
     """What a queue has at one moment."""
 
     queue: BaseQueue
@@ -64,11 +64,10 @@ def capture(host: Host) -> Iterator[Fact]:
 
 def _vhost(vhost: VHost) -> Iterator[Fact]:
     exchanges = vhost.exchanges.values()
-    contents = [_contents(queue) for queue in vhost.queues.values() if queue.place is not None]
+    snapshots = [_snapshot(queue) for queue in vhost.queues.values() if queue.place is not None]
     bindings = [each for exchange in exchanges if exchange.name for each in exchange.bindings]
-    return chain(
-        list(_declared(vhost)), _queues(contents, list(vhost.handed_out())), _bound(vhost, bindings)
-    )
+    bound = (facts.bound(kinds.BOUND, vhost.name, each) for each in bindings if each.lasting)
+    return chain(list(_declared(vhost)), _queues(snapshots, list(vhost.handed_out())), bound)
 
 
 def _declared(vhost: VHost) -> Iterator[Fact]:
@@ -78,25 +77,18 @@ def _declared(vhost: VHost) -> Iterator[Fact]:
     for policy in vhost.policies.list(operator=True):
         yield facts.policy_set(vhost.name, policy, operator=True)
     for exchange in vhost.exchanges.values():
-        if exchange.durable and not _is_predeclared(exchange):
+        is_predeclared = not exchange.name or exchange.name.startswith("amq.")
+        if exchange.durable and not is_predeclared:
             yield from _exchange(vhost, exchange)
 
 
-def _queues(contents: list[_Contents], handed_out: list[Entry]) -> Iterator[Fact]:
-    unacked = _by_queue(handed_out)
-    for each in contents:
+def _queues(snapshots: list[_QueueSnapshot], handed_out: list[Entry]) -> Iterator[Fact]:
+    unacked: dict[BaseQueue, list[Entry]] = {}
+    for entry in handed_out:
+        unacked.setdefault(entry.queue, []).append(entry)
+    for each in snapshots:
         yield facts.queue_added(each.queue, number_of(each.queue))
         yield from _entries(each, unacked.get(each.queue, []))
-
-
-def _bound(vhost: VHost, bindings: list[Binding]) -> Iterator[Fact]:
-    for binding in bindings:
-        if binding.lasting:
-            yield facts.bound(kinds.BOUND, vhost.name, binding)
-
-
-def _is_predeclared(exchange: Exchange) -> bool:
-    return not exchange.name or exchange.name.startswith("amq.")
 
 
 def _exchange(vhost: VHost, exchange: Exchange) -> Iterator[Fact]:
@@ -115,32 +107,24 @@ def _exchange(vhost: VHost, exchange: Exchange) -> Iterator[Fact]:
         yield facts.loose(place.number, 0, held)
 
 
-def _by_queue(handed_out: Iterable[Entry]) -> dict[BaseQueue, list[Entry]]:
-    """What consumers hold, by queue."""
-    found: dict[BaseQueue, list[Entry]] = {}
-    for entry in handed_out:
-        found.setdefault(entry.queue, []).append(entry)
-    return found
-
-
 # -- the entries of a queue
 
 
-def _contents(queue: BaseQueue) -> _Contents:
+def _snapshot(queue: BaseQueue) -> _QueueSnapshot:
     if isinstance(queue, Stream):
         offsets = queue.offsets
         pieces = [(0, False, piece) for piece in offsets.pieces()]
-        return _Contents(queue, offsets.next - 1, False, offsets.first, queue.size, pieces, [])
+        return _QueueSnapshot(queue, offsets.next - 1, False, offsets.first, queue.size, pieces, [])
     assert isinstance(queue, Queue)
     pieces = list(queue.ready.pieces()) if queue.ready else []
     rows: list[list[object]] = []
     if isinstance(queue, QuorumQueue):
         rows += [[0, *row(entry, timer.when, False)] for entry, timer in queue.delayed.items()]
-    return _Contents(queue, queue.seq, queue.expiring, 0, 0, pieces, rows)
+    return _QueueSnapshot(queue, queue.seq, queue.expiring, 0, 0, pieces, rows)
 
 
-def _entries(contents: _Contents, unacked: list[Entry]) -> Iterator[Fact]:
-    queue, seq, expiring, first, size, there, delayed = contents
+def _entries(snapshot: _QueueSnapshot, unacked: list[Entry]) -> Iterator[Fact]:
+    queue, seq, expiring, first, size, there, delayed = snapshot
     number = number_of(queue)
     if isinstance(queue, Stream):
         yield facts.place(number, seq, first=first, size=size)
@@ -152,7 +136,8 @@ def _entries(contents: _Contents, unacked: list[Entry]) -> Iterator[Fact]:
     delivered: list[int] = []
     for entry in unacked:
         delivered.append(entry.seq)
-        pieces.append((queue.ready.level_of(_priority(queue, entry)), entry))
+        level = queue.ready.level_of(queue.original(entry).properties.priority)
+        pieces.append((level, entry))
     for priority, came_back, piece in there:
         if isinstance(piece, QuorumEntry) and piece.acquired:
             rows.append([0, *row(piece, None, not came_back)])
@@ -168,10 +153,6 @@ def _entries(contents: _Contents, unacked: list[Entry]) -> Iterator[Fact]:
     yield from _levels(number, queue, pieces)
     if delivered:
         yield facts.delivered(number, sorted(delivered))
-
-
-def _priority(queue: BaseQueue, entry: Entry) -> int | None:
-    return queue.original(entry).properties.priority
 
 
 def _came_back(piece: Piece) -> bool:

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 BATCH = 4 << 20
 """Bytes that wait for a commit before publishers have to wait, too."""
-SAID = 1 << 61
+FULL_MARK = 1 << 61
 """Twice this is added to `Journal.room` once the committer was told that there is none."""
 PLACES: dict[str, type[QueuePlace[Any]]] = {
     "classic": QueuePlace,
@@ -48,7 +48,7 @@ class Batch:
 
     items: list[Item]
     """New entries and other facts, in order, until they are encoded."""
-    said: list[Fact | Callable[[], Fact]]
+    outcomes: list[Fact | Callable[[], Fact]]
     """What became of other entries. Some of it can be told only when the new ones have places."""
     confirms: dict[Channel | Commit, int]
     """Which publishes wait for the commit: the last one of each channel."""
@@ -112,9 +112,9 @@ class Journal:
         when there is none."""
         self.taken: Batch | None = None
         """What was taken, until the log has it."""
-        self._said: list[Fact | Callable[[], Fact]] = []
+        self._outcomes: list[Fact | Callable[[], Fact]] = []
         """What places have told of the next batch."""
-        self._told = False
+        self._work_announced = False
         self._encoder = Encoder(compress_over)
 
     # -- messages
@@ -143,14 +143,14 @@ class Journal:
 
         A message that goes on at once, through any number of queues, is written where it stays.
         """
-        if self.items and self.items[-1] is entry and not self._said:
+        if self.items and self.items[-1] is entry and not self._outcomes:
             self.items.pop()
             return True
         return False
 
     def tell_full(self) -> None:
         """So much waits for the commit that those who add to it should wait."""
-        self.room += 2 * SAID  # so that it is said once for each batch
+        self.room += 2 * FULL_MARK  # so that it is said once for each batch
         self.committer.full()
 
     # -- what there is
@@ -158,18 +158,18 @@ class Journal:
     def append(self, fact: Fact) -> None:
         """Add a record."""
         self.items.append(fact)
-        if not self._told:
-            self._tell()
+        if not self._work_announced:
+            self._announce_work()
 
-    def _tell(self) -> None:
-        self._told = True
+    def _announce_work(self) -> None:
+        self._work_announced = True
         self.committer.has_work()
 
     def touch(self, place: Place) -> None:
         """A place has something to say when the next batch is taken."""
         self.touched.append(place)
-        if not self._told:
-            self._tell()
+        if not self._work_announced:
+            self._announce_work()
 
     def exchange_added(self, vhost: str, exchange: Exchange) -> None:
         """There is a new durable exchange; one that holds messages gets its place now."""
@@ -222,7 +222,7 @@ class Journal:
     @property
     def size(self) -> int:
         """Bytes of messages that wait for the commit, about."""
-        return self.most - (self.room if self.room < SAID else self.room - 2 * SAID)
+        return self.most - (self.room if self.room < FULL_MARK else self.room - 2 * FULL_MARK)
 
     @property
     def has_work(self) -> bool:
@@ -244,13 +244,13 @@ class Journal:
         if self.taken is not None:
             return self.taken
         for place in self.touched:
-            place.tell(self._said)
+            place.tell(self._outcomes)
         timed = any(place.timed for place in self.touched)
-        if (self.items or self._said) and self.clock.is_news(timed):
-            self._said.append(self.clock.fact())
+        if (self.items or self._outcomes) and self.clock.is_news(timed):
+            self._outcomes.append(self.clock.fact())
         batch = Batch(
             self.items,
-            self._said,
+            self._outcomes,
             self.confirms,
             [place.queue for place in self.touched if isinstance(place, QueuePlace)],
             self.dropped,
@@ -258,13 +258,13 @@ class Journal:
         )
         self.taken = batch
         self.items = []
-        self._said = []
+        self._outcomes = []
         self.touched = []
         self.confirms = {}
         self.dropped = []
         self.dropped_pages = []
         self.room = self.most
-        self._told = False
+        self._work_announced = False
         return batch
 
     def encode(self, batch: Batch) -> None:
@@ -275,7 +275,7 @@ class Journal:
         """
         begin = self.log.end
         parts, batch.entries, batch.weight = self._encoder.encode(batch.items, begin + FRAME_HEADER)
-        parts += [record.encode(*(each() if callable(each) else each)) for each in batch.said]
+        parts += [record.encode(*(each() if callable(each) else each)) for each in batch.outcomes]
         batch.parts = parts
         batch.position = begin
 

@@ -9,7 +9,7 @@ decision 29.
 from __future__ import annotations
 
 from bisect import bisect_right
-from dataclasses import astuple, dataclass
+from dataclasses import astuple, dataclass, field
 from operator import attrgetter
 from typing import Any, Self
 
@@ -18,7 +18,7 @@ from ...model.host import Host
 from ...model.queues.entry import KeptEntry
 from . import facts, kinds
 from .facts import Fact
-from .opening import Storage
+from .opening import OpenedLog
 
 YOUNGEST = 1_767_225_600_000
 """2026-01-01, UTC. A wall clock that says less is wrong: this library is younger."""
@@ -47,34 +47,31 @@ class Step:
     earlier: int
 
 
-class Times:
+@dataclass(slots=True, eq=False)
+class LogTime:
     """The time of one log. All times are milliseconds since the epoch.
 
     `time` and `wall` are what its own and the wall clock said when it was told the last time.
     """
 
-    def __init__(
-        self,
-        time: int = YOUNGEST,
-        wall: int = YOUNGEST,
-        doubts: list[ClockReading] | None = None,
-        steps: list[Step] | None = None,
-    ) -> None:
-        self.time = time
-        self.wall = wall
-        self.doubts = doubts or []
-        """Ends of the log at which the wall clock said more than it did later, oldest first, each
-        before the one that came after it: what passed since then is not known yet."""
-        self.steps = steps or []
-        """In the order of their positions."""
-        self.opened = time
-        """When the log was opened."""
-        self.special = False
-        """Whether the log needs all this, because its time does not follow from the wall clock."""
-        self._known = time, wall
-        """What the log was told the last time."""
-        self._is_told = False
-        """Whether that was since it was opened."""
+    time: int = YOUNGEST
+    wall: int = YOUNGEST
+    doubts: list[ClockReading] = field(default_factory=list)
+    """Ends of the log at which the wall clock said more than it did later, oldest first, each
+    before the one that came after it: what passed since then is not known yet."""
+    steps: list[Step] = field(default_factory=list)
+    """In the order of their positions."""
+    opened: int = 0
+    """When the log was opened: `open` sets it."""
+    special: bool = False
+    """Whether the log needs all this, because its time does not follow from the wall clock."""
+    _known: tuple[int, int] = field(init=False)
+    """What the log was told the last time."""
+    _is_told: bool = False
+    """Whether that was since it was opened."""
+
+    def __post_init__(self) -> None:
+        self._known = self.time, self.wall
 
     @classmethod
     def restored(cls, known: list[Any] | None) -> Self:
@@ -188,14 +185,14 @@ class Times:
 class LogClock:
     """The clock of one broker's log. Called under the broker's lock."""
 
-    def __init__(self, storage: Storage, host: Host) -> None:
+    def __init__(self, storage: OpenedLog, host: Host) -> None:
         """Lets `host` go by the log's time. Nothing of the log may be in the model yet."""
         self.host = host
         clock = host.now
         self._wall = clock if host.wall is None else host.wall
         log, said = storage.log, self._wall()
         begin = log.segments[0].base if log.segments else log.end
-        self.times = Times.of(storage.state.times, said, log.end)
+        self.times = LogTime.of(storage.state.times, said, log.end)
         ahead = self.times.open(said, begin, log.end) - clock()
         self.ahead = ahead if abs(ahead) > SLIGHT else 0
         """Milliseconds that the log's time is ahead of the broker's clock."""

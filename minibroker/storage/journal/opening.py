@@ -21,7 +21,7 @@ where it is read, and by `minibroker log check`."""
 
 
 @dataclass(slots=True)
-class Storage:
+class OpenedLog:
     """What was found in a directory."""
 
     log: Log
@@ -42,7 +42,7 @@ def open_storage(
     segment_size: int = SEGMENT_SIZE,
     *,
     to_write: bool = True,
-) -> Storage:
+) -> OpenedLog:
     """Read a directory and get it ready to be written to, or leave it as it is.
 
     `identity` is for a new log: 16 bytes that no other log has. Raises LogDamaged, naming file and
@@ -69,4 +69,4 @@ def open_storage(
     recovery.superfluous += names[1:]
     log = (recovery.finish if to_write else recovery.log)(identity, segment_size)
     size = 0 if newest is None else len(newest.data)
-    return Storage(log, state, since, size, records, recovery.torn)
+    return OpenedLog(log, state, since, size, records, recovery.torn)

@@ -94,7 +94,7 @@ class Place:
             self.settled.append(seq)
             self.journal.dropped.append(message)
 
-    def tell(self, said: list[Fact | Callable[[], Fact]]) -> None:
+    def tell(self, outcomes: list[Fact | Callable[[], Fact]]) -> None:
         """Add what happened since the last commit, besides new messages; it is forgotten here.
 
         Both or neither: without a call between them no interrupt comes. See `Journal.take`.
@@ -108,7 +108,7 @@ class Place:
             news.append(facts.delivered(self.number, delivered))
         if self.settled:
             news.append(facts.settled(self.number, self.settled))
-        said += news
+        outcomes += news
         self.came_back = []
         self.delivered = []
         self.settled = []
@@ -291,11 +291,11 @@ class StreamPlace(QueuePlace[Stream]):
             self._touch()
         self.journal.dropped_pages.append(page)
 
-    def tell(self, said: list[Fact | Callable[[], Fact]]) -> None:
+    def tell(self, outcomes: list[Fact | Callable[[], Fact]]) -> None:
         """Add where the stream begins now, if that changed."""
         begins = facts.fact(kinds.STREAM, self.number, self.queue.offsets.first, self.queue.size)
         if self.let_go:
-            said += [begins]
+            outcomes += [begins]
         self.let_go = False
         self.touched = False
 

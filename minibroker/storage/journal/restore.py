@@ -29,7 +29,7 @@ from ..segments.log import Log
 from .journal import Journal, number_of
 from .messages import FIXED, NO_PRIORITY, decode
 from .places import HeldPlace
-from .state import Level, PlaceState, QueueState, Row, State
+from .state import Level, PlaceState, QueueState, ReturnedEntry, State
 
 
 @dataclass(slots=True)
@@ -297,7 +297,7 @@ class _QueueFiller:
             self.came_back.append(entry)
         self._count(entry)
 
-    def _put_row(self, seq: int, row: Row) -> None:
+    def _put_row(self, seq: int, row: ReturnedEntry) -> None:
         """It had come back to a quorum queue."""
         queue = self.queue
         assert isinstance(queue, QuorumQueue)

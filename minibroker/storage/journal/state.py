@@ -49,7 +49,7 @@ class Level:
 
 
 @dataclass(slots=True)
-class Row:
+class ReturnedEntry:
     """An entry that came back to a quorum queue, and what the queue counted."""
 
     position: int
@@ -72,7 +72,7 @@ class PlaceState:
     """By the priority in the records; by 0 where that is all the same."""
     settled: set[int] = field(default_factory=set)
     delivered: set[int] = field(default_factory=set)
-    rows: dict[int, Row] = field(default_factory=dict)
+    rows: dict[int, ReturnedEntry] = field(default_factory=dict)
     last_seq: int = 0
     expiring: bool = False
     """Whether an entry may have an expiry."""
@@ -111,7 +111,7 @@ class PlaceState:
         for old, new, *counts in rows:
             self.rows.pop(old, None)
             self.settled.add(old)
-            self.rows[new] = Row(*counts)
+            self.rows[new] = ReturnedEntry(*counts)
             self.last_seq = max(self.last_seq, new)
 
 
@@ -136,7 +136,7 @@ class State:
 
     vhosts: dict[str, None] = field(default_factory=lambda: {"/": None})
     times: list[Any] | None = None
-    """What the log knows of the time, as `Times.values` gives it."""
+    """What the log knows of the time, as `LogTime.values` gives it."""
     exchanges: dict[tuple[str, str], list[Any]] = field(default_factory=dict)
     queues: dict[int, QueueState] = field(default_factory=dict)
     """By the number of their place."""

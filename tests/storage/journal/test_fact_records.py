@@ -14,7 +14,7 @@ from minibroker.model.policy import Policy
 from minibroker.model.users import User
 from minibroker.storage.journal import facts, kinds
 from minibroker.storage.journal.facts import Fact, values_of
-from minibroker.storage.journal.state import PlaceState, QueueState, Row, State, apply
+from minibroker.storage.journal.state import PlaceState, QueueState, ReturnedEntry, State, apply
 from minibroker.storage.segments import record
 from minibroker.storage.segments.record import numbers, to_bytes
 from minibroker.wire.amqp import decode_table, encode_table
@@ -74,7 +74,10 @@ def test_entries_come_back_with_what_was_counted(state: State) -> None:
     rows: list[list[object]] = [[3, 9, 100, 20, 1, 2, None, True], [4, 10, 200, 30, 2, 2, 5, False]]
     applied(facts.fact(kinds.RETURNED, 7, rows), state=state)
     place = state.places[7]
-    assert place.rows == {9: Row(100, 20, 1, 2, None, True), 10: Row(200, 30, 2, 2, 5, False)}
+    assert place.rows == {
+        9: ReturnedEntry(100, 20, 1, 2, None, True),
+        10: ReturnedEntry(200, 30, 2, 2, 5, False),
+    }
     assert (place.settled, place.last_seq) == ({3, 4}, 10)
 
 
@@ -94,7 +97,7 @@ def test_what_a_place_was(state: State) -> None:
     )
     place = state.places[7]
     assert (place.last_seq, place.expiring) == (55, True)
-    assert place.rows == {9: Row(100, 20, 1, 2, None, True)}
+    assert place.rows == {9: ReturnedEntry(100, 20, 1, 2, None, True)}
     level = place.levels[2]
     assert list(level.seqs) == [1, 3, 4]
     assert list(level.positions) == [10, 30, 40]

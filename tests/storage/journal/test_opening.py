@@ -22,12 +22,12 @@ from ...broker.restarts import PERSISTENT, Restarts
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel
     from minibroker.storage.journal.facts import Fact
-    from minibroker.storage.journal.opening import Storage
+    from minibroker.storage.journal.opening import OpenedLog
 
 IDENTITY = bytes(range(16))
 
 
-def opened(files: FaultyFiles) -> Storage:
+def opened(files: FaultyFiles) -> OpenedLog:
     return open_storage(files, IDENTITY, 4096)
 
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Any
 
-from minibroker.storage.journal.log_clock import YOUNGEST, Times
+from minibroker.storage.journal.log_clock import YOUNGEST, LogTime
 
 SECOND, HOUR = 1_000, 3_600_000
 SLACK = SECOND
@@ -41,7 +41,7 @@ class Log:
         self.behind = 0
         if self.random.random() < 0.5:
             self.behind = self.truth - self.random.randrange(HOUR)
-        times = Times.of(self.known, self.wall, self.end)
+        times = LogTime.of(self.known, self.wall, self.end)
         time = times.open(self.wall, 0, self.end)
         self.check(times, time)
         for _ in range(self.random.randrange(1, 5)):
@@ -66,7 +66,7 @@ class Log:
         """What the wall clock says."""
         return self.truth - self.behind
 
-    def check(self, times: Times, time: int) -> None:
+    def check(self, times: LogTime, time: int) -> None:
         """Nothing is due early, and everything after so long under a running broker."""
         for entry in self.entries:
             is_due = times.read(entry.position, entry.due) <= time
