@@ -17,6 +17,7 @@ from minibroker.wire.fields import FarTimestamp
 from minibroker.wire.properties import PLAIN, Properties
 
 from ..serialization import typed_json
+from .driver import Outgoing
 
 __all__ = ["NUMBERS", "TEXTS", "foreign", "message_of", "texts_of"]
 
@@ -37,11 +38,7 @@ def texts_of(message: Message) -> dict[str, str]:
         fields["exchange"] = message.exchange
     fields["routing_key"] = message.routing_key
     properties = message.properties
-    for name in TEXTS:
-        value = getattr(properties, name)
-        if value is not None:
-            fields[name] = value
-    for name in NUMBERS:
+    for name in (*TEXTS, *NUMBERS):
         value = getattr(properties, name)
         if value is not None:
             fields[name] = str(value)
@@ -49,6 +46,16 @@ def texts_of(message: Message) -> dict[str, str]:
         fields["timestamp"] = str(seconds_of(properties.timestamp))
     if properties.headers:
         fields["headers"] = typed_json.encode(properties.headers)
+    return fields
+
+
+def fields_of(outgoing: Outgoing, due: int | None = None) -> dict[str, str]:
+    """`texts_of` its message, with when it expires and, if given, when it is due."""
+    fields = texts_of(outgoing.message)
+    if outgoing.expires is not None:
+        fields["expires"] = str(outgoing.expires)
+    if due is not None:
+        fields["due"] = str(due)
     return fields
 
 

@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import cache
 from typing import Any
 
 from ...transport.base import Address
@@ -29,10 +30,10 @@ from ..driver import (
 from ..kombu import KombuFacts, Row
 from ..transport import RemoteTransport, needed
 from .acks import AckConnection
-from .clients import client_for, in_one_slot, is_in_cluster, owner_of
+from .clients import PORT, client_for, in_one_slot, is_in_cluster, owner_of
 from .kombu_lists import KombuNames, ListLayout
-from .layouts import GROUP, Layout, StreamLayout, layout_of
-from .scripts import ADD_FACT, DECLARE, REMOVE_FACTS, WAKE, tokens_of
+from .layouts import Layout, StreamLayout, layout_of
+from .scripts import ADD_FACT, REMOVE_FACTS, WAKE, tokens_of
 
 FEATURES = Features(
     priority=True,
@@ -76,8 +77,8 @@ class RedisDriver:
         self._awaited: list[str] = []
         """The streams that `lease` waits for, to which any entry may be added."""
         self._turn = 0
-        self._scripts: dict[str, Any] = {}
         self.client = self._connected(address)
+        self._script: Callable[[str], Any] = cache(self.client.register_script)
         self._acks = AckConnection(self.client, self.redis.exceptions.NoScriptError)
         facts = RedisFacts(self._ask, self.client, self.prefix)
         self._counter = facts.counter
@@ -121,13 +122,7 @@ class RedisDriver:
         except (self.redis.RedisError, OSError) as error:
             raise DriverError(f"Redis: {error}") from error
 
-    def _script(self, source: str) -> Any:
-        script = self._scripts.get(source)
-        if script is None:
-            script = self._scripts[source] = self.client.register_script(source)
-        return script
-
-    def _step(self, queue: str, step: str, arguments: Sequence[Any]) -> Any:
+    def _step(self, queue: str, step: str, *arguments: Any) -> Any:
         layout = self.layouts[queue]
         script = self._script(layout.scripts[step])
         try:
@@ -135,7 +130,7 @@ class RedisDriver:
         except DriverError as error:
             if "NOGROUP" not in str(error):
                 raise
-        self._make(layout)  # the server was emptied
+        self._ask(self._script(layout.scripts["declare"]), layout.keys)  # the server was emptied
         return self._ask(script, layout.keys, arguments)
 
     # -- queues
@@ -149,11 +144,8 @@ class RedisDriver:
 
     def declare(self, queue: QueueInfo) -> None:
         """Make the group of a stream."""
-        self._make(self.layouts[queue.name])
-
-    def _make(self, layout: Layout) -> None:
-        if isinstance(layout, StreamLayout):
-            self._ask(self._script(DECLARE), keys=layout.keys[:1], args=[GROUP])
+        if isinstance(self.layouts[queue.name], StreamLayout):
+            self._step(queue.name, "declare")
 
     def delete(self, queue: str) -> None:
         """Delete its keys."""
@@ -163,11 +155,11 @@ class RedisDriver:
 
     def size(self, queue: str) -> int:
         """How many are ready."""
-        return int(self._step(queue, "size", []))
+        return int(self._step(queue, "size"))
 
     def purge(self, queue: str) -> int:
         """Delete what is ready."""
-        return int(self._step(queue, "purge", []))
+        return int(self._step(queue, "purge"))
 
     # -- messages
 
@@ -193,14 +185,12 @@ class RedisDriver:
             if not _is_full(answers[place]):
                 raise DriverError(f"Redis: {answers[place]}") from answers[place]
             if "x-death" in batch[place].message.headers:
-                raise DriverError(
-                    FULL
-                )  # a dead letter stays where it is: nobody publishes it again
+                raise DriverError(FULL)  # nobody would publish it again: it stays where it is
         return Put(version or b"", [Refused(place, FULL) for place in refused])
 
     def lease(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:
-        """Take what is there, or sleep in the server until something may be: then it returns, as
-        by then somebody else may want it.
+        """Take what is there; else sleep in the server until something may be, and return
+        nothing, as it may not be wanted any more by then.
         """
         leased: list[Leased] = []
         marks: dict[str, bytes] = {}
@@ -209,15 +199,17 @@ class RedisDriver:
             layout = self.layouts.get(queue)
             if layout is None:
                 continue
-            if queue not in self._looked:
-                self._forget(queue, "", FORGOTTEN)  # such as of this program's killed predecessors
             gets = wait <= 0  # for `basic.get`, which says what is left
-            answer = self._step(queue, "take", [*self._take(queue, most), int(gets)])
-            leased += layout.leased(answer[0], self.consumer)
-            if answer[0] and gets:
-                leased[-1] = leased[-1]._replace(left=answer[1])
-            if not answer[0]:
-                sleep = min(sleep, _note(layout, answer, marks, sleep))
+            taken, *rest = self._take(queue, most, gets)
+            if taken:
+                leased += layout.leased(taken, self.consumer)
+                if gets:
+                    leased[-1] = leased[-1]._replace(left=rest[0])
+                continue
+            until_due, *last_ids = rest
+            marks |= layout.marks(last_ids)
+            if until_due >= 0:
+                sleep = min(sleep, until_due + 1)
         if not leased and marks and sleep > 0:
             self._sleep(marks, sleep)
         return leased
@@ -246,19 +238,21 @@ class RedisDriver:
                 raise
             time.sleep(seconds)
 
-    def _take(self, queue: str, most: int) -> list[Any]:
-        """How much to take; now and then it is looked for leases that have ended."""
+    def _take(self, queue: str, most: int, counts: bool) -> Any:
+        """The step `take`; now and then it also looks for leases that have ended."""
+        if queue not in self._looked:
+            self._forget(queue, "", FORGOTTEN)  # such as of this program's killed predecessors
         lease = int(self.lease_seconds * 1000)
         now = time.monotonic()
         looks = now - self._looked.get(queue, 0.0) > min(1.0, self.lease_seconds / 4)
         if looks:
             self._looked[queue] = now
-        return [self.consumer, most, lease, int(looks)]
+        return self._step(queue, "take", self.consumer, most, lease, int(looks), int(counts))
 
     def _forget(self, queue: str, consumer: str, idle: int) -> None:
-        """Let a group know no consumer that has nothing, or only one, after milliseconds."""
+        """Delete a consumer of the group ("": any) that has nothing and was idle for so long."""
         if isinstance(self.layouts.get(queue), StreamLayout):
-            self._step(queue, "forget", [consumer, idle])
+            self._step(queue, "forget", consumer, idle)
 
     def ack(self, leases: Sequence[Leased]) -> list[Leased]:
         """Delete those that are still this one's."""
@@ -289,7 +283,7 @@ class RedisDriver:
             if queue not in self.layouts:  # deleted, with all that was in it
                 continue
             for some in in_batches(mine, 500):
-                places = self._step(queue, step, [tokens_of(some), milliseconds])
+                places = self._step(queue, step, tokens_of(some), milliseconds)
                 lost += [some[place] for place in places or ()]
         return lost
 
@@ -305,22 +299,6 @@ class RedisDriver:
 def _is_full(error: Exception) -> bool:
     """Whether Redis has as much as it may have, and evicts nothing."""
     return "used memory > 'maxmemory'" in str(error)
-
-
-def _note(layout: Layout, answer: Any, marks: dict[str, bytes], sleep: int) -> int:
-    """Where to wait for a queue that had nothing, and for how many milliseconds at most."""
-    until = answer[1]
-    if isinstance(layout, ListLayout):
-        marks[layout.keys[0]] = b""
-    else:
-        stream, wake = answer[2:]
-        if isinstance(layout, StreamLayout):
-            marks[layout.keys[0]] = stream
-        marks[layout.keys[-1]] = wake
-    return sleep if until < 0 else int(until) + 1
-
-
-transport = RemoteTransport(RedisDriver, FEATURES, 6379)
 
 
 class RedisFacts:
@@ -352,3 +330,6 @@ class RedisFacts:
     def remove(self, keys: Sequence[str]) -> None:
         """HDEL, and count."""
         self._ask(self._remove, keys=[self._hash, self.counter], args=keys)
+
+
+transport = RemoteTransport(RedisDriver, FEATURES, PORT)

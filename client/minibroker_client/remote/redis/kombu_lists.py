@@ -14,9 +14,9 @@ from typing import Any, NamedTuple
 from ..driver import Leased, Outgoing
 from ..kombu import envelope_of, is_asked_for, leased_of_envelope
 from .layouts import Layout
-from .scripts import NOW, SETTLE
+from .scripts import scripts_of
 
-STEPS = (0, 3, 6, 9)
+PRIORITY_STEPS = (0, 3, 6, 9)
 """Kombu's usual steps of priorities."""
 HIGHEST = 9
 SEPARATOR = "\x06\x16"
@@ -29,7 +29,7 @@ class KombuNames(NamedTuple):
     """`global_keyprefix`."""
     separator: str = SEPARATOR
     """`sep`."""
-    steps: tuple[int, ...] = STEPS
+    steps: tuple[int, ...] = PRIORITY_STEPS
     """`priority_steps`."""
 
     @classmethod
@@ -37,7 +37,7 @@ class KombuNames(NamedTuple):
         """Those of the transport options; None without `envelope="kombu"`."""
         if not is_asked_for(options):
             return None
-        steps = tuple(sorted(int(step) for step in options.get("priority_steps", STEPS)))
+        steps = tuple(sorted(int(step) for step in options.get("priority_steps", PRIORITY_STEPS)))
         if not steps or steps[0] != 0:
             raise ValueError(f"priority_steps begin with 0, not {steps}")
         prefix = str(options.get("global_keyprefix", ""))
@@ -64,14 +64,13 @@ class KombuNames(NamedTuple):
         return f"{self.prefix}{prefix}-kombu"
 
 
-# KEYS: the lists, best priority first, then leases and delayed
-# (sorted sets), bodies (hash) and seq (a counter). A lease is `list:first:number:consumer`: the
-# place of its list, the number that the message had when it was leased first, and its own. What was
-# put for later is `list:number:`. Kombu pushes on the left and takes from the right. How often a
-# message was leased, and its first number while it is back in its list, are kept for a day by the
-# hash of its text, as in a list it is nothing but that: what a program of Kombu's takes then leaves
-# nothing here for long.
-_NAMES = """
+# KEYS: the lists, best priority first; leases and delayed (sorted sets); bodies (hash); seq.
+# Kombu pushes on the left and takes from the right. A lease is `list:first:number:consumer`: the
+# place of its list, the number that the message had when it was first leased, and its own. What was
+# put for later is `list:number:`. In a list a message is nothing but its text, so how often it was
+# leased and its first number are kept by the hash of the text. They expire after a day, as a
+# program of Kombu's that takes the message does not remove them.
+LIST_FUNCTIONS = """
 local lists = #KEYS - 4
 local leases, delayed = KEYS[lists + 1], KEYS[lists + 2]
 local bodies, seq = KEYS[lists + 3], KEYS[lists + 4]
@@ -102,10 +101,7 @@ local function give_back(ids)
         end
     end
 end
-"""
-
-# How many are ready.
-_SIZE = """
+-- How many are ready.
 local function size()
     local count = redis.call('ZCOUNT', leases, '-inf', now)
     count = count + redis.call('ZCOUNT', delayed, '-inf', now)
@@ -114,19 +110,14 @@ local function size()
 end
 """
 
-LISTS = {
-    "hold": NOW
-    + _NAMES
-    + """
+LIST_STEPS = {
+    "hold": """
         -- A message for later. ARGV: delay, the place of its list, text.
         local id = ARGV[2] .. ':' .. redis.call('INCR', seq) .. ':'
         redis.call('HSET', bodies, id, ARGV[3])
         redis.call('ZADD', delayed, now + ARGV[1], id)
     """,
-    "take": NOW
-    + _NAMES
-    + _SIZE
-    + """
+    "take": """
         -- ARGV: consumer, how many, lease, whether to look for leases that have ended, and whether
         -- to count what is left.
         local back = {}
@@ -165,9 +156,7 @@ LISTS = {
         if #out > 0 then return {out, ARGV[5] == '1' and size()} end
         return {out, until_due(delayed)}
     """,
-    "ack": SETTLE
-    + _NAMES
-    + """
+    "ack": """
         return settle(function(id)
             if redis.call('ZREM', leases, id) == 0 then return false end
             local text = redis.call('HGET', bodies, id)
@@ -176,10 +165,7 @@ LISTS = {
             return true
         end)
     """,
-    "nack": NOW
-    + SETTLE
-    + _NAMES
-    + """
+    "nack": """
         local back = {}
         settle(function(id)
             if redis.call('ZREM', leases, id) == 0 then return end
@@ -188,18 +174,14 @@ LISTS = {
         end)
         give_back(back)
     """,
-    "renew": NOW
-    + SETTLE
-    + _NAMES
-    + """
+    "renew": """
         return settle(function(id)
             return redis.call('ZREM', leases, id) == 1
                 and redis.call('ZADD', leases, now + ARGV[2], id)
         end)
     """,
-    "size": NOW + _NAMES + _SIZE + "return size()",
-    "purge": _NAMES
-    + """
+    "size": "return size()",
+    "purge": """
         local count = 0
         for place = 1, lists do
             count = count + redis.call('LLEN', KEYS[place])
@@ -213,7 +195,7 @@ LISTS = {
 class ListLayout(Layout):
     """Kombu's lists, and sorted sets of what is leased and delayed."""
 
-    scripts = LISTS
+    scripts = scripts_of(LIST_FUNCTIONS, LIST_STEPS)
     parts = (":leases", ":delayed", ":bodies", ":seq")
 
     def __init__(self, queue: str, prefix: str, names: KombuNames) -> None:
@@ -237,3 +219,7 @@ class ListLayout(Layout):
             kind = "application/json" if text[:1] in {b"{", b"["} else None
             leased.append(leased_of_envelope(self.queue, (token,), text, count, kind))
         return leased
+
+    def marks(self, last_ids: list[bytes]) -> dict[str, bytes]:
+        """The first list, which has no ids."""
+        return {self.keys[0]: b""}

@@ -1,4 +1,4 @@
-"""How a queue lies in Redis. Knows the keys and what lies under them, and runs no command itself.
+"""How a queue lies in Redis: its keys, and what is under them.
 
 A stream with one consumer group is the default: it is the fastest, and `redis-cli` shows it. A
 sorted set keeps priorities and the exact order, also of what was given back.
@@ -15,10 +15,8 @@ import msgpack
 from minibroker.model.message import Message
 
 from ..driver import Leased, Outgoing, QueueInfo
-from ..fields import foreign, message_of, number_in, texts_of
-from .scripts import SORTED, STREAM
-
-GROUP = "minibroker"
+from ..fields import fields_of, foreign, message_of, number_in
+from .scripts import SORTED_FUNCTIONS, SORTED_STEPS, STREAM_FUNCTIONS, STREAM_STEPS, scripts_of
 
 
 def layout_of(queue: QueueInfo, prefix: str) -> Layout:
@@ -59,23 +57,23 @@ class Layout(ABC):
     def leased(self, answer: Any, consumer: str) -> list[Leased]:
         """The messages that `take` answered with."""
 
+    @abstractmethod
+    def marks(self, last_ids: list[bytes]) -> dict[str, bytes]:
+        """The keys to wait for when `take` found nothing, each with its last id."""
+
 
 class StreamLayout(Layout):
     """A stream with one group; pending entries are leases."""
 
-    scripts = STREAM
+    scripts = scripts_of(STREAM_FUNCTIONS, STREAM_STEPS)
     parts = ("", ":returned", ":delayed", ":held", ":wake")
 
     def put(self, outgoing: Outgoing) -> tuple[str | None, list[Any]]:
         """XADD, or a hash and a sorted set until it is due."""
-        fields = _fields(outgoing)
+        pairs = [part for pair in _fields(outgoing).items() for part in pair]
         if outgoing.delay:
-            pairs = [part for pair in fields.items() for part in pair]
             return "hold", [outgoing.delay, msgpack.packb(pairs, use_bin_type=False)]
-        command: list[str | bytes] = ["XADD", self.keys[0], "*"]
-        for pair in fields.items():
-            command += pair
-        return None, command
+        return None, ["XADD", self.keys[0], "*", *pairs]
 
     def leased(self, answer: Any, consumer: str) -> list[Leased]:
         """Of each entry its id, its fields or only its body, and how often it was handed out."""
@@ -91,11 +89,15 @@ class StreamLayout(Layout):
             leased.append(Leased(self.queue, (entry, consumer, count + 1), message, count, expires))
         return leased
 
+    def marks(self, last_ids: list[bytes]) -> dict[str, bytes]:
+        """The stream, and the one that wakes up."""
+        return {self.keys[0]: last_ids[0], self.keys[-1]: last_ids[1]}
+
 
 class SortedLayout(Layout):
     """Sorted sets of what is ready and leased, and a hash of bodies."""
 
-    scripts = SORTED
+    scripts = scripts_of(SORTED_FUNCTIONS, SORTED_STEPS)
     parts = (":ready", ":leases", ":delayed", ":bodies", ":scores", ":counts", ":owners", ":wake")
 
     def __init__(self, queue: str, prefix: str, highest: int) -> None:
@@ -116,12 +118,13 @@ class SortedLayout(Layout):
             leased.append(Leased(self.queue, (number, owner), message, count, expires))
         return leased
 
+    def marks(self, last_ids: list[bytes]) -> dict[str, bytes]:
+        """The stream that wakes up."""
+        return {self.keys[-1]: last_ids[0]}
+
 
 def _fields(outgoing: Outgoing) -> dict[str, str | bytes]:
-    fields: dict[str, str | bytes] = {"body": outgoing.message.body, **texts_of(outgoing.message)}
-    if outgoing.expires is not None:
-        fields["expires"] = str(outgoing.expires)
-    return fields
+    return {"body": outgoing.message.body, **fields_of(outgoing)}
 
 
 def _read(fields: dict[bytes, bytes], queue: str) -> tuple[Message, int | None]:

@@ -1,4 +1,4 @@
-"""The steps that Redis takes as one, in its language.
+"""The Lua scripts of streams and sorted sets: Redis runs each as one step.
 
 Times are the server's. Keys of a queue come in the order of `layouts`. Each needs Redis 6.2.
 
@@ -15,25 +15,6 @@ import msgpack
 
 from ..driver import Leased
 
-
-def tokens_of(leases: Iterable[Leased]) -> bytes:
-    """The first argument of the steps that begin with `SETTLE`."""
-    columns = list(zip(*[each.token for each in leases], strict=True))
-    packed: bytes = msgpack.packb(columns, use_bin_type=False)
-    return packed
-
-
-# An answer has no more bytes than that, and a few messages: the server takes seconds for 100 MiB.
-NOW = """
-local room = 8388608
-local clock = redis.call('TIME')
-local now = clock[1] * 1000 + math.floor(clock[2] / 1000)
-local function until_due(key)
-    local first = redis.call('ZRANGE', key, 0, 0, 'WITHSCORES')
-    return first[2] and math.max(0, first[2] - now) or -1
-end
-"""
-
 ADD_FACT = """
 -- A fact, unless there is one. KEYS: facts, version. ARGV: key, value.
 if redis.call('HSETNX', KEYS[1], ARGV[1], ARGV[2]) == 1 then redis.call('INCR', KEYS[2]) end
@@ -46,15 +27,19 @@ for _, key in ipairs(ARGV) do redis.call('HDEL', KEYS[1], key) end
 redis.call('INCR', KEYS[2])
 """
 
-DECLARE = """
--- The group of a stream, unless it is there.
-local made = redis.pcall('XGROUP', 'CREATE', KEYS[1], ARGV[1], '0', 'MKSTREAM')
-local failed = type(made) == 'table' and made.err
-if failed and not string.find(failed, 'BUSYGROUP') then return made end
-return 'OK'
+_NOW = """
+local clock = redis.call('TIME')
+local now = clock[1] * 1000 + math.floor(clock[2] / 1000)
 """
 
-_WAKE = """
+# What the steps of all layouts use.
+_COMMON = """
+-- An answer has no more bytes than that, and a few messages: the server takes seconds for 100 MiB.
+local room = 8388608
+local function until_due(key)
+    local first = redis.call('ZRANGE', key, 0, 0, 'WITHSCORES')
+    return first[2] and math.max(0, first[2] - now) or -1
+end
 local function wake(key)
     redis.call('XTRIM', key, 'MAXLEN', 0)
     redis.call('XADD', key, '*', 'n', '1')
@@ -66,16 +51,14 @@ local function last_of(key)
         if info[place] == 'last-generated-id' then return info[place + 1] end
     end
 end
-"""
-
-# Leases are settled by their tokens, which come as one packed argument: the client takes longer to
-# write an argument than the server takes to ack. ARGV: tokens, then a delay or the time of a lease.
-SETTLE = """
-local tokens = cmsgpack.unpack(ARGV[1])
-local ids, owners, counts = tokens[1], tokens[2] or {}, tokens[3] or {}
+-- The ARGV of ack, nack and renew: `tokens_of` the leases, then a delay or the time of a lease.
+local function tokens()
+    local columns = cmsgpack.unpack(ARGV[1])
+    return columns[1], columns[2] or {}, columns[3] or {}
+end
 -- Calls `act` with each token; the places of those for which it says that the lease was lost.
 local function settle(act)
-    local lost = {}
+    local lost, ids, owners, counts = {}, tokens()
     for place = 1, #ids do
         if not act(ids[place], owners[place], counts[place]) then lost[#lost + 1] = place - 1 end
     end
@@ -83,11 +66,27 @@ local function settle(act)
 end
 """
 
-WAKE = _WAKE + "for _, key in ipairs(KEYS) do wake(key) end"
+WAKE = _COMMON + "for _, key in ipairs(KEYS) do wake(key) end"
+
+
+def tokens_of(leases: Iterable[Leased]) -> bytes:
+    """Their tokens as one argument: writing an argument takes longer than Redis takes to ack."""
+    columns = list(zip(*[each.token for each in leases], strict=True))
+    packed: bytes = msgpack.packb(columns, use_bin_type=False)
+    return packed
+
+
+def scripts_of(functions: str, steps: dict[str, str]) -> dict[str, str]:
+    """The whole script of each step of a layout. All but `ack` can use `now`."""
+    return {
+        name: ("" if name == "ack" else _NOW) + _COMMON + functions + step
+        for name, step in steps.items()
+    }
+
 
 # KEYS: stream, returned (sorted set), delayed (sorted set), held (hash), wake (stream).
 # The owner '-' has what was given back; a delayed member is 'r:' and an id of that, or a new one.
-_STREAM_OWNER = """
+STREAM_FUNCTIONS = """
 local group = 'minibroker'
 -- By the order of the stream. There are milliseconds and a number in an id, and 53 bits in a score.
 local function give_back(id)
@@ -106,38 +105,29 @@ local function delete(ids)
     redis.call('XACK', KEYS[1], group, unpack(ids))
     redis.call('XDEL', KEYS[1], unpack(ids))
 end
-"""
-
-# How many are ready.
-_STREAM_SIZE = """
+-- How many are ready.
 local function size()
-    local pending = redis.call('XPENDING', KEYS[1], 'minibroker')[1]
+    local pending = redis.call('XPENDING', KEYS[1], group)[1]
     -- What somebody has deleted while it was leased is still pending.
     return math.max(redis.call('XLEN', KEYS[1]) - pending, 0) + redis.call('ZCARD', KEYS[2])
 end
 """
-_SORTED_SIZE = """
-local function size()
-    local back = redis.call('ZCOUNT', KEYS[2], '-inf', now)
-    return redis.call('ZCARD', KEYS[1]) + back + redis.call('ZCOUNT', KEYS[3], '-inf', now)
-end
-"""
 
-STREAM = {
-    "hold": NOW
-    + _WAKE
-    + """
+STREAM_STEPS = {
+    "declare": """
+        -- The group, unless it is there.
+        local made = redis.pcall('XGROUP', 'CREATE', KEYS[1], group, '0', 'MKSTREAM')
+        local failed = type(made) == 'table' and made.err
+        if failed and not string.find(failed, 'BUSYGROUP') then return made end
+    """,
+    "hold": """
         -- A message for later. ARGV: delay, packed fields.
         local id = redis.call('INCR', KEYS[1] .. ':held-ids')
         redis.call('HSET', KEYS[4], id, ARGV[2])
         redis.call('ZADD', KEYS[3], now + ARGV[1], id)
         wake(KEYS[5])
     """,
-    "take": NOW
-    + _WAKE
-    + _STREAM_OWNER
-    + _STREAM_SIZE
-    + """
+    "take": """
         -- ARGV: consumer, how many, lease, whether to look for leases that have ended, and whether
         -- to count what is left.
         local most, out, taken, size_of_out, before = tonumber(ARGV[2]), {}, 0, 0, {}
@@ -210,9 +200,8 @@ STREAM = {
         end
         return {out, until_due(KEYS[3]), last_of(KEYS[1]), last_of(KEYS[5])}
     """,
-    "ack": SETTLE
-    + _STREAM_OWNER
-    + """
+    "ack": """
+        local ids, owners, counts = tokens()
         -- Most come in order, with nobody else's between them: asked for together.
         local rows = redis.pcall('XPENDING', KEYS[1], group, ids[1], ids[#ids], #ids)
         if rows.err then
@@ -229,11 +218,7 @@ STREAM = {
         delete(mine)
         return lost
     """,
-    "nack": NOW
-    + SETTLE
-    + _WAKE
-    + _STREAM_OWNER
-    + """
+    "nack": """
         settle(function(id, owner, count)
             if not stands(pending(id), owner, count) then return end
             if not redis.call('XCLAIM', KEYS[1], group, '-', 0, id, 'JUSTID')[1] then return end
@@ -242,31 +227,28 @@ STREAM = {
         end)
         wake(KEYS[5])
     """,
-    "renew": SETTLE
-    + _STREAM_OWNER
-    + """
+    "renew": """
         return settle(function(id, owner, count)
             return stands(pending(id), owner, count)
                 and redis.call('XCLAIM', KEYS[1], group, owner, 0, id, 'JUSTID')
         end)
     """,
-    "size": _STREAM_SIZE + "return size()",
+    "size": "return size()",
     "forget": """
         -- Delete consumers that have nothing. ARGV: which one, or '' for any; for how many
         -- milliseconds they have asked for nothing, at least. Who may not do that goes on without.
-        local found = redis.pcall('XINFO', 'CONSUMERS', KEYS[1], 'minibroker')
+        local found = redis.pcall('XINFO', 'CONSUMERS', KEYS[1], group)
         if found.err then return end
         for _, row in ipairs(found) do
             local info = {}
             for place = 1, #row, 2 do info[row[place]] = row[place + 1] end
             if info.pending == 0 and info.idle >= tonumber(ARGV[2]) and info.name ~= '-'
                 and (ARGV[1] == '' or ARGV[1] == info.name) then
-                redis.pcall('XGROUP', 'DELCONSUMER', KEYS[1], 'minibroker', info.name)
+                redis.pcall('XGROUP', 'DELCONSUMER', KEYS[1], group, info.name)
             end
         end
     """,
-    "purge": _STREAM_OWNER
-    + """
+    "purge": """
         local count, ids = 0, {}
         local function drop()
             delete(ids)
@@ -290,19 +272,26 @@ STREAM = {
     """,
 }
 
-# A token of sorted sets is a message's number and its owner.
-_SORTED_LEASE = """
+# KEYS: ready (sorted set), leases (sorted set), delayed (sorted set), bodies, scores, counts,
+# owners (hashes), wake (stream).
+SORTED_FUNCTIONS = """
+-- A token is a message's number and its owner.
 local function end_lease(id, owner)
     return redis.call('HGET', KEYS[7], id) == owner and redis.call('ZREM', KEYS[2], id)
 end
+local function make_ready(id) redis.call('ZADD', KEYS[1], redis.call('HGET', KEYS[5], id), id) end
+local function delete(id)
+    for key = 4, 7 do redis.call('HDEL', KEYS[key], id) end
+end
+-- How many are ready.
+local function size()
+    local back = redis.call('ZCOUNT', KEYS[2], '-inf', now)
+    return redis.call('ZCARD', KEYS[1]) + back + redis.call('ZCOUNT', KEYS[3], '-inf', now)
+end
 """
 
-# KEYS: ready (sorted set), leases (sorted set), delayed (sorted set), bodies, scores, counts,
-# owners (hashes), wake (stream).
-SORTED = {
-    "put": NOW
-    + _WAKE
-    + """
+SORTED_STEPS = {
+    "put": """
         -- ARGV: delay, priority (0 is the lowest), packed fields.
         local seq = redis.call('INCR', KEYS[1] .. ':seq')
         local score = string.format('%.0f', (255 - ARGV[2]) * 10000000000000 + seq)
@@ -312,16 +301,13 @@ SORTED = {
         else redis.call('ZADD', KEYS[3], now + ARGV[1], seq) end
         wake(KEYS[8])
     """,
-    "take": NOW
-    + _WAKE
-    + _SORTED_SIZE
-    + """
+    "take": """
         -- ARGV: consumer, how many, lease; the fifth: whether to count what is left.
         for _, key in ipairs({KEYS[3], KEYS[2]}) do
             for _, id in ipairs(redis.call('ZRANGEBYSCORE', key, '-inf', now)) do
                 redis.call('ZREM', key, id)
                 redis.call('HDEL', KEYS[7], id)
-                redis.call('ZADD', KEYS[1], redis.call('HGET', KEYS[5], id), id)
+                make_ready(id)
             end
         end
         local out, size_of_out = {}, 0
@@ -340,44 +326,35 @@ SORTED = {
         local first = until_due(KEYS[3])
         local second = until_due(KEYS[2])
         if first < 0 or (second >= 0 and second < first) then first = second end
-        return {out, first, '0-0', last_of(KEYS[8])}
+        return {out, first, last_of(KEYS[8])}
     """,
-    "ack": SETTLE
-    + _SORTED_LEASE
-    + """
+    "ack": """
         return settle(function(id, owner)
             if not end_lease(id, owner) then return false end
-            for key = 4, 7 do redis.call('HDEL', KEYS[key], id) end
+            delete(id)
             return true
         end)
     """,
-    "nack": NOW
-    + SETTLE
-    + _WAKE
-    + _SORTED_LEASE
-    + """
+    "nack": """
         settle(function(id, owner)
             if not end_lease(id, owner) then return end
             redis.call('HDEL', KEYS[7], id)
-            if ARGV[2] == '0' then redis.call('ZADD', KEYS[1], redis.call('HGET', KEYS[5], id), id)
+            if ARGV[2] == '0' then make_ready(id)
             else redis.call('ZADD', KEYS[3], now + ARGV[2], id) end
         end)
         wake(KEYS[8])
     """,
-    "renew": NOW
-    + SETTLE
-    + _SORTED_LEASE
-    + """
+    "renew": """
         return settle(function(id, owner)
             return end_lease(id, owner) and redis.call('ZADD', KEYS[2], now + ARGV[2], id)
         end)
     """,
-    "size": NOW + _SORTED_SIZE + "return size()",
+    "size": "return size()",
     "purge": """
         local ids = redis.call('ZRANGE', KEYS[1], 0, -1)
         for _, id in ipairs(ids) do
             redis.call('ZREM', KEYS[1], id)
-            for key = 4, 7 do redis.call('HDEL', KEYS[key], id) end
+            delete(id)
         end
         return #ids
     """,
