@@ -10,8 +10,6 @@ from contextlib import suppress
 from functools import cached_property, partial
 from typing import Any
 
-from minibroker.model.message import Message
-
 from ...transport.base import Address
 from ..deduplication import name_of, note_leased
 from ..driver import (
@@ -24,13 +22,25 @@ from ..driver import (
     QueueInfo,
     Refused,
     by_queue,
+    grouped,
+    in_batches,
     purge_by_leasing,
+    wall_clock,
 )
 from ..facts import LocalFacts
 from ..transport import RemoteTransport, needed, prefix_of_names, tls_options
-from .messages import LONGEST_LEASE, KombuForm, Receipt, entry_of, fifo_id, leased_of, queue_name
+from .messages import (
+    FIFO,
+    LONGEST_LEASE,
+    KombuForm,
+    Receipt,
+    entry_of,
+    fifo_id,
+    leased_of,
+    queue_name,
+)
 from .polls import Polls
-from .requests import Forbidden, QueueGone, Requests
+from .requests import Forbidden, QueueGone, Requests, reason_of
 from .tags import Tags
 
 AT_ONCE = 10
@@ -152,7 +162,7 @@ class SQSDriver:
             "VisibilityTimeout": str(visibility),
             "MessageRetentionPeriod": str(RETENTION),
         }
-        if name.endswith(".fifo"):
+        if name.endswith(FIFO):
             attributes["FifoQueue"] = "true"
         if self._url(queue.name) is None:
             create = self.client.create_queue
@@ -200,28 +210,29 @@ class SQSDriver:
 
     def put(self, batch: Sequence[Outgoing]) -> Put:
         """SendMessageBatch, for each queue in order."""
-        answer = Put()
-        now = time.time_ns() // 1_000_000
-        written = entry_of if self.kombu is None else self.kombu.entry_of
-        for queue in dict.fromkeys(each.queue for each in batch):
+        refused: list[Refused] = []
+        now = wall_clock()
+        for queue, places in grouped(range(len(batch)), lambda place: batch[place].queue).items():
             entries = []
-            for index, each in enumerate(batch):
-                if each.queue != queue:
-                    continue
-                if each.delay and (text := self._forgets(queue, each.delay // 1000)):
-                    answer.refused.append(Refused(index, text))
-                    continue
-                entry = {"Id": str(index), **written(each, now)}
-                if queue.endswith(".fifo"):
-                    entry["MessageDeduplicationId"] = self._name_of(each.message)
-                entries.append(entry)
+            for place in places:
+                entry = {"Id": str(place), **self._entry_of(batch[place], now)}
+                if reason := self._forgets(queue, batch[place].delay // 1000):
+                    refused.append(Refused(place, reason))
+                elif _bytes_of(entry) > MOST_BYTES:
+                    reason = f"the message is over {MOST_BYTES} bytes as SQS counts them"
+                    refused.append(Refused(place, reason))
+                else:
+                    entries.append(entry)
             for some in _in_tens(entries):
-                self._send(queue, some, answer)
-        return answer
+                refused += self._send(queue, some)
+        return Put(refused=refused)
 
-    def _name_of(self, message: Message) -> str:
-        """The name of which SQS takes one message in five minutes."""
-        return fifo_id(name_of(message)) if self.deduplicates else secrets.token_hex(16)
+    def _entry_of(self, outgoing: Outgoing, now: int) -> dict[str, Any]:
+        entry = (entry_of if self.kombu is None else self.kombu.entry_of)(outgoing, now)
+        if outgoing.queue.endswith(FIFO):  # SQS takes one message of a name in five minutes
+            name = name_of(outgoing.message) if self.deduplicates else secrets.token_hex(16)
+            entry["MessageDeduplicationId"] = fifo_id(name)
+        return entry
 
     def _forgets(self, queue: str, seconds: int) -> str | None:
         """Why SQS cannot hold a message back for so long: it would delete it before."""
@@ -238,22 +249,12 @@ class SQSDriver:
             f"SQS deletes what is in queue {queue!r} after {kept} s, so no delay can be {seconds} s"
         )
 
-    def _send(self, queue: str, entries: list[dict[str, Any]], answer: Put) -> None:
-        fitting = [entry for entry in entries if _bytes_of(entry) <= MOST_BYTES]
-        for entry in entries:
-            if entry not in fitting:
-                text = f"the message is over {MOST_BYTES} bytes as SQS counts them"
-                answer.refused.append(Refused(int(entry["Id"]), text))
-        if not fitting:
-            return
-        failed = self._ask_for_each(queue, self.client.send_message_batch, fitting)
+    def _send(self, queue: str, entries: list[dict[str, Any]]) -> list[Refused]:
+        failed = self._ask_for_each(queue, self.client.send_message_batch, entries)
         if failed is None:
             reason = f"queue {queue!r} is not there in SQS"
-            answer.refused += [Refused(int(entry["Id"]), reason) for entry in fitting]
-            return
-        for each in failed:
-            text = f"SQS: {each.get('Code')}: {each.get('Message')}"
-            answer.refused.append(Refused(int(each["Id"]), text))
+            return [Refused(int(entry["Id"]), reason) for entry in entries]
+        return [Refused(int(each["Id"]), reason_of(each)) for each in failed]
 
     def _ask_for_each(
         self, queue: str, function: Any, entries: list[dict[str, Any]]
@@ -270,15 +271,13 @@ class SQSDriver:
 
     def lease(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:
         """ReceiveMessage: of each queue without waiting, then of one in turn with a long poll."""
-        leased: list[Leased] = []
-        single = len(wanted) == 1 and wait >= 1
-        if not single and wait > 0:
-            for queue, most in wanted:
-                leased += self._receive(queue, most, 0)
-        if leased:
-            return leased
         if wait <= 0:
             return [each for queue, most in wanted for each in self._receive_surely(queue, most)]
+        single = len(wanted) == 1 and wait >= 1
+        if not single:
+            leased = [each for queue, most in wanted for each in self._receive(queue, most, 0)]
+            if leased:
+                return leased
         if wait < 1:  # the shortest long poll
             time.sleep(min(wait, 0.05))
             return []
@@ -352,8 +351,7 @@ class SQSDriver:
         lost = [each for each in leases if each.token.ends <= now]
         held = [each for each in leases if each.token.ends > now]
         for queue, mine in by_queue(held).items():
-            for start in range(0, len(mine), AT_ONCE):
-                some = mine[start : start + AT_ONCE]
+            for some in in_batches(mine, AT_ONCE):
                 entries: list[dict[str, Any]] = [
                     {"Id": str(place), "ReceiptHandle": each.token.handle}
                     for place, each in enumerate(some)

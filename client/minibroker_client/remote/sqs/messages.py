@@ -23,11 +23,14 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from ..driver import Leased, Outgoing
-from ..fields import foreign, message_of, number_in, texts_of
+from ..fields import fields_of, foreign, message_of, number_in
 from ..kombu import Envelope, envelope_in, envelope_of, is_asked_for
 
 NOT_XML = re.compile("[^\t\n\r\u0020-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
-OWN = ("content_type", "content_encoding", "correlation_id", "reply_to", "message_id", "type")
+OWN = (
+    "content_type", "content_encoding", "correlation_id", "reply_to", "message_id", "type",
+    "headers",
+)  # fmt: skip
 """Properties with attributes of their own; the rare ones share one, as there may be ten at most."""
 REST = "properties"
 LONGEST_DELAY = 900
@@ -57,7 +60,7 @@ def queue_name(name: str, prefix: str) -> str:
     full = prefix + name
     if VALID.fullmatch(full):
         return full
-    suffix = ".fifo" if name.endswith(".fifo") else ""
+    suffix = FIFO if name.endswith(FIFO) else ""
     digest = hashlib.sha256(full.encode()).hexdigest()[:10]
     readable = re.sub(r"[^A-Za-z0-9_-]", "-", full.removesuffix(suffix))
     return f"{readable[: 64 - len(suffix)]}-{digest}{suffix}"
@@ -75,42 +78,41 @@ def fifo_id(text: str) -> str:
 
 def entry_of(outgoing: Outgoing, now: int) -> dict[str, Any]:
     """What SendMessageBatch takes for a message, without its id."""
-    fields = texts_of(outgoing.message)
-    attributes: dict[str, Any] = {}
-    for name in (*OWN, "headers"):
-        value = fields.get(name)
-        if value and not NOT_XML.search(value):
-            attributes[name] = {"DataType": "String", "StringValue": fields.pop(name)}
-    if outgoing.expires is not None:
-        fields["expires"] = str(outgoing.expires)
-    seconds = -(-outgoing.delay // 1000)
-    if seconds > LONGEST_DELAY:
-        fields["due"] = str(now + outgoing.delay)
+    due, timing = _timing(outgoing, now, outgoing.message.routing_key or "minibroker")
+    fields = fields_of(outgoing, due)
     body, encoding = _text_of(outgoing.message.body)
     if encoding:
         fields["body_encoding"] = encoding
-    attributes[REST] = {"DataType": "String", "StringValue": json.dumps(fields)}
-    entry: dict[str, Any] = {"MessageBody": body, "MessageAttributes": attributes}
-    if outgoing.queue.endswith(".fifo"):
-        entry["MessageGroupId"] = fifo_id(outgoing.message.routing_key or "minibroker")
-        if outgoing.delay:  # which such a queue has not for one message: it is hidden when it comes
-            entry["MessageGroupId"] = secrets.token_hex(16)  # others of its group would wait for it
-            fields["due"] = str(now + outgoing.delay)
-            attributes[REST]["StringValue"] = json.dumps(fields)
-    elif seconds:
-        entry["DelaySeconds"] = min(seconds, LONGEST_DELAY)
-    return entry
+    own = [name for name in OWN if fields.get(name) and not NOT_XML.search(fields[name])]
+    texts = {name: fields.pop(name) for name in own}
+    texts[REST] = json.dumps(fields)
+    attributes = {name: {"DataType": "String", "StringValue": text} for name, text in texts.items()}
+    return {"MessageBody": body, "MessageAttributes": attributes, **timing}
+
+
+def _timing(outgoing: Outgoing, now: int, group: str) -> tuple[int | None, dict[str, Any]]:
+    """When a message is due if SQS cannot hold it back until then, and its delay or FIFO group.
+
+    Such a message comes too early, and this client hides it again.
+    """
+    due = now + outgoing.delay
+    if outgoing.queue.endswith(FIFO):  # which has no delay for a single message
+        if outgoing.delay:  # others of its group would wait for it
+            return due, {"MessageGroupId": secrets.token_hex(16)}
+        return None, {"MessageGroupId": fifo_id(group)}
+    seconds = -(-outgoing.delay // 1000)
+    if seconds > LONGEST_DELAY:
+        return due, {"DelaySeconds": LONGEST_DELAY}
+    return None, {"DelaySeconds": seconds} if seconds else {}
 
 
 def _text_of(body: bytes) -> tuple[str, str]:
     """A body as text, and how that was made of it."""
-    try:
+    with suppress(UnicodeDecodeError):
         text = body.decode()
-    except UnicodeDecodeError:
-        return base64.b64encode(body).decode(), "base64"
-    if NOT_XML.search(text):
-        return base64.b64encode(body).decode(), "base64"
-    return (text, "") if text else (" ", "empty")
+        if not NOT_XML.search(text):
+            return (text, "") if text else (" ", "empty")
+    return base64.b64encode(body).decode(), "base64"
 
 
 def leased_of(queue: str, found: dict[str, Any]) -> Leased:
@@ -123,17 +125,15 @@ def leased_of(queue: str, found: dict[str, Any]) -> Leased:
     count = int(said.get("ApproximateReceiveCount", 1)) - 1
     first = number_in(said.get("ApproximateFirstReceiveTimestamp"))
     token, text = found["ReceiptHandle"], found["Body"]
-    rest = attributes.pop(REST, None)
-    fields = None if rest is None else _fields(rest)
+    fields = _fields(attributes.pop(REST, ""))
     if fields is None:  # of another program
         envelope = envelope_at(text, queue)
         if envelope is not None:
             count = max(count - looks_before(envelope.due, first), int(envelope.redelivered), 0)
             return Leased(queue, token, envelope.message, count, envelope.expires, envelope.due)
-        headers = attributes or None
-        message = foreign(text.encode(), queue, _kind_of(text), headers=headers,
-                          message_id=found.get("MessageId"))  # fmt: skip
-        return Leased(queue, token, message, count)
+        kind = "application/json" if text[:1] in {"{", "["} else "text/plain"
+        values = {"headers": attributes or None, "message_id": found.get("MessageId")}
+        return Leased(queue, token, foreign(text.encode(), queue, kind, **values), count)
     fields |= attributes
     encoding = fields.pop("body_encoding", "")
     body = b"" if encoding == "empty" else text.encode()
@@ -151,10 +151,6 @@ def _fields(text: str) -> dict[str, str] | None:
     except ValueError:
         return None
     return found if isinstance(found, dict) else None
-
-
-def _kind_of(text: str) -> str:
-    return "application/json" if text[:1] in {"{", "["} else "text/plain"
 
 
 class Receipt(NamedTuple):
@@ -219,17 +215,7 @@ class KombuForm(NamedTuple):
 
     def entry_of(self, outgoing: Outgoing, now: int) -> dict[str, Any]:
         """What SendMessageBatch takes for a message, without its id."""
-        is_fifo = outgoing.queue.endswith(FIFO)
-        seconds = -(-outgoing.delay // 1000)
-        # What SQS cannot hold back itself comes too early, which only this client notices.
-        is_long = seconds > LONGEST_DELAY or (is_fifo and seconds > 0)
-        due = now + outgoing.delay if is_long else None
+        due, timing = _timing(outgoing, now, GROUP)
         text = envelope_of(outgoing.message, outgoing.expires, due)
         body = base64.b64encode(text.encode()).decode() if self.as_base64 else text
-        entry: dict[str, Any] = {"MessageBody": body, "MessageAttributes": {}}
-        if is_fifo:
-            # While a message is held back, others of its group would wait.
-            entry["MessageGroupId"] = secrets.token_hex(16) if seconds else GROUP
-        elif seconds:
-            entry["DelaySeconds"] = min(seconds, LONGEST_DELAY)
-        return entry
+        return {"MessageBody": body, "MessageAttributes": {}, **timing}

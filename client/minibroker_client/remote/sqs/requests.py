@@ -87,6 +87,11 @@ class Requests:
                 break
             if pause is None:
                 first = next(each for each in found if each["Id"] in again)
-                raise DriverError(f"SQS: {first.get('Code')}: {first.get('Message')}")
+                raise DriverError(reason_of(first))
             time.sleep(pause)
         return failed
+
+
+def reason_of(failure: dict[str, Any]) -> str:
+    """What SQS says of an entry that failed."""
+    return f"SQS: {failure.get('Code')}: {failure.get('Message')}"

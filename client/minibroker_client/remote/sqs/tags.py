@@ -13,6 +13,7 @@ import hashlib
 import json
 import zlib
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
 from .requests import QueueGone, Requests
@@ -39,17 +40,15 @@ class Tags:
 
     def load(self) -> dict[str, str]:
         """All facts. What is no fact is passed over."""
-        facts: dict[str, str] = {}
-        for _, tags in self._all():
-            facts |= dict(_read(tags))
-        return facts
+        return {key: value for tags in self._all().values() for key, value in _read(tags).items()}
 
-    def _all(self) -> list[tuple[str, dict[str, str]]]:
+    def _all(self) -> dict[str, dict[str, str]]:
+        """The tags of each queue, by its URL."""
         pages = self._client.get_paginator("list_queues").paginate(
             QueueNamePrefix=self._name, PaginationConfig={"PageSize": PAGE}
         )
         there = self._requests.ask(pages.build_full_result).get("QueueUrls", ())
-        return [(url, self._tags_of(url)) for url in sorted({*there, *self._made})]
+        return {url: self._tags_of(url) for url in sorted({*there, *self._made})}
 
     def _tags_of(self, url: str) -> dict[str, str]:
         try:
@@ -63,12 +62,12 @@ class Tags:
     def add(self, key: str, value: str) -> str:
         """Add a fact unless there is one; the value that is there."""
         queues = self._all()
-        for _, tags in queues:
-            there = dict(_read(tags)).get(key)
+        for tags in queues.values():
+            there = _read(tags).get(key)
             if there is not None:
                 return there
         parts = _written(key, value)
-        url = next((url for url, tags in queues if len(tags) + len(parts) <= ROOM), None)
+        url = next((url for url, tags in queues.items() if len(tags) + len(parts) <= ROOM), None)
         if url is None:
             name = f"{self._name}-{len(queues)}"
             url = self._requests.ask(self._client.create_queue, QueueName=name)["QueueUrl"]
@@ -80,7 +79,7 @@ class Tags:
     def remove(self, keys: Sequence[str]) -> None:
         """Remove facts."""
         marks = {_mark(key) for key in keys}
-        for url, tags in self._all():
+        for url, tags in self._all().items():
             gone = [tag for tag in tags if tag.partition(".")[0] in marks]
             if gone:
                 self._requests.ask(self._client.untag_queue, QueueUrl=url, TagKeys=gone)
@@ -97,18 +96,16 @@ def _written(key: str, value: str) -> dict[str, str]:
     return {f"{_mark(key)}.{place}": part for place, part in enumerate(parts)}
 
 
-def _read(tags: dict[str, str]) -> list[tuple[str, str]]:
+def _read(tags: dict[str, str]) -> dict[str, str]:
     texts: dict[str, dict[int, str]] = {}
     for tag, part in tags.items():
         mark, _, place = tag.partition(".")
         if place.isdecimal():
             texts.setdefault(mark, {})[int(place)] = part
-    facts = []
+    facts = {}
     for parts in texts.values():
         text = "".join(parts[place] for place in sorted(parts))
-        try:
+        with suppress(ValueError, zlib.error):  # half written, or another's tag
             key, value = json.loads(zlib.decompress(base64.urlsafe_b64decode(text)))
-        except (ValueError, zlib.error):  # half written, or another's tag
-            continue
-        facts.append((key, value))
+            facts[key] = value
     return facts
