@@ -1,8 +1,8 @@
 """`nats://`: NATS with JetStream. Tested with version 2.15.
 
-A queue is a stream with one consumer, which all clients pull from (`places`); what is declared lies
-in a bucket of keys and values (`facts`). `looping` runs asyncio in a thread, `wire` asks
-much at once, `pulling` takes messages, `messages` and `names` say what they look like.
+A queue is a stream with one consumer, which all clients pull from (`streams`, `pulls`); what is
+declared lies in a `bucket` of keys and values. `loop_thread` runs asyncio in a thread, `wire` sends
+many requests at once, and `messages` is how a message looks there.
 """
 
 from __future__ import annotations

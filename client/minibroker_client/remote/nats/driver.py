@@ -57,9 +57,11 @@ class NatsDriver:
         nats = needed("nats", "nats")
         options = address.options
         self.lease_seconds = float(options.get("lease", LEASE))
-        self.prefix = _prefix(address)
+        self.prefix = str(options.get("prefix", PREFIX))
+        if address.virtual_host not in {"", "/"}:
+            self.prefix += f"/{address.virtual_host}"
         self._errors = (nats.errors.Error, OSError, TimeoutError, LoopEndedError)
-        self._loop = LoopThread()
+        self._thread = LoopThread()
         self._client: Any = nats.aio.client.Client()
         self._wire = Wire(self._client)
         self._puller = Puller(self._wire, self.lease_seconds)
@@ -80,7 +82,7 @@ class NatsDriver:
 
     def _call(self, coroutine: Coroutine[Any, Any, T]) -> T:
         try:
-            return self._loop.call(coroutine)
+            return self._thread.call(coroutine)
         except self._errors as error:
             text = str(error) or type(error).__name__
             raise DriverError(f"NATS: {text.removeprefix('nats: ')}") from error
@@ -129,7 +131,8 @@ class NatsDriver:
         except DriverError:
             raise
         except BaseException:  # such as KeyboardInterrupt: nobody gets them
-            self._give_back(taken)
+            with suppress(DriverError):  # then they come back when their lease ends
+                self._call(self._puller.give_back(taken))
             raise
 
     async def _lease(
@@ -139,8 +142,7 @@ class NatsDriver:
         end = loop.time() + wait
         pulls: list[PullRequest] = []
         for queue, most in wanted:
-            place = self._streams.of(queue)
-            if place.known or await self._streams.find(place):
+            if await self._streams.find(self._streams.of(queue)):
                 pulls.append(self._wanted(queue, most))
         odd = await self._take(pulls, wait, taken) if pulls else set()
         for queue in odd:
@@ -169,14 +171,6 @@ class NatsDriver:
         """End all pulls. NATS keeps the order in which messages are given back."""
         return [leased_of(*each) for each in self._call(self._puller.interrupt())]
 
-    def _give_back(self, taken: list[PulledMessage]) -> None:
-        async def nak() -> None:
-            for each in taken:
-                await self._wire.tell(each.message.reply, NAK)
-
-        with suppress(DriverError):  # then they come back when their lease ends
-            self._call(nak())
-
     def ack(self, leases: Sequence[Leased]) -> list[Leased]:
         """Ack those whose lease has not ended by the clock."""
         return self._call(self._settle(ACK, leases))
@@ -184,7 +178,8 @@ class NatsDriver:
     def nack(self, leases: Sequence[Leased], delay: int = 0) -> None:
         """Nak them, in the order of the queue."""
         ordered = sorted(leases, key=lambda each: each.token.number)
-        self._call(self._settle(_nak(delay), ordered))
+        later = b" " + json.dumps({"delay": delay * 1_000_000}).encode() if delay > 0 else b""
+        self._call(self._settle(NAK + later, ordered))
 
     def renew(self, leases: Sequence[Leased]) -> list[Leased]:
         """Say that they are in progress."""
@@ -213,19 +208,7 @@ class NatsDriver:
         """Close the connection, and end the loop."""
         with suppress(DriverError):  # it was lost
             self._call(self._close())
-        self._loop.close()
-
-
-def _nak(delay: int) -> bytes:
-    if delay <= 0:
-        return NAK
-    return NAK + b" " + json.dumps({"delay": delay * 1_000_000}).encode()
-
-
-def _prefix(address: Address) -> str:
-    prefix = str(address.options.get("prefix", PREFIX))
-    # A virtual host is a place of its own.
-    return prefix if address.virtual_host in {"", "/"} else f"{prefix}/{address.virtual_host}"
+        self._thread.close()
 
 
 transport = RemoteTransport(NatsDriver, FEATURES, PORT)

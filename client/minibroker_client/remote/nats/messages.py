@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from dataclasses import dataclass
 from typing import Any
 from urllib.parse import quote, unquote
 
 from ..driver import Leased, Outgoing
-from ..fields import foreign, message_of, number_in, texts_of
+from ..fields import fields_of, foreign, message_of, number_in
 
 PLAIN = re.compile(r"[!-~](?:[ -~]*[!-~])?")
 UTF_8 = "UTF-8''"
@@ -21,29 +22,22 @@ CONTENT_TYPE = "content-type"
 """As other programs call it, in any case."""
 
 
+@dataclass(slots=True, eq=False)
 class Token:
     """What a lease is settled by."""
 
-    __slots__ = ("number", "reply", "until")
-
-    def __init__(self, reply: str, number: int, until: float) -> None:
-        self.reply = reply
-        """The subject that NATS takes acks of this delivery at."""
-        self.number = number
-        """The message's place in its stream."""
-        self.until = until
-        """When the lease ends, by the clock of the event loop, in seconds."""
+    reply: str
+    """The subject that NATS takes acks of this delivery at."""
+    number: int
+    """The message's place in its stream."""
+    until: float
+    """When the lease ends, by the clock of the event loop, in seconds."""
 
 
 def headers_of(outgoing: Outgoing, due: int | None) -> dict[str, str]:
     """The headers of a message; `due` is for servers that do not hold messages back."""
-    fields = texts_of(outgoing.message)
-    if outgoing.expires is not None:
-        fields["expires"] = str(outgoing.expires)
-    if due is not None:
-        fields["due"] = str(due)
     headers: dict[str, str] = {}
-    for name, value in fields.items():
+    for name, value in fields_of(outgoing, due).items():
         if PLAIN.fullmatch(value):
             headers[name] = value
         else:

@@ -51,7 +51,7 @@ class PulledMessage(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class Pull:
-    """One that is open, or has ended."""
+    """A request for messages that was sent: open, or ended."""
 
     queue: str
     stream: str
@@ -73,20 +73,25 @@ class Pull:
 class Inbox:
     """Where pulls are answered: one of each subject at a time."""
 
-    def __init__(self, wire: Wire, lease_seconds: float, changed: Callable[[], None]) -> None:
-        """`changed` is called after each answer."""
+    def __init__(
+        self,
+        wire: Wire,
+        lease_seconds: float,
+        changed: Callable[[], None],
+        came_late: Callable[[PulledMessage], None],
+    ) -> None:
+        """`changed` is called after each answer, `came_late` with what nobody waits for."""
         self._wire = wire
         self._lease_seconds = lease_seconds
         self._changed = changed
+        self._came_late = came_late
         self._name: str = wire.client.new_inbox()
         self._pulls: dict[str, Pull] = {}
         """By subject, and by where the server says that it has ended."""
         self._number = 0
         self._subscription: Any = None
-        self.over = False
-        """Whether nothing comes here any more."""
-        self.receive: Callable[[PulledMessage], None]
-        """Who gets what comes."""
+        self.taken: list[PulledMessage] | None = None
+        """Where messages go while somebody waits for them."""
 
     async def open(self) -> None:
         """Listen, for good."""
@@ -106,7 +111,8 @@ class Inbox:
             pull.left -= 1
             pull.ended = pull.ended or pull.left <= 0
             until = asyncio.get_running_loop().time() + self._lease_seconds * (1 - ON_ITS_WAY)
-            self.receive(PulledMessage(pull.queue, message, until))
+            receive = self._came_late if self.taken is None else self.taken.append
+            receive(PulledMessage(pull.queue, message, until))
         self._changed()
 
     async def end(self) -> None:
@@ -115,7 +121,6 @@ class Inbox:
         It is asked to look now. Else what is given back would be offered to them, and lose its
         place before other messages.
         """
-        self.over = True
         streams = {pull.stream for pull in self._pulls.values() if not pull.ended}
         await self._wire.within(self._subscription.drain())  # until what was on its way is here
         for stream in streams:
@@ -129,11 +134,8 @@ class Inbox:
         """Whether nothing comes any more."""
         return all(pull.ended or now > pull.end for pull in self._pulls.values())
 
-    async def pull(
-        self, wanted: Sequence[PullRequest], wait: float, receive: Callable[[PulledMessage], None]
-    ) -> list[Pull]:
+    async def pull(self, wanted: Sequence[PullRequest], wait: float) -> list[Pull]:
         """Ask for what is there, or else for the first that comes in so many seconds."""
-        self.receive = receive
         self._pulls.clear()
         end = asyncio.get_running_loop().time() + wait + PATIENCE
         pulls = []
@@ -159,12 +161,9 @@ class Puller:
         self._lease_seconds = lease_seconds
         self._hold = min(HOLD, lease_seconds / 4)
         self._inboxes: list[Inbox] = []
-        """Those that nobody uses now, some with open pulls."""
         self._open: dict[str, Pull] = {}
         """The last pull of each queue that waits beside others."""
         self._late: list[PulledMessage] = []
-        self._used: set[Inbox] = set()
-        """Those in which somebody waits."""
         self._interrupted = 0
         """How often."""
         self._events: set[asyncio.Event] = set()
@@ -202,13 +201,13 @@ class Puller:
         old = [pull for each in wanted if beside and (pull := self._waiting(each.queue))]
         covered = {pull.queue for pull in old}
         inbox = await self._free()
-        self._used.add(inbox)
+        inbox.taken = taken
         event = asyncio.Event()
         self._events.add(event)
         pulls: list[Pull] = []
         try:
             new = [each for each in wanted if each.queue not in covered]
-            pulls = await inbox.pull(new, wait, taken.append)
+            pulls = await inbox.pull(new, wait)
             if beside:
                 self._open |= {pull.queue: pull for pull in pulls}
             pulls += old
@@ -225,10 +224,7 @@ class Puller:
                 raise self._wire.lose(f"a pull of {wait} s does not end") from None
         finally:
             self._events.discard(event)
-            inbox.receive = self._came_late
-            self._used.discard(inbox)
-            if not inbox.over:
-                self._inboxes.append(inbox)
+            inbox.taken = None
         return pulls
 
     def _waiting(self, queue: str) -> Pull | None:
@@ -239,11 +235,11 @@ class Puller:
     async def _free(self) -> Inbox:
         now = asyncio.get_running_loop().time()
         for inbox in self._inboxes:
-            if inbox.is_idle(now):
-                self._inboxes.remove(inbox)
+            if inbox.taken is None and inbox.is_idle(now):
                 return inbox
-        made = Inbox(self._wire, self._lease_seconds, self._changed)
+        made = Inbox(self._wire, self._lease_seconds, self._changed, self._came_late)
         await made.open()
+        self._inboxes.append(made)
         return made
 
     def _changed(self) -> None:
@@ -277,7 +273,7 @@ class Puller:
     def _send_back(self, taken: PulledMessage) -> None:
         if any(late is taken for late in self._late) and self._wire.lost is None:
             self._late = [late for late in self._late if late is not taken]
-            task = asyncio.ensure_future(self._wire.tell(taken.message.reply, NAK))
+            task = asyncio.ensure_future(self.give_back([taken]))
             self._tasks.add(task)  # a task that nobody knows may vanish
             task.add_done_callback(self._tasks.discard)
 
@@ -285,7 +281,7 @@ class Puller:
         """End all pulls; what came late is the caller's. Who waits returns with what came."""
         self._interrupted += 1
         now = asyncio.get_running_loop().time()
-        open_ = [each for each in (*self._inboxes, *self._used) if not each.is_idle(now)]
+        open_ = [each for each in self._inboxes if not each.is_idle(now)]
         self._inboxes = [each for each in self._inboxes if each not in open_]
         for inbox in open_:
             await inbox.end()
@@ -295,7 +291,11 @@ class Puller:
     async def close(self) -> None:
         """Give back what came late."""
         late, self._late = self._late, []
-        for each in late:
+        await self.give_back(late)
+
+    async def give_back(self, messages: Sequence[PulledMessage]) -> None:
+        """Nak messages that nobody has got."""
+        for each in messages:
             await self._wire.tell(each.message.reply, NAK)
 
 

@@ -12,7 +12,6 @@ import asyncio
 import hashlib
 import re
 import secrets
-import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -20,14 +19,11 @@ from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from ..deduplication import name_of
-from ..driver import Outgoing, Refused
+from ..driver import Outgoing, Refused, wall_clock
 from .messages import MESSAGE_ID, headers_of, size_of
 from .pulls import CONSUMER
 from .wire import NO_RESPONDERS, APIError, Question, Wire, read, status_of
 
-NOT_THERE = 404
-OTHERWISE = frozenset({10058, 10148})
-"""The errors of a stream, or a consumer, that is there with other settings."""
 LONGEST = 200
 """Characters of a stream's name: servers take 255, and make a directory of it."""
 NOT_NOW = frozenset({10002, 10008, 10023, 10028, 10047, 10077})
@@ -98,15 +94,15 @@ class Streams:
 
     def of(self, queue: str) -> Stream:
         """What is known here about a queue."""
-        place = self._streams.get(queue)
-        if place is None:
-            place = self._streams[queue] = Stream(names_of(queue, self._prefix))
-        return place
+        stream = self._streams.get(queue)
+        if stream is None:
+            stream = self._streams[queue] = Stream(names_of(queue, self._prefix))
+        return stream
 
     async def declare(self, queue: str) -> None:
         """Make what is not there."""
-        place = self.of(queue)
-        names = place.names
+        stream = self.of(queue)
+        names = stream.names
         settings: dict[str, Any] = {
             "name": names.stream,
             "subjects": [names.subject, f"{names.later}.*"],
@@ -118,28 +114,22 @@ class Streams:
             settings |= {"max_bytes": self.max_bytes, "discard": "new"}
         else:  # a server does not take both
             settings["allow_msg_schedules"] = True
-        try:
-            await self._wire.api(f"STREAM.CREATE.{names.stream}", settings)
-        except APIError as error:
-            if error.number not in OTHERWISE:  # as its administrator likes it
-                raise
-        await self.find(place)
+        # One that is there stays as its administrator likes it.
+        await self._wire.create(f"STREAM.CREATE.{names.stream}", settings)
+        await self.find(stream)
 
-    async def find(self, place: Stream) -> bool:
+    async def find(self, stream: Stream) -> bool:
         """Whether the stream is there; its consumer is, then."""
-        if place.known:
+        if stream.known:
             return True
-        try:
-            info = await self._wire.api(f"STREAM.INFO.{place.names.stream}")
-        except APIError as error:
-            if error.code != NOT_THERE:
-                raise
+        info = await self._wire.api_if_there(f"STREAM.INFO.{stream.names.stream}")
+        if info is None:
             return False
         # A server that does not know the setting takes it, and forgets it.
-        place.holds = bool(info["config"].get("allow_msg_schedules"))
-        place.kept = int(info["config"].get("max_age", 0)) // 1_000_000
-        await self._make_consumer(place.names)
-        place.known = True
+        stream.holds = bool(info["config"].get("allow_msg_schedules"))
+        stream.kept = int(info["config"].get("max_age", 0)) // 1_000_000
+        await self._make_consumer(stream.names)
+        stream.known = True
         return True
 
     async def _make_consumer(self, names: Names) -> None:
@@ -159,17 +149,12 @@ class Streams:
         }
         request: dict[str, Any] = {"stream_name": names.stream, "config": settings}
         create = f"CONSUMER.DURABLE.CREATE.{names.stream}.{CONSUMER}"
-        try:
-            found = await self._wire.api(f"CONSUMER.INFO.{names.stream}.{CONSUMER}")
-        except APIError as error:
-            if error.code != NOT_THERE:
-                raise
-            try:
-                found = await self._wire.api(create, {**request, "action": "create"})
-            except APIError as taken:
-                if taken.number not in OTHERWISE:
-                    raise
-                found = await self._wire.api(f"CONSUMER.INFO.{names.stream}.{CONSUMER}")
+        info = f"CONSUMER.INFO.{names.stream}.{CONSUMER}"
+        found = (
+            await self._wire.api_if_there(info)
+            or await self._wire.create(create, {**request, "action": "create"})
+            or await self._wire.api(info)  # another client was faster
+        )
         if found["config"]["ack_wait"] < mine:
             request["config"] = {**found["config"], "ack_wait": mine}
             await self._wire.api(create, request)
@@ -178,15 +163,14 @@ class Streams:
         """How many are in the stream and were not delivered."""
         names = self.of(queue).names
         # The consumer's own count of what is left lags behind a moment.
-        there = f"STREAM.INFO.{names.stream}", {"subjects_filter": names.subject}
-        taken = f"CONSUMER.INFO.{names.stream}.{CONSUMER}", None
-        try:
-            stream, consumer = await asyncio.gather(self._wire.api(*there), self._wire.api(*taken))
-        except APIError as error:
-            if error.code != NOT_THERE:
-                raise
+        ask = self._wire.api_if_there
+        info, consumer = await asyncio.gather(
+            ask(f"STREAM.INFO.{names.stream}", {"subjects_filter": names.subject}),
+            ask(f"CONSUMER.INFO.{names.stream}.{CONSUMER}"),
+        )
+        if info is None or consumer is None:
             return 0
-        ready = (stream["state"].get("subjects") or {}).get(names.subject, 0)
+        ready = (info["state"].get("subjects") or {}).get(names.subject, 0)
         return max(int(ready) - int(consumer["num_ack_pending"]), 0)
 
     async def put(self, batch: Sequence[Outgoing]) -> list[Refused]:
@@ -208,13 +192,13 @@ class Streams:
             else:
                 questions.append(question)
                 places.append(index)
-        answers = await self._asked(questions, [batch[place].queue for place in places])
+        answers = await self._publish(questions, [batch[place].queue for place in places])
         for index, answer in zip(places, answers, strict=True):
             if status_of(answer) == NO_RESPONDERS:
-                place = self.of(batch[index].queue)
-                text = "has no leader" if place.known else "is not there"
+                stream = self.of(batch[index].queue)
+                text = "has no leader" if stream.known else "is not there"
                 text = f"queue {batch[index].queue!r} {text} in NATS"
-                refused.append(Refused(index, text, place.known))
+                refused.append(Refused(index, text, stream.known))
             elif b'"error"' in answer.data:
                 try:
                     read(answer, "publish")
@@ -222,7 +206,7 @@ class Streams:
                     refused.append(Refused(index, str(error), error.number in NOT_NOW))
         return refused
 
-    async def _asked(self, questions: Sequence[Question], queues: Sequence[str]) -> list[Any]:
+    async def _publish(self, questions: Sequence[Question], queues: Sequence[str]) -> list[Any]:
         """The answers to what is published into queues; while one has no leader it is repeated."""
         answers = await self._wire.ask(questions)
         for pause in PAUSES:
@@ -240,18 +224,18 @@ class Streams:
         return answers
 
     async def _question(self, outgoing: Outgoing) -> Question:
-        place = self.of(outgoing.queue)
+        stream = self.of(outgoing.queue)
         body, message_id = outgoing.message.body, outgoing.message.properties.message_id
-        subject, due = place.names.subject, None
+        subject, due = stream.names.subject, None
         if outgoing.delay:
-            await self.find(place)
-            due = now() + outgoing.delay
-        headers = headers_of(outgoing, None if place.holds else due)
-        if due is not None and place.holds:
+            await self.find(stream)
+            due = wall_clock() + outgoing.delay
+        headers = headers_of(outgoing, None if stream.holds else due)
+        if due is not None and stream.holds:
             at = datetime.fromtimestamp(due / 1000, UTC).isoformat(timespec="milliseconds")
             headers["Nats-Schedule"] = f"@at {at.removesuffix('+00:00')}Z"
             headers["Nats-Schedule-Target"] = subject
-            subject = f"{place.names.later}.{secrets.token_hex(12)}"  # each has one of its own
+            subject = f"{stream.names.later}.{secrets.token_hex(12)}"  # each has one of its own
         if self.deduplicates and "message_id" in headers:
             name = name_of(outgoing.message)
             if name == message_id:  # what comes back to a queue needs no name: nothing is like it
@@ -260,14 +244,5 @@ class Streams:
 
     async def delete(self, queue: str) -> None:
         """Delete the stream, with its consumer."""
-        place = self._streams.pop(queue, None) or Stream(names_of(queue, self._prefix))
-        try:
-            await self._wire.api(f"STREAM.DELETE.{place.names.stream}")
-        except APIError as error:
-            if error.code != NOT_THERE:
-                raise
-
-
-def now() -> int:
-    """Milliseconds since the epoch."""
-    return time.time_ns() // 1_000_000
+        self._streams.pop(queue, None)
+        await self._wire.api_if_there(f"STREAM.DELETE.{names_of(queue, self._prefix).stream}")

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Callable, Coroutine, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any, TypeAlias, TypeVar
 
 from ...transport.base import Address
@@ -26,6 +27,9 @@ PATIENCE = 10.0
 """Seconds without any answer after which the connection is taken for lost."""
 PING = 20
 """Seconds between two looks whether the server is there."""
+NOT_THERE = 404
+OTHERWISE = frozenset({10058, 10148})
+"""The errors of a stream, or a consumer, that is there with other settings."""
 NO_RESPONDERS = "503"
 """The status of the answer to what nobody listens to."""
 
@@ -41,16 +45,14 @@ class APIError(DriverError):
         """NATS's own code of the error."""
 
 
+@dataclass(slots=True, eq=False)
 class PendingRequests:
     """Questions of one batch that are on their way."""
 
-    __slots__ = ("answers", "done", "left", "timeout")
-
-    def __init__(self, size: int, timeout: asyncio.Timeout) -> None:
-        self.answers: list[Any] = [None] * size
-        self.left = size
-        self.timeout = timeout
-        self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+    answers: list[Any]
+    left: int
+    timeout: asyncio.Timeout
+    done: asyncio.Future[None]
 
 
 class Wire:
@@ -61,7 +63,7 @@ class Wire:
         """The library's."""
         self._errors: tuple[type[Exception], ...] = (needed("nats.errors", "nats").Error, OSError)
         self.lost: DriverError | None = None
-        self.watchers: set[Callable[[], None]] = set()
+        self.watchers: set[Callable[[], object]] = set()
         """They are told when the connection is lost."""
         self._flights: dict[str, tuple[PendingRequests, int]] = {}
         self._number = 0
@@ -131,7 +133,8 @@ class Wire:
         tokens: list[str] = []
         try:
             async with asyncio.timeout_at(loop.time() + PATIENCE) as timeout:
-                flight = PendingRequests(len(questions), timeout)
+                count = len(questions)
+                flight = PendingRequests([None] * count, count, timeout, loop.create_future())
                 for place, (subject, body, headers) in enumerate(questions):
                     self._number += 1
                     token = f"{self._inbox}.{self._number}"
@@ -169,15 +172,29 @@ class Wire:
         [answer] = await self.ask([(f"$JS.API.{subject}", data, None)])
         return read(answer, subject)
 
+    async def api_if_there(self, subject: str, body: Mapping[str, Any] | None = None) -> Any:
+        """As `api`, but None when the stream or consumer is not there."""
+        try:
+            return await self.api(subject, body)
+        except APIError as error:
+            if error.code != NOT_THERE:
+                raise
+            return None
+
+    async def create(self, subject: str, body: Mapping[str, Any]) -> Any:
+        """As `api`, but None when the stream or consumer is there with other settings."""
+        try:
+            return await self.api(subject, body)
+        except APIError as error:
+            if error.number not in OTHERWISE:
+                raise
+            return None
+
     async def within(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """What the library does, ended when the connection is lost."""
         self.check()
         task = asyncio.ensure_future(coroutine)
-
-        def cancel() -> None:
-            task.cancel()
-
-        self.watchers.add(cancel)
+        self.watchers.add(task.cancel)
         try:
             return await asyncio.wait_for(task, PATIENCE)
         except TimeoutError:
@@ -186,7 +203,7 @@ class Wire:
             self.check()
             raise
         finally:
-            self.watchers.discard(cancel)
+            self.watchers.discard(task.cancel)
 
     async def close(self) -> None:
         """End it."""
