@@ -105,17 +105,15 @@ class OwnForm:
         ]
 
     def all(self, queue: str) -> dict[str, Any]:
-        """What all messages of a queue have."""
+        """The filter for all messages of a queue."""
         return {"queue": queue}
 
     def ready(self, queue: str) -> dict[str, Any]:
-        """What those have that may be leased: their time has come."""
+        """The filter for those that may be leased: their time has come."""
         return {"queue": queue, "until": {"$lte": self._clock.now()}}
 
     def over(self, queue: str) -> None:
-        """What those have that became ready by themselves, and the change that makes them so: they
-        need none.
-        """
+        """No change is needed to make ready what was leased or delayed until now."""
 
     def taking(self, queue: str, token: str, until: int) -> dict[str, Any]:
         """The change that leases until a time of the server's clock, and counts that."""
@@ -208,7 +206,7 @@ class KombuForm:
         return {"queue": queue}
 
     def over(self, queue: str) -> tuple[dict[str, Any], dict[str, Any]]:
-        """What was leased or delayed until now, and gets its name again."""
+        """The filter for what was leased or delayed until now, and the change that renames it."""
         over = {"queue": hidden(queue), "until": {"$lte": self._clock.now()}}
         return over, {"$set": {"queue": queue, "token": ""}}
 

@@ -19,7 +19,7 @@ from typing import Any
 from urllib.parse import quote
 
 from ...transport.base import Address
-from ..driver import MIB, DriverError, Facts, Features, Leased, Outgoing, Put, QueueInfo
+from ..driver import MIB, DriverError, Facts, Features, Leased, Outgoing, Put, QueueInfo, grouped
 from ..kombu import KombuFacts, Row, is_asked_for
 from ..transport import RemoteTransport, needed, tls_options
 from .documents import KombuForm, OwnForm, ServerClock
@@ -171,28 +171,26 @@ class MongoDriver:
         found = self._ask(
             self.messages.find_one_and_update,
             self._ready(queue),
-            self._taking(queue, secrets.token_hex(8)),
+            self.form.taking(queue, secrets.token_hex(8), self._lease_end()),
             sort=self.form.order,
             return_document=True,
         )
         return [] if found is None else [self.form.leased(queue, found)]
 
-    def _taking(self, queue: str, token: str) -> dict[str, Any]:
-        until = self.clock.now() + int(self.lease_seconds * 1000)
-        return self.form.taking(queue, token, until)
+    def _lease_end(self) -> int:
+        return self.clock.now() + int(self.lease_seconds * 1000)
 
     def _lease_some(self, queue: str, most: int) -> list[Leased]:
         """Look which are first, lease those that still are ready, and read them."""
         ready = self._ready(queue)
-        first = self._ask(
-            lambda: list(self.messages.find(ready, {"_id": 1}, sort=self.form.order, limit=most))
-        )
+        first = self._ids(ready, sort=self.form.order, limit=most)
         if not first:
             return []
         token = secrets.token_hex(8)
-        places = {each["_id"]: place for place, each in enumerate(first)}
-        still = {**ready, "_id": {"$in": list(places)}}
-        self._ask(self.messages.update_many, still, self._taking(queue, token))
+        places = {each: place for place, each in enumerate(first)}
+        still = {**ready, "_id": {"$in": first}}
+        taking = self.form.taking(queue, token, self._lease_end())
+        self._ask(self.messages.update_many, still, taking)
         found = self._ask(lambda: list(self.messages.find({"token": token})))
         found.sort(key=lambda each: places[each["_id"]])
         return [self.form.leased(queue, each) for each in found]
@@ -201,21 +199,18 @@ class MongoDriver:
         """Delete those that still have their tokens."""
         lost: list[Leased] = []
         for meant, mine in _by_token(leases):
-            deleted = self._ask(self.messages.delete_many, meant).deleted_count
-            if deleted < len(mine):
-                lost += self._others(mine, len(mine) - deleted)
+            missing = len(mine) - self._ask(self.messages.delete_many, meant).deleted_count
+            if missing:
+                # Those of another owner first; of those that are gone it is not known which.
+                there = self._ids({"_id": meant["_id"]})
+                taken = [each for each in mine if each.token[0] in there]
+                gone = [each for each in mine if each.token[0] not in there]
+                lost += [*taken, *gone][:missing]
         return lost
 
-    def _others(self, mine: list[Leased], missing: int) -> list[Leased]:
-        """Those of another owner; where some are gone altogether, it is not known which."""
-        ids = [each.token[0] for each in mine]
-        there = self._ids({"_id": {"$in": ids}})
-        first = [each for each in mine if each.token[0] in there]
-        return [*first, *(each for each in mine if each.token[0] not in there)][:missing]
-
-    def _ids(self, meant: dict[str, Any]) -> set[str]:
-        found = self._ask(lambda: list(self.messages.find(meant, {"_id": 1})))
-        return {each["_id"] for each in found}
+    def _ids(self, meant: dict[str, Any], **how: Any) -> list[Any]:
+        found = self._ask(lambda: list(self.messages.find(meant, {"_id": 1}, **how)))
+        return [each["_id"] for each in found]
 
     def nack(self, leases: Sequence[Leased], delay: int = 0) -> None:
         """Let those that still have their tokens be ready now, or later."""
@@ -227,7 +222,7 @@ class MongoDriver:
         """Let the leases begin anew of those that still have their tokens."""
         self._look_at_clock()
         lost: list[Leased] = []
-        until = self.clock.now() + int(self.lease_seconds * 1000)
+        until = self._lease_end()
         for meant, mine in _by_token(leases):
             done = self._ask(self.messages.update_many, meant, {"$set": {"until": until}})
             if done.matched_count < len(mine):
@@ -257,12 +252,9 @@ def for_pymongo(address: Address) -> dict[str, Any]:
 
 def _by_token(leases: Sequence[Leased]) -> list[tuple[dict[str, Any], list[Leased]]]:
     """What to look for, for each batch that was leased together."""
-    grouped: dict[str, list[Leased]] = {}
-    for each in leases:
-        grouped.setdefault(each.token[1], []).append(each)
     return [
         ({"_id": {"$in": [each.token[0] for each in mine]}, "token": token}, mine)
-        for token, mine in grouped.items()
+        for token, mine in grouped(leases, lambda each: each.token[1]).items()
     ]
 
 
@@ -275,12 +267,9 @@ def _url(address: Address) -> str:
             user += f":{quote(address.password, safe='')}"
         user += "@"
     port = f":{address.port}" if address.port else ""
-    query = f"?{address.query}" if address.query else ""
-    tls = "&tls=true" if address.ssl and query else "?tls=true" if address.ssl else ""
-    return f"{address.transport}://{user}{address.hostname or 'localhost'}{port}/{query}{tls}"
-
-
-transport = RemoteTransport(MongoDriver, FEATURES, 27017)
+    query = "&".join(filter(None, [address.query, "tls=true" if address.ssl else ""]))
+    url = f"{address.transport}://{user}{address.hostname or 'localhost'}{port}/"
+    return f"{url}?{query}" if query else url
 
 
 class MongoFacts:
@@ -329,3 +318,6 @@ class MongoFacts:
 
 def _digest(key: str) -> str:
     return hashlib.sha256(key.encode()).hexdigest()
+
+
+transport = RemoteTransport(MongoDriver, FEATURES, 27017)

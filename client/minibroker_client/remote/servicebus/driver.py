@@ -25,7 +25,9 @@ from ..driver import (
     QueueInfo,
     Refused,
     by_queue,
+    grouped,
     purge_by_leasing,
+    wall_clock,
 )
 from ..facts import LocalFacts
 from ..kombu import is_asked_for
@@ -130,8 +132,7 @@ class ServiceBusDriver:
     def put(self, batch: Sequence[Outgoing]) -> Put:
         """In batches, for each queue in order."""
         answer = Put()
-        for queue in dict.fromkeys(each.queue for each in batch):
-            places = [place for place, each in enumerate(batch) if each.queue == queue]
+        for queue, places in grouped(range(len(batch)), lambda place: batch[place].queue).items():
             refused = self._send(queue, [(batch[place], 0) for place in places])
             answer.refused += [each._replace(place=places[each.place]) for each in refused]
         return answer
@@ -139,7 +140,7 @@ class ServiceBusDriver:
     def _send(self, queue: str, going: Iterable[tuple[Outgoing, int]]) -> list[Refused]:
         """Send messages with their counts of deliveries; those that were refused."""
         kind = self.namespace.azure.bus.ServiceBusMessage
-        now = time.time_ns() // 1_000_000
+        now = wall_clock()
         lives = queue not in self._keeps_dead
         messages = [
             message_in(wrapped(each) if self.wraps else each, kind, now, lives, count)

@@ -59,10 +59,8 @@ class Azure:
             raise QueueGone(str(error)) from error
         except self.failures as error:
             cause = getattr(error, "inner_exception", None) or error
-            condition, status = (
-                getattr(cause, name, None) for name in ("condition", "status_code")
-            )
-            if condition == b"amqp:not-found" or status == NOT_FOUND:
+            is_gone = getattr(cause, "condition", None) == b"amqp:not-found"
+            if is_gone or getattr(cause, "status_code", None) == NOT_FOUND:
                 raise QueueGone(str(cause)) from error
             raise DriverError(f"Service Bus: {error}") from error
 
@@ -207,10 +205,15 @@ def _close_socket(transport: Any) -> None:
             transport.sock.close()
 
 
+def socket_of(end: Any) -> Any:
+    """The socket of a sender or receiver of the library; None where it has none."""
+    connection = end and end._handler and end._handler._connection
+    return connection and connection._transport.sock
+
+
 def _cut(end: Any) -> None:
     """Cut the connection of a sender or receiver, so that whoever waits for it wakes up."""
-    connection = end._handler and end._handler._connection
-    sock = connection and connection._transport.sock
+    sock = socket_of(end)
     if sock is not None:
         with suppress(OSError):
             sock.shutdown(socket.SHUT_RDWR)

@@ -23,7 +23,7 @@ from typing import Any
 
 from ...serialization import typed_json
 from ..driver import Leased, Outgoing
-from ..fields import foreign, message_of, number_in, texts_of
+from ..fields import fields_of, foreign, message_of, number_in
 from ..kombu import envelope_in, envelope_of
 
 OWN = "x-minibroker-"
@@ -63,7 +63,7 @@ def message_in(outgoing: Outgoing, kind: Any, now: int, lives: bool, count: int 
     With `lives` the service itself lets it expire. `count` is how often it was handed out before,
     for one that is sent again.
     """
-    texts = texts_of(outgoing.message)
+    texts = fields_of(outgoing)
     texts.pop("headers", None)
     fitting = [name for name in NATIVE if 0 < len(texts.get(name, "")) <= LONGEST_TEXT]
     native = {name: texts.pop(name) for name in fitting}
@@ -72,8 +72,6 @@ def message_in(outgoing: Outgoing, kind: Any, now: int, lives: bool, count: int 
     properties |= {OWN + name: value for name, value in texts.items()}
     if count:
         properties[f"{OWN}count"] = str(count)
-    if outgoing.expires is not None:
-        properties[f"{OWN}expires"] = str(outgoing.expires)
     encoding = native.pop("content_encoding", None)
     made = kind(outgoing.message.body, application_properties=properties, subject=subject, **native)
     raw = made.raw_amqp_message
@@ -86,12 +84,9 @@ def message_in(outgoing: Outgoing, kind: Any, now: int, lives: bool, count: int 
         # scheduled message is due: that one lives longer there than whoever leases it allows.
         raw.header.time_to_live = min(max(outgoing.expires - now, 1), LONGEST_LIFE)
     if outgoing.delay:
-        raw.annotations = {SCHEDULED.decode(): _timestamp(now + outgoing.delay)}
+        due = datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=now + outgoing.delay)
+        raw.annotations = {SCHEDULED.decode(): due}
     return made
-
-
-def _timestamp(milliseconds: int) -> datetime:
-    return datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=milliseconds)
 
 
 def _headers_out(headers: Mapping[str, Any]) -> dict[str, Any]:

@@ -11,16 +11,18 @@ import threading
 import time
 from collections.abc import Callable
 from datetime import timedelta
-from typing import Any
+from functools import partial
+from typing import Any, TypeVar
 from urllib.parse import parse_qsl
 
 from ...transport.base import Address
 from ..driver import DriverError
 from ..transport import needed, tls_options
 from .links import Azure, Link, Sender
-from .messages import queue_name
+from .messages import SCHEDULED, queue_name
 from .receiver import Receiver
 
+L = TypeVar("L", bound=Link)
 logger = logging.getLogger(__name__)
 SHORTEST_LOCK = 5.0
 """Seconds for which the service locks a message at least."""
@@ -54,8 +56,8 @@ class Namespace:
         self._named = named
         self.lock_seconds = max(lock_seconds, SHORTEST_LOCK)
         self.client, self.admin = _connected(self.azure, address, creates)
-        self._senders: dict[str, Link] = {}
-        self._receivers: dict[str, Link] = {}
+        self._senders: dict[str, Sender] = {}
+        self._receivers: dict[str, Receiver] = {}
         self._names: dict[str, str] = {}
         """Queues by their names there in lower case."""
         self._lock = threading.Lock()
@@ -66,27 +68,20 @@ class Namespace:
 
     def sender(self, queue: str) -> Sender:
         """The one that sends to a queue."""
-
-        def make() -> Sender:
-            name = self.name(queue)
-            # Only what is known to come is waited for. It is also how long a write may take.
-            return Sender(self.azure, lambda: self.client.get_queue_sender(name, socket_timeout=1))
-
-        found: Sender = self._link(self._senders, queue, make)
-        return found
+        get = self.client.get_queue_sender
+        return self._link(self._senders, queue, Sender, partial(self._open, get, queue))
 
     def receiver(self, queue: str, expired: bool = False) -> Receiver:
         """The one that receives from a queue, or from where the service puts what expired there."""
+        place = {"sub_queue": "deadletter"} if expired else {}
+        make = partial(self._open, self.client.get_queue_receiver, queue, **place)
+        return self._link(self._receivers, queue + DEAD * expired, Receiver, make)
 
-        def make() -> Receiver:
-            get, name = self.client.get_queue_receiver, self.name(queue)
-            place = {"sub_queue": "deadletter"} if expired else {}
-            return Receiver(self.azure, lambda: get(name, socket_timeout=1, **place))
+    def _open(self, get: Callable[..., Any], queue: str, **place: str) -> Any:
+        # Only what is known to come is waited for. It is also how long a write may take.
+        return get(self.name(queue), socket_timeout=1, **place)
 
-        found: Receiver = self._link(self._receivers, queue + DEAD * expired, make)
-        return found
-
-    def _link(self, links: dict[str, Link], queue: str, make: Callable[[], Link]) -> Any:
+    def _link(self, links: dict[str, L], queue: str, kind: type[L], make: Callable[[], Any]) -> L:
         old = []
         with self._lock:
             link = links.get(queue)
@@ -95,7 +90,7 @@ class Namespace:
                 # Each is a connection.
                 unused = [name for name, each in links.items() if now - each.used > UNUSED]
                 old = [links.pop(name) for name in unused]
-                link = links[queue] = make()
+                link = links[queue] = kind(self.azure, make)
         for each in old:
             each.close()
         return link
@@ -105,9 +100,7 @@ class Namespace:
         return self._names.setdefault(self.name(queue).lower(), queue)
 
     def create(self, queue: str, keeps_expired: bool = False) -> None:
-        """Create a queue where that can be done; one that is there stays as it is, but for that
-        what expires is to be kept.
-        """
+        """Create a queue if that is allowed. Of one that is there only `keeps_expired` is set."""
         if self.admin is None:
             return
         name = self.name(queue)
@@ -123,13 +116,11 @@ class Namespace:
             except core.ResourceExistsError:
                 if keeps_expired:
                     _keep_expired(self.admin, name)
-        except core.HttpResponseError as error:
-            if error.status_code not in {401, 403}:
+        except core.AzureError as error:
+            if getattr(error, "status_code", None) not in {401, 403}:
                 raise DriverError(f"Service Bus: queue {name!r}: {error}") from error
             logger.info("azureservicebus:// may not create queues: they have to be there")
             self.admin = None
-        except core.AzureError as error:
-            raise DriverError(f"Service Bus: queue {name!r}: {error}") from error
 
     def delete(self, queue: str) -> bool:
         """Delete a queue; whether that can be done."""
@@ -192,7 +183,7 @@ def _is_active(message: Any) -> bool:
     """Whether a peeked message is neither scheduled nor deferred."""
     if message.state.value:
         return False
-    due = (message.raw_amqp_message.annotations or {}).get(b"x-opt-scheduled-enqueue-time")
+    due = (message.raw_amqp_message.annotations or {}).get(SCHEDULED)
     return due is None or int(due) <= time.time() * 1000
 
 

@@ -1,4 +1,4 @@
-"""Receiving from one queue of Service Bus, and settling. Knows messages of the library only.
+"""Receiving from one queue of Service Bus, and settling.
 
 The library's `receive_messages` leaves credit on the link that it did not use: messages then come
 to somebody who does not look, and it waits 0.2 s for a second one. Here all credit is taken back
@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from ..driver import DriverError
+from ..driver import DriverError, in_batches
 from . import links
 from .links import Link
 
@@ -57,9 +57,7 @@ class Receiver(Link):
     @property
     def sock(self) -> Any:
         """What can be waited for between `offer` and `withdraw`; None when it is broken."""
-        handler = self._end and self._end._handler
-        connection = handler and handler._connection
-        return connection and connection._transport.sock
+        return links.socket_of(self._end)
 
     def look(self) -> bool:
         """Read what has come, without waiting; whether there is a message."""
@@ -68,7 +66,7 @@ class Receiver(Link):
             while readable([self], 0):
                 self.azure.ask(self._listen)
                 if not handler._received_messages.empty():
-                    return True
+                    break
             return not handler._received_messages.empty()
 
     def withdraw(self) -> None:
@@ -112,18 +110,20 @@ class Receiver(Link):
 
     def complete(self, held: Sequence[LockedMessage]) -> list[bool]:
         """Remove messages; for each whether its lock was still there."""
-        return self._settled(held, self.azure.outcomes.Accepted(), "complete_message")
+        return self._settle_all(held, self.azure.outcomes.Accepted(), "complete_message")
 
     def abandon(self, held: Sequence[LockedMessage]) -> list[bool]:
         """Give messages back; for each whether its lock was still there."""
         outcome = self.azure.outcomes.Modified(delivery_failed=True, undeliverable_here=False)
-        return self._settled(held, outcome, "abandon_message")
+        return self._settle_all(held, outcome, "abandon_message")
 
-    def _settled(self, held: Sequence[LockedMessage], outcome: Any, otherwise: str) -> list[bool]:
+    def _settle_all(
+        self, held: Sequence[LockedMessage], outcome: Any, otherwise: str
+    ) -> list[bool]:
         done: list[bool] = []
-        for start in range(0, len(held), AT_ONCE):
+        for some in in_batches(held, AT_ONCE):
             with self._lock:
-                done += self._settle(held[start : start + AT_ONCE], outcome, otherwise)
+                done += self._settle(some, outcome, otherwise)
         return done
 
     def _settle(self, held: Sequence[LockedMessage], outcome: Any, otherwise: str) -> list[bool]:
@@ -162,8 +162,7 @@ class Receiver(Link):
     def renew(self, held: Sequence[LockedMessage]) -> list[bool]:
         """Let the locks begin anew; for each whether it was still there."""
         done: list[bool] = []
-        for start in range(0, len(held), AT_ONCE):
-            some = held[start : start + AT_ONCE]
+        for some in in_batches(held, AT_ONCE):
             with self._lock:
                 end = self._opened()
                 if self._renew(end, some):
