@@ -37,6 +37,7 @@ from .driver import (
     Put,
     Refused,
     grouped,
+    wall_clock,
 )
 from .expiry import sweep
 from .getting import BatchedGets
@@ -45,19 +46,19 @@ from .remote_vhost import PROFILE, RemoteVHost
 from .renewer import MOMENT, LeaseRenewer
 
 T = TypeVar("T")
-READ_AGAIN = 1.0
-"""Seconds after which a consumer looks for what others declared, where that tells itself."""
 logger = logging.getLogger(__name__)
-TOGETHER = 1.0
-"""Seconds for which what a consumer leaves waits for the rest of it, at most."""
-_inherited: list[Driver] = []
-"""Of the parent of this process: kept, as a library may say goodbye for one that is forgotten."""
+READ_AGAIN = 1.0
+"""Seconds after which a consumer reads what others declared, unless `Features.refresh` says."""
+RETURN_WAIT = 1.0
+"""Seconds that messages which a consumer gives back wait for the rest of them, at most."""
 PATIENCE = 2.0
 """Seconds that closing waits for threads that wait for messages."""
-ANSWER = 10.0
-"""Seconds that a consumer who leaves waits for what another thread is being given for it."""
+CANCEL_WAIT = 10.0
+"""Seconds that cancelling a consumer waits for what another thread is fetching for it."""
 POLL_FIRST, POLL_MOST = 0.005, 0.25
 """Seconds between two looks for messages in a system that wakes nobody up: they get longer."""
+_inherited: list[Driver] = []
+"""The drivers of the parent process: a library may close the connection of one that is freed."""
 
 
 class AwaitedPublish(NamedTuple):
@@ -68,11 +69,6 @@ class AwaitedPublish(NamedTuple):
     """Of its confirm; 0: it gets none."""
     first: int
     end: int
-
-
-def _milliseconds() -> int:
-    # Not the broker's `SystemClock`, which passes a suspended machine over: others mean this time.
-    return time.time_ns() // 1_000_000
 
 
 class RemoteConnection(Connection):
@@ -87,7 +83,8 @@ class RemoteConnection(Connection):
         self.driver = driver
         lock = threading.RLock()
         self.lock: Guard = lock
-        host = Host(_milliseconds, partial(secrets.token_urlsafe, 16), lock, PROFILE)
+        # Not the broker's `SystemClock`, which skips a suspension: other clients read these times.
+        host = Host(wall_clock, partial(secrets.token_urlsafe, 16), lock, PROFILE)
         super().__init__(RemoteVHost(vhost, host, self))
         self.vhost.connections.add(self)
         self.renewer = LeaseRenewer(self)
@@ -102,17 +99,16 @@ class RemoteConnection(Connection):
         self.abandoned: list[Leased] = []
         """What was leased when the system was lost."""
         self.version: object = None
-        """That of the facts that were read."""
+        """The version of the facts that were read."""
         self._read_at = 0.0
-        self.asking: list[int] = []
+        self._asking: list[int] = []
         """The threads that wait for an answer of the system at this moment."""
-        self.to_close = False
-        """Whether a signal handler wants to close it, below which one of them waits."""
+        self._close_wanted = False
+        """Whether a signal handler that interrupted one of them wants to close the connection."""
         self._write_ack = driver.write_ack if isinstance(driver, AckWriter) else driver.ack
         self.awaited: list[AwaitedPublish] = []
         self.more_follows: bool | None = None
-        """Whether another publish, or ack, comes at once, and this one waits for it; None where
-        nobody knows."""
+        """Whether another publish or ack follows at once, to be sent with this; None: unknown."""
         self._put_at = float("-inf")
         self._more_returns_by = float("-inf")
         self.losses: set[int] = set()
@@ -122,7 +118,7 @@ class RemoteConnection(Connection):
         self._leasing: list[int] = []
         """The threads that ask the system for messages at this moment."""
         self._fetching: dict[object, int] = {}
-        """Each time that one does so for consumers, until what came has its place."""
+        """The thread of each `fetch` whose messages are not dealt yet."""
         self.getting: BatchedGets | None = None
         """The `get`s that are asked for at once, if there are several."""
         self.fetched_apart = False
@@ -135,7 +131,7 @@ class RemoteConnection(Connection):
     def ask(self, function: Callable[..., T], *arguments: Any) -> T:
         """Call the driver; when it has lost the system the connection ends with that."""
         thread = threading.get_ident()
-        self.asking.append(thread)
+        self._asking.append(thread)
         try:
             return function(*arguments)
         except DriverError as error:
@@ -143,12 +139,12 @@ class RemoteConnection(Connection):
         except Exception as error:
             if not self.closed:
                 raise
-            # Another thread closed it meanwhile: whatever a library says to that.
+            # Another thread closed it meanwhile, and libraries raise all kinds of errors then.
             raise self.error or ConnectionForced("the connection is closed") from error
         finally:
-            self.asking.remove(thread)
-            if self.to_close and thread not in self.asking:
-                self.to_close = False
+            self._asking.remove(thread)
+            if self._close_wanted and thread not in self._asking:
+                self._close_wanted = False
                 self.close()
 
     def lost(self, error: Exception) -> AMQPError:
@@ -164,13 +160,11 @@ class RemoteConnection(Connection):
 
     def refresh(self, at_once: bool = False) -> None:
         """Read what others have declared, if that was long ago; with `at_once` in any case."""
-        driver = self.driver
-        if not at_once:
-            age = time.monotonic() - self._read_at
-            if age < (driver.features.refresh or READ_AGAIN):
-                return
+        age = time.monotonic() - self._read_at
+        if not at_once and age < (self.driver.features.refresh or READ_AGAIN):
+            return
         with self.lock:
-            version = self.ask(driver.facts.version)
+            version = self.ask(self.driver.facts.version)
             if version is None or version != self.version:
                 self.read(version)
             self._read_at = time.monotonic()
@@ -185,20 +179,19 @@ class RemoteConnection(Connection):
 
         An exchange that delays it counts as one.
         """
-        vhost = self.vhost
-        exchange = vhost.exchanges.get(message.exchange)
+        exchange = self.vhost.exchanges.get(message.exchange)
         if exchange is None:
             return ()
-        route = vhost.router.plan(exchange, message)
+        route = self.vhost.router.plan(exchange, message)
         return route.queues or route.holders
 
-    # -- what the queues say
+    # -- what the queues report
 
-    def goes_out(self, queue: RemoteQueue, message: Message, expires: int | None) -> None:
+    def put_later(self, queue: RemoteQueue, message: Message, expires: int | None) -> None:
         """Put a message into a queue with the next `flush`."""
         self.going.append(Outgoing(queue.name, message, expires, self.vhost.delay))
 
-    def comes_back(self, entries: Iterable[Entry]) -> None:
+    def return_later(self, entries: Iterable[Entry]) -> None:
         """Give entries back with the next `flush`."""
         for entry in entries:
             assert isinstance(entry, RemoteEntry)
@@ -218,8 +211,8 @@ class RemoteConnection(Connection):
             self.settled.append(entry.lease)
 
     def return_together(self, more: bool) -> None:
-        """Whether more is given back soon: what is to go back waits for it, to keep its order."""
-        self._more_returns_by = time.monotonic() + TOGETHER if more else float("-inf")
+        """Say whether more is given back soon: all goes back at once then, to keep its order."""
+        self._more_returns_by = time.monotonic() + RETURN_WAIT if more else float("-inf")
 
     # -- sending it
 
@@ -243,11 +236,11 @@ class RemoteConnection(Connection):
     def keep_up(self) -> None:
         """One round of the renewer: send what waits, and renew the leases that need it."""
         if self.waits:
-            self.flush_unasked()
+            self.flush_or_log()
         self.renew()
 
-    def flush_unasked(self) -> None:
-        """`flush` where no call of the program would raise what goes wrong: that is logged."""
+    def flush_or_log(self) -> None:
+        """`flush` outside any call of the program: unconfirmed messages in doubt are logged."""
         unconfirmed = sum(each.number > 0 for each in self.awaited)
         try:
             self.flush()
@@ -269,9 +262,9 @@ class RemoteConnection(Connection):
             refused = self._put() if self.going else []
             if self.settled:
                 settled, self.settled = self.settled, []
-                # Whoever has nothing else may not ask again: it is to be told of a lost lease now.
+                # With nothing else held there may be no later call to tell of a lost lease.
                 ack = self._write_ack if self.held else self.driver.ack
-                self.mark(self.ask(ack, settled))
+                self.mark_lost(self.ask(ack, settled))
             if self.returned and time.monotonic() > self._more_returns_by:
                 self._return()
             if refused:
@@ -300,7 +293,7 @@ class RemoteConnection(Connection):
                 self._put_again(going, awaited)
             raise
         self._put_at = time.monotonic()
-        self._follow(going, answer)
+        self._put_into_new_queues(going, answer)
         left = {each.place: each for each in answer.refused}
         refused: list[Refused] = []
         for each in awaited:
@@ -318,7 +311,7 @@ class RemoteConnection(Connection):
         return refused
 
     def _put_again(self, going: list[Outgoing], awaited: list[AwaitedPublish]) -> None:
-        """Put what confirms are awaited for with the next call, before what came since."""
+        """Let the next `flush` put these again, before what was published since."""
         count = len(going)
         since = [
             AwaitedPublish(*each[:2], each.first + count, each.end + count) for each in self.awaited
@@ -326,10 +319,10 @@ class RemoteConnection(Connection):
         self.awaited = [*awaited, *since]
         self.going[:0] = going
 
-    def _follow(self, going: list[Outgoing], answer: Put) -> None:
-        """Put the messages also into queues that were bound before, and not known here yet.
+    def _put_into_new_queues(self, going: list[Outgoing], answer: Put) -> None:
+        """Put the messages also into queues that other clients have bound, and were unknown here.
 
-        What those refuse is added to what `answer` says of the messages.
+        What those queues refuse is added to `answer`.
         """
         refused = answer.refused
         places = {id(each.message): place for place, each in enumerate(going)}
@@ -353,7 +346,7 @@ class RemoteConnection(Connection):
 
     # -- what was lost
 
-    def mark(self, lost: list[Leased]) -> None:
+    def mark_lost(self, lost: list[Leased]) -> None:
         """Leases were lost: settling them here has no effect any more."""
         if not lost:
             return
@@ -372,7 +365,7 @@ class RemoteConnection(Connection):
             return count
 
     def take_over(self, lost: RemoteConnection) -> None:
-        """Give back at once what a connection had leased that was lost."""
+        """Give back at once what a lost connection had leased."""
         self.refresh(True)
         with self.lock:
             left, lost.abandoned = lost.abandoned, []
@@ -393,7 +386,7 @@ class RemoteConnection(Connection):
         leased = self.lease([(queue.name, most)], 0.0)
         mine = [entry for entry in leased if entry.queue is queue][:most]
         # A driver that another thread made lease at the same time may hand out more.
-        self.comes_back(entry for entry in leased if entry not in mine)
+        self.return_later(entry for entry in leased if entry not in mine)
         return mine
 
     # -- what the program waits for
@@ -423,7 +416,7 @@ class RemoteConnection(Connection):
 
         Whether there was anything.
         """
-        if self.consumes:  # who only publishes finds out when it does
+        if self.consumes:  # a publisher reads when it publishes
             self.refresh()
             wait = min(wait, sweep(self.vhost.queues.values()))
         with self.lock:
@@ -439,7 +432,7 @@ class RemoteConnection(Connection):
         wakes = self.driver.features.wake_up
         try:
             entries = self.lease(wanted, wait if wakes else 0.0)
-            self._place(entries)
+            self._deal(entries)
         finally:
             with self.lock:
                 del self._fetching[this]
@@ -451,21 +444,23 @@ class RemoteConnection(Connection):
             self._poll = min(self._poll * 2, POLL_MOST)
         return bool(entries)
 
-    def _place(self, entries: list[RemoteEntry]) -> None:
-        """Put what came into its queues; what no consumer wants any more goes back."""
+    def _deal(self, entries: list[RemoteEntry]) -> None:
+        """Hand what was leased to consumers; what none of them wants any more goes back."""
         with self.lock:
             for mine in grouped(entries, attrgetter("queue")).values():
                 mine[0].queue.arrived(mine)
         if self.settled or self.returned:  # consumers without acks get only what is deleted
             self.flush()
 
-    def let_others_place(self) -> None:
+    def wait_for_fetches(self) -> None:
         """A consumer has left: wait until what other threads fetch for it is back."""
         thread = threading.get_ident()
         with self.lock:
             # Not those that begin after this: they know that it has left.
             others = {each for each, by in self._fetching.items() if by != thread}
-            self._changed.wait_for(lambda: self.closed or others.isdisjoint(self._fetching), ANSWER)
+            self._changed.wait_for(
+                lambda: self.closed or others.isdisjoint(self._fetching), CANCEL_WAIT
+            )
 
     @property
     def consumes(self) -> bool:
@@ -473,7 +468,7 @@ class RemoteConnection(Connection):
         return any(channel.consumers for channel in self.channels)
 
     def _wait(self, wait: float) -> None:
-        """Nobody here could take a message: wait for what other threads do."""
+        """No consumer can take a message: wait until another thread changes that."""
         if wait and (self.fetched_apart or not self.outbox) and not self.closed:
             self.wake = self._changed.notify_all
             self._changed.wait(wait)
@@ -492,8 +487,8 @@ class RemoteConnection(Connection):
             for channel in self.channels
             for consumer in channel.consumers.values()
         }
-        hungry = [(queue.name, queue.hunger) for queue in queues if isinstance(queue, RemoteQueue)]
-        return [(name, hunger) for name, hunger in hungry if hunger > 0]
+        wanted = [(queue.name, queue.demand) for queue in queues if isinstance(queue, RemoteQueue)]
+        return [(name, most) for name, most in wanted if most > 0]
 
     # -- leases
 
@@ -507,8 +502,11 @@ class RemoteConnection(Connection):
             leased = self.ask(self.driver.lease, wanted, wait)
         finally:
             self._leasing.remove(thread)
-            if self.closed:  # meanwhile
-                self._leave_to_others(leased)
+            if self.closed:  # meanwhile: give back what came
+                with suppress(DriverError):
+                    if leased:
+                        self.driver.nack(leased)
+                self._end()
                 leased = []
             elif self._closing:
                 with self.lock:
@@ -543,7 +541,9 @@ class RemoteConnection(Connection):
         lost = self.ask(self.driver.renew, [entry.lease for entry in due])
         with self.lock:
             held = {id(entry.lease) for entry in self.held.values()}
-            self.mark([each for each in lost if id(each) in held])  # others were settled meanwhile
+            self.mark_lost(
+                [each for each in lost if id(each) in held]
+            )  # others were settled meanwhile
             for entry in due:
                 if not entry.lost:
                     entry.deadline = begun + self.driver.lease_seconds
@@ -553,13 +553,13 @@ class RemoteConnection(Connection):
     def close(self, error: AMQPError | None = None) -> None:
         """Close all channels; what is unacked goes back at once, and exclusive queues go.
 
-        It raises nothing: what a system that is lost has not been told comes back from there. In a
-        signal handler, below which this thread waits for an answer, that comes first.
+        It raises nothing: if the system is lost, messages come back when their leases end. Called
+        by a signal handler that interrupts a call to the system, it closes when that call returns.
         """
         if self.vhost.host.elsewhere:
             return
-        if error is None and threading.get_ident() in self.asking:
-            self.to_close = True
+        if error is None and threading.get_ident() in self._asking:
+            self._close_wanted = True
             if threading.get_ident() in self._leasing:
                 self.interrupt()
             return
@@ -575,7 +575,7 @@ class RemoteConnection(Connection):
     def _close(self, error: AMQPError | None) -> None:
         try:
             if error is None:
-                self.flush_unasked()
+                self.flush_or_log()
             super().close(error)
             if error is None:  # closing the channels has settled and returned more
                 settled, self.settled = self.settled, []
@@ -610,7 +610,7 @@ class RemoteConnection(Connection):
         _inherited.append(self.driver)
 
     def interrupt(self) -> None:
-        """Let nothing be on its way to who waits here, before something is given back."""
+        """End the waits in the system, so that they do not take what is given back next."""
         if isinstance(self.driver, Interruptible) and not self.closed:
             with suppress(DriverError):  # it is lost, as the next call finds out
                 late = self.driver.interrupt()
@@ -619,21 +619,14 @@ class RemoteConnection(Connection):
                         self.returned += late
 
     def _stop_leasing(self) -> None:
-        """Let who waits for messages return, before others are to have what goes back."""
+        """Let the threads that wait for messages return, before anything is given back."""
         with self.lock:
             self._closing = True
             self.interrupt()
             self._changed.wait_for(lambda: not self._leasing, PATIENCE)
 
-    def _leave_to_others(self, leased: list[Leased]) -> None:
-        """The connection was closed while the system was asked: give back what it answered."""
-        with suppress(DriverError):
-            if leased:
-                self.driver.nack(leased)
-        self._end()
-
     def _end(self) -> None:
         self.renewer.stop()
-        if not self._ended and not self._leasing:  # else who is there does it
+        if not self._ended and not self._leasing:  # else the last thread that leases does it
             self._ended = True
             self.driver.close()

@@ -1,8 +1,8 @@
-"""Which message is sent again by its publisher, for systems that drop the second of one name.
+"""The ids by which systems drop a message that its publisher sends twice.
 
-They do so for some minutes, also when the first was consumed meanwhile. A message that comes back
-to its queue, as it was dead-lettered or its consumer published it once more, would be lost. So only
-a message that has not been in a queue is sent by its `message_id`.
+They remember an id for some minutes, even if the message was consumed meanwhile. One that comes
+back to its queue, dead-lettered or published again by its consumer, would be lost. So only a
+message that has not been in a queue is sent by its `message_id`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _lock = threading.RLock()
 
 
 def note_leased(leases: Iterable[Leased]) -> None:
-    """Messages were leased: who publishes one from now on passes it on."""
+    """Remember the ids of leased messages: publishing one of them again is no duplicate."""
     names = [name for each in leases if (name := each.message.properties.message_id)]
     with _lock:
         for name in names:
@@ -34,7 +34,7 @@ def note_leased(leases: Iterable[Leased]) -> None:
 
 
 def name_of(message: Message) -> str:
-    """The name of a send: the same only for what a publisher sends again."""
+    """The id to send a message by: its own, or a new one if it has been in a queue."""
     name = message.properties.message_id
     if not name or "x-death" in message.headers or name in _leased:
         return secrets.token_hex(16)

@@ -43,8 +43,8 @@ def _expire_head(queue: RemoteQueue) -> float:
     while True:
         entries = queue.remote.take(queue, most)
         with queue.vhost.guard:
-            left = [entry for entry in entries if not queue.given_up(entry)]
-            queue.remote.comes_back(left)
+            left = [entry for entry in entries if not queue.drop_if_overdue(entry)]
+            queue.remote.return_later(left)
             queue.remote.flush()
         if left or len(entries) < most:
             break

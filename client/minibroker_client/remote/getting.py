@@ -37,7 +37,7 @@ class BatchedGets:
         connection.getting = None
         left = [entry for entries in self._leased.values() for entry in entries]
         if left:  # a channel was closed meanwhile
-            connection.comes_back(left)
+            connection.return_later(left)
             with suppress(AMQPError):  # it is lost: they come back when their lease ends
                 connection.flush()
 

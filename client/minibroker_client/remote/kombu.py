@@ -1,9 +1,8 @@
 """Kombu's messages and bindings, as Kombu's virtual transports write and read them.
 
-A message is one JSON text, the envelope.
-The text says `body` (base64), `content-type`, `content-encoding`, `headers` and `properties`; among
-these are `delivery_info` (exchange and routing key) and `delivery_tag`, which is new for each copy.
-What Kombu has no name for are properties that begin with `x-minibroker-`, which it passes over.
+A message is one JSON text, the envelope, with `body` (base64), `content-type`, `content-encoding`,
+`headers` and `properties`. Among the properties are `delivery_info` (exchange and routing key),
+`delivery_tag`, which is new for each copy, and ours that begin with `x-minibroker-`.
 
 Kombu's table of an exchange has a row for each binding: routing key, a regular expression for topic
 exchanges, and the queue. Source: kombu 5.7, `kombu.transport.virtual`, `base` and `exchange`, by
@@ -16,7 +15,7 @@ import base64
 import json
 import logging
 import uuid
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from minibroker.model.message import Message
@@ -31,9 +30,7 @@ logger = logging.getLogger(__name__)
 EXPIRES = "x-minibroker-expires"
 DUE = "x-minibroker-due"
 STANDING = {"amq.direct": "direct", "amq.topic": "topic", "amq.fanout": "fanout"}
-"""Exchanges that no fact tells of, and their types."""
-KNOWN = frozenset(STANDING.values())
-"""The types of exchange that Kombu has, too."""
+"""The exchanges that are there without a fact: one of each type that Kombu has, too."""
 WILD = {"*": r"[^\.]+", "#": r".*?"}
 
 
@@ -70,10 +67,7 @@ def envelope_of(message: Message, expires: int | None = None, due: int | None = 
         properties["timestamp"] = seconds_of(found.timestamp)
     properties["body_encoding"] = "base64"
     properties["delivery_tag"] = str(uuid.uuid4())
-    properties["delivery_info"] = {
-        "exchange": message.exchange,
-        "routing_key": message.routing_key,
-    }
+    properties["delivery_info"] = {"exchange": message.exchange, "routing_key": message.routing_key}
     if expires is not None:
         properties[EXPIRES] = expires
     if due is not None:
@@ -102,7 +96,7 @@ def envelope_in(text: str | bytes, queue: str) -> Envelope | None:
     information = given.get("delivery_info")
     if body is None or not isinstance(information, dict) or "delivery_tag" not in given:
         return None
-    values = dict(_properties(given, queue))
+    values = _properties(given, queue)
     for name, key in (("content_type", "content-type"), ("content_encoding", "content-encoding")):
         if isinstance(found.get(key), str):
             values[name] = found[key]
@@ -221,14 +215,13 @@ class KombuFacts:
         """Add a fact, and a row for a binding."""
         there = self._facts.add(key, value)
         self._note(key, there)
-        for row in self._rows([key]):
-            self._change(row, True)
+        self._mirror(key, True)
         return there
 
     def remove(self, keys: Sequence[str]) -> None:
         """Remove facts, and the rows of bindings."""
-        for row in self._rows(keys):
-            self._change(row, False)
+        for key in keys:
+            self._mirror(key, False)
         self._facts.remove(keys)
 
     def _note(self, key: str, value: str) -> None:
@@ -236,17 +229,15 @@ class KombuFacts:
         if not isinstance(what, BindingFact) and what[0] == "e":
             self._types[what[1]] = str(typed_json.decode(value).get("type"))
 
-    def _rows(self, keys: Iterable[str]) -> list[Row]:
-        rows: list[Row] = []
-        for key in keys:
-            what = read_key(key)
-            if not isinstance(what, BindingFact) or what.to_exchange:
-                continue
-            kind = self._types.get(what.source)
-            if kind in KNOWN:
-                pattern = pattern_of(what.routing_key) if kind == "topic" else ""
-                rows.append(Row(what.source, what.routing_key, pattern, what.destination))
-        return rows
+    def _mirror(self, key: str, stands: bool) -> None:
+        """Add or remove the row of a binding, if Kombu has such bindings."""
+        what = read_key(key)
+        if not isinstance(what, BindingFact) or what.to_exchange:
+            return
+        kind = self._types.get(what.source)
+        if kind in STANDING.values():
+            pattern = pattern_of(what.routing_key) if kind == "topic" else ""
+            self._change(Row(what.source, what.routing_key, pattern, what.destination), stands)
 
 
 def pattern_of(routing_key: str) -> str:
@@ -260,8 +251,5 @@ def pattern_of(routing_key: str) -> str:
 
 
 def _escaped(word: str) -> str:
-    return "".join(each if each.isalnum() or each in "#*" else _mark(each) for each in word)
-
-
-def _mark(character: str) -> str:
-    return "\\000" if character == "\0" else "\\" + character
+    marked = "".join(each if each.isalnum() or each in "#*" else "\\" + each for each in word)
+    return marked.replace("\0", "000")

@@ -65,7 +65,7 @@ class RemoteChannel(MemoryChannel):
         features = self.remote.driver.features
         inner.max_message_size = min(inner.max_message_size, features.max_message_size)
         self._batch = features.batch
-        self._ages = features.refresh > 0
+        self._facts_age = features.refresh > 0
         journal: Any = NoJournal()
         inner.journal = self._journal = journal
 
@@ -82,17 +82,17 @@ class RemoteChannel(MemoryChannel):
         elif isinstance(method, spec.TxSelect):  # no system can do it honestly
             self._refuse("transactions are not supported here: use confirms")
         if isinstance(method, TOPOLOGY):
-            self.look_again(name_of(method))
+            self.read_declarations(name_of(method))
         answer = super().call(method)
         if isinstance(method, spec.BasicRecover):
             self.flush("basic.recover")
         return answer
 
-    def _look(self, method: str, queue: str) -> None:
-        """See what others declared, if a queue is not known here, or was another's."""
+    def _read_if_unknown(self, method: str, queue: str) -> None:
+        """Read what others declared, if a queue is not known here or was another client's."""
         found = self.inner.vhost.queues.get(queue)
         if found is None or isinstance(found.owner, OtherConnection):
-            self.look_again(method)
+            self.read_declarations(method)
 
     def _refuse(self, why: str | None) -> None:
         """Refuse what the system cannot do, if there is a reason, and close the channel for it."""
@@ -101,13 +101,13 @@ class RemoteChannel(MemoryChannel):
             self.listener.ended()
             raise exceptions.NotSupported(why)
 
-    def look_again(self, method: str) -> None:
+    def read_declarations(self, method: str) -> None:
         """Read what others declared."""
         if not self.inner.closed:
             self.attempt(method, self.remote.refresh, True)
 
     def flush(self, method: str) -> None:
-        """Send what lies here."""
+        """Send what was published and settled; `method` is the name for errors."""
         if method != "basic.cancel":
             self.remote.return_together(False)
         self.attempt(method, self.remote.flush)
@@ -123,13 +123,13 @@ class RemoteChannel(MemoryChannel):
         mandatory: bool = False,
         timeout: float | None = None,
     ) -> int:
-        """basic.publish: at once, or in confirm mode what follows soon together."""
+        """basic.publish: at once; in confirm mode together with what follows soon."""
         remote = self.remote
         try:
             with remote.vhost.guard:
                 first = len(remote.going)
                 try:
-                    self._look_for_route(exchange, routing_key, body, properties)
+                    self._read_if_unroutable(exchange, routing_key, body, properties)
                     number = super().publish(
                         exchange, routing_key, body, properties, mandatory, timeout
                     )
@@ -141,15 +141,17 @@ class RemoteChannel(MemoryChannel):
         except MiniBrokerError as error:  # the lock refuses a forked child
             raise self.connection.failed(error, "basic.publish", self.inner) from error
 
-    def _look_for_route(self, exchange: str, key: str, body: bytes, properties: Properties) -> None:
+    def _read_if_unroutable(
+        self, exchange: str, key: str, body: bytes, properties: Properties
+    ) -> None:
         """Read what others declared, if that is overdue or the message would go nowhere."""
-        if self._ages:
+        if self._facts_age:
             self.attempt("basic.publish", self.remote.refresh)
         found = self.inner.exchanges.get(exchange)
         if found is not None and found.memo.get(key):
             return
         if not self.remote.routes(Message(exchange, key, properties, body)):
-            self.look_again("basic.publish")
+            self.read_declarations("basic.publish")
 
     def _send(self, number: int, first: int) -> None:
         """Send what a publish became from `first` on, unless it may wait for those that follow."""
@@ -198,14 +200,14 @@ class RemoteChannel(MemoryChannel):
     ) -> str:
         """basic.consume."""
         self._refuse(check_consumer(queue, exclusive))
-        self._look("basic.consume", queue)
+        self._read_if_unknown("basic.consume", queue)
         return super().consume(
             queue, callback, tag=tag, no_ack=no_ack, exclusive=exclusive, arguments=arguments
         )
 
     def get(self, queue: str, no_ack: bool = False) -> Fetched | None:
         """basic.get."""
-        self._look("basic.get", queue)
+        self._read_if_unknown("basic.get", queue)
         got = super().get(queue, no_ack)
         self.flush("basic.get")  # what was expired, is settled with that, or came besides
         return got
@@ -222,7 +224,7 @@ class RemoteChannel(MemoryChannel):
         try:
             came = super().cancel(tag)
             remote.interrupt()
-            remote.let_others_place()
+            remote.wait_for_fetches()
         finally:
             remote.return_together(bool(self.inner.unacked))
         self.flush("basic.cancel")
@@ -239,7 +241,7 @@ class RemoteChannel(MemoryChannel):
 
         `LeaseLost` when somebody else has the message by now.
         """
-        lost = self._lost(tag, multiple)
+        lost = self._mark_ended(tag, multiple)
         super().ack(tag, multiple)
         remote = self.remote
         if not remote.more_follows:
@@ -247,39 +249,38 @@ class RemoteChannel(MemoryChannel):
                 self.flush("basic.ack")
             elif len(remote.settled) == 1:
                 remote.renewer.send_soon()
-            if remote.wake is not None:
-                remote.has_settled()
+            remote.has_settled()
         if lost is not None or remote.losses:
-            self._tell(lost)
+            self._raise_if_lost(lost)
 
     def nack(self, tag: int, multiple: bool = False, requeue: bool = True) -> None:
         """basic.nack: at once. `LeaseLost` when somebody else has the message by now."""
-        lost = self._lost(tag, multiple)
+        lost = self._mark_ended(tag, multiple)
         super().nack(tag, multiple, requeue)
         self.flush("basic.nack")
         self.remote.has_settled()
-        self._tell(lost)
+        self._raise_if_lost(lost)
 
     def reject(self, tag: int, requeue: bool = True) -> None:
         """basic.reject: at once. `LeaseLost` when somebody else has the message by now."""
-        lost = self._lost(tag, False)
+        lost = self._mark_ended(tag, False)
         super().reject(tag, requeue)
         self.flush("basic.reject")
         self.remote.has_settled()
-        self._tell(lost)
+        self._raise_if_lost(lost)
 
-    def _lost(self, tag: int, multiple: bool) -> int | None:
+    def _mark_ended(self, tag: int, multiple: bool) -> int | None:
         """Mark the deliveries that are meant and whose lease has ended; the first one's tag."""
         if multiple:
             tags = [each for each in self.inner.unacked if not tag or each <= tag]
-            return min([each for each in tags if self._lost(each, False)], default=None)
+            return min([each for each in tags if self._mark_ended(each, False)], default=None)
         entry = self.inner.unacked.get(tag)
         if isinstance(entry, RemoteEntry) and (entry.lost or entry.deadline < time.monotonic()):
             entry.lost = True
             return tag
         return None
 
-    def _tell(self, lost: int | None) -> None:
+    def _raise_if_lost(self, lost: int | None) -> None:
         if lost is not None:
             raise exceptions.LeaseLost.expired(lost)
         if self.remote.losses:

@@ -22,7 +22,7 @@ T = TypeVar("T")
 UNLIMITED_AT_ONCE = 500
 """How many messages are leased and not looked at, at most."""
 BYTES_AT_ONCE = 8 << 20
-"""How many bytes they have together, as far as the size of the last ones tells; one of any size."""
+"""Their bytes together, judged by the size of the last ones. One message may have any size."""
 
 
 class SystemConnection(Ledger, Protocol):
@@ -34,10 +34,10 @@ class SystemConnection(Ledger, Protocol):
         """Call a method of the driver."""
         ...
 
-    def goes_out(self, queue: RemoteQueue, message: Message, expires: int | None) -> None:
+    def put_later(self, queue: RemoteQueue, message: Message, expires: int | None) -> None:
         """Put a message into a queue with the next `flush`."""
 
-    def comes_back(self, entries: Iterable[Entry]) -> None:
+    def return_later(self, entries: Iterable[Entry]) -> None:
         """Give entries back with the next `flush`."""
 
     def flush(self) -> None:
@@ -106,8 +106,8 @@ class RemoteQueue(BaseQueue):
         self.ready: deque[RemoteEntry] = deque()
         """Leased, and on the way to a consumer."""
         self._pace = 1
-        """How many messages are leased at once. It doubles as long as they are taken: consumers
-        that are left after one message have kept no others from anybody."""
+        """How many messages are leased at once. It doubles as long as they are taken, so that a
+        consumer that stops after one message has not kept many from others."""
         self.next_sweep = 0.0
         """When `expiry` looks at its head again, by the monotonic clock."""
 
@@ -120,12 +120,12 @@ class RemoteQueue(BaseQueue):
             ttl = own
         expires = None if ttl is None else self.vhost.now() + ttl
         message.position = -1  # which makes a confirm wait, as for the log
-        self.remote.goes_out(self, message, expires)
+        self.remote.put_later(self, message, expires)
         return True
 
     # -- out
 
-    def given_up(self, entry: RemoteEntry) -> bool:
+    def drop_if_overdue(self, entry: RemoteEntry) -> bool:
         """Dead-letter a message that has expired or was delivered too often; whether it was."""
         limit = self.settings.delivery_limit
         if entry.expires is not None and entry.expires <= self.vhost.now():
@@ -137,7 +137,7 @@ class RemoteQueue(BaseQueue):
         return True
 
     @property
-    def hunger(self) -> int:
+    def demand(self) -> int:
         """How many messages its consumers would take now."""
         most = self._pace - len(self.ready)
         wanted = -len(self.ready)
@@ -156,7 +156,7 @@ class RemoteQueue(BaseQueue):
 
     def arrived(self, entries: list[RemoteEntry]) -> None:
         """Deal what was leased to the consumers; it goes back if they have all left meanwhile."""
-        self.ready += [entry for entry in entries if not self.given_up(entry)]
+        self.ready += [entry for entry in entries if not self.drop_if_overdue(entry)]
         self.pump()
         self.speed_up([len(entry.message.body) for entry in entries])
         self._release_if_unused()
@@ -179,7 +179,7 @@ class RemoteQueue(BaseQueue):
     def get(self) -> RemoteEntry | None:
         """Lease one message for `basic.get`."""
         while (entry := self.remote.take_one(self)) is not None:
-            if not self.given_up(entry):
+            if not self.drop_if_overdue(entry):
                 return entry
         return None
 
@@ -187,7 +187,7 @@ class RemoteQueue(BaseQueue):
 
     def requeue(self, entries: list[Entry], cause: str) -> None:
         """Give them back to the system, in their order."""
-        self.remote.comes_back(entries)
+        self.remote.return_later(entries)
         self.pump()
 
     def original(self, entry: Entry) -> Message:
@@ -203,7 +203,7 @@ class RemoteQueue(BaseQueue):
 
     def _release_if_unused(self) -> None:
         if not self.consumers.all:
-            self.remote.comes_back(self.ready)
+            self.remote.return_later(self.ready)
             self.ready.clear()
 
     def purge(self) -> int:

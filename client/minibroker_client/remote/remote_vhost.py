@@ -84,37 +84,36 @@ class RemoteVHost(VHost):
     # -- reading
 
     def read(self, facts: dict[str, str]) -> None:
-        """Become what the facts of the system say."""
+        """Add and remove exchanges, queues and bindings until they are what the facts say."""
         before, self.facts = self.facts, dict(facts)
         gone = [key for key, value in before.items() if facts.get(key) != value]
         come = [key for key, value in facts.items() if before.get(key) != value]
         self.reading = True
         try:
             for key in sorted(gone):  # bindings, then exchanges, then queues
-                self._unmake(read_key(key))
-            if gone:  # with a queue or exchange also went what bound it, which may be there anew
-                come = [key for key in facts if not self._stands(read_key(key))]
+                self._remove(key)
+            if gone:  # a queue or exchange took its bindings along, which may be declared anew
+                come = [key for key in facts if not self._stands(key)]
             for key in sorted(come, key=_by_kind):
-                self._make(read_key(key), facts[key])
+                self._add(key, facts[key])
         finally:
             self.reading = False
 
-    def _unmake(self, what: tuple[str, str] | BindingFact) -> None:
+    def _remove(self, key: str) -> None:
+        what = read_key(key)
         if isinstance(what, BindingFact):
-            ends = self._ends(what)
-            if ends is not None:
+            if ends := self._ends(what):
                 self.unbind(*ends, what.routing_key, what.arguments)
         elif what[0] == "e":
-            exchange = self.exchanges.get(what[1])
-            if exchange is not None:
+            if (exchange := self.exchanges.get(what[1])) is not None:
                 self.remove_exchange(exchange)
         elif (queue := self.queues.get(what[1])) is not None:
             self.remove_queue(queue)
 
-    def _make(self, what: tuple[str, str] | BindingFact, value: str) -> None:
+    def _add(self, key: str, value: str) -> None:
+        what = read_key(key)
         if isinstance(what, BindingFact):
-            ends = self._ends(what)
-            if ends is not None:
+            if ends := self._ends(what):
                 self.bind(*ends, what.routing_key, what.arguments)
         elif what[0] == "e":
             if what[1] not in self.exchanges:
@@ -141,16 +140,17 @@ class RemoteVHost(VHost):
         return there
 
     def _withdraw(self) -> None:
-        """Remove the facts that hold no more."""
+        """Remove the facts of what is gone here."""
         if self.reading:
             return
-        gone = [key for key in self.facts if not self._stands(read_key(key))]
+        gone = [key for key in self.facts if not self._stands(key)]
         if gone:
             self.connection.ask(self.driver.facts.remove, gone)
             for key in gone:
                 del self.facts[key]
 
-    def _stands(self, what: tuple[str, str] | BindingFact) -> bool:
+    def _stands(self, key: str) -> bool:
+        what = read_key(key)
         if isinstance(what, BindingFact):
             ends = self._ends(what)
             if ends is None:
@@ -222,7 +222,7 @@ class RemoteVHost(VHost):
         mine = describe_queue(declaration, self.owner)
         there = self._write(key, mine)
         if there != mine:  # somebody else was faster
-            self._make(("q", declaration.name), there)
+            self._add(key, there)
             found = self.queues[declaration.name]
             if found.owner is not None or owner is not None:
                 raise ResourceLocked(f"queue '{found.name}' is another connection's, or was")

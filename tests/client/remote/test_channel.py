@@ -188,7 +188,7 @@ def test_going_on_from_a_channel_of_the_same_connection_gives_back_nothing(side:
 def gets_at_the_last_moment(side: FakeSide, count: int) -> None:
     """Another thread waits for messages, and has some when it is interrupted."""
     driver: Any = side.driver
-    driver.interrupt = lambda: side.remote._place(side.remote.lease([("q", count)], 0))
+    driver.interrupt = lambda: side.remote._deal(side.remote.lease([("q", count)], 0))
 
 
 def test_all_that_a_consumer_leaves_goes_back_at_once(side: FakeSide) -> None:

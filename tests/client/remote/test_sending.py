@@ -184,7 +184,7 @@ def test_what_a_renewal_found_lost_cannot_be_settled_and_nobody_else_is_harmed(
     side.drain_all()
     system.lose_leases()
     [entry] = side.remote.held.values()
-    side.remote.mark([entry.lease])
+    side.remote.mark_lost([entry.lease])
     side.driver.calls.clear()
     with pytest.raises(exceptions.LeaseLost, match="delivery 1"):
         side.channel.nack(1)
@@ -216,7 +216,7 @@ def test_what_a_window_of_confirms_keeps_is_sent_soon(confirming: FakeSide) -> N
     assert confirming.renewer.told == ["send soon"]
     confirming.publish("q", b"2")
     assert confirming.renewer.told == ["send soon"]  # which sends both
-    confirming.remote.flush_unasked()
+    confirming.remote.flush_or_log()
     assert confirming.driver.taken("put") == [("put", ("q", b"1"), ("q", b"2"))]
 
 
@@ -241,7 +241,7 @@ def test_what_was_published_and_cannot_be_sent_is_logged_where_nobody_is_told(
             confirming.connection.close()
         else:
             with pytest.raises(ConnectionForced):
-                confirming.remote.flush_unasked()
+                confirming.remote.flush_or_log()
     [record] = caplog.records
     assert record.getMessage() == "2 messages that were published and not confirmed may be lost"
     assert "put failed" in caplog.text

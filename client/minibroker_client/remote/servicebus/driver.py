@@ -177,7 +177,7 @@ class ServiceBusDriver:
                 for held in receiver.collect()]  # fmt: skip
 
     def interrupt(self) -> None:
-        """Let who waits take back its credit."""
+        """Let a `lease` that waits take back its credit and return."""
         self._interrupted = True
 
     def _leased(self, queue: str, held: LockedMessage) -> Leased:

@@ -94,7 +94,7 @@ class SQSDriver:
         self.creates = bool(options.get("create", not predefined))
         self.deduplicates = bool(options.get("deduplicate", True))
         self.urls: dict[str, str] = {}
-        self._kept: dict[str, int] = {}
+        self._retention: dict[str, int] = {}
         """For how many seconds SQS keeps the messages of a queue, where that was asked."""
         self._turn = 0
         self._polls = Polls(self._return)
@@ -107,7 +107,7 @@ class SQSDriver:
             client_cert=own_certificate,
         )
         try:
-            self._made = partial(
+            self._new_client = partial(
                 boto3.client,
                 "sqs",
                 endpoint_url=endpoint,
@@ -118,7 +118,7 @@ class SQSDriver:
                 aws_secret_access_key=address.password or known.get("secret_access_key"),
                 verify=verify,
             )
-            self.client = self._made(config=self._config)
+            self.client = self._new_client(config=self._config)
         except errors.BotoCoreError as error:
             raise ValueError(f"sqs:// {error}") from error
         prefix = self.prefix if self.kombu is None else self.kombu.queue_name("", self.prefix)
@@ -130,7 +130,7 @@ class SQSDriver:
     def _polling(self) -> Any:
         """Another client for long polls, whose answers come later."""
         waits = type(self._config)(read_timeout=FEATURES.longest_wait + ANSWER)
-        return self._made(config=self._config.merge(waits))
+        return self._new_client(config=self._config.merge(waits))
 
     def _ask_of(self, queue: str, function: Any, **arguments: Any) -> Any:
         """Make a request about a queue; None where that is not there any more."""
@@ -187,7 +187,7 @@ class SQSDriver:
             self._ask_of(queue, self.client.delete_queue, QueueUrl=url)
         self._requests.expect_no_more(self._name(queue))
         self.urls.pop(queue, None)
-        self._kept.pop(queue, None)
+        self._retention.pop(queue, None)
 
     def size(self, queue: str) -> int:
         """About how many are ready (ApproximateNumberOfMessages)."""
@@ -216,7 +216,7 @@ class SQSDriver:
             entries = []
             for place in places:
                 entry = {"Id": str(place), **self._entry_of(batch[place], now)}
-                if reason := self._forgets(queue, batch[place].delay // 1000):
+                if reason := self._why_no_delay(queue, batch[place].delay // 1000):
                     refused.append(Refused(place, reason))
                 elif _bytes_of(entry) > MOST_BYTES:
                     reason = f"the message is over {MOST_BYTES} bytes as SQS counts them"
@@ -234,15 +234,15 @@ class SQSDriver:
             entry["MessageDeduplicationId"] = fifo_id(name)
         return entry
 
-    def _forgets(self, queue: str, seconds: int) -> str | None:
+    def _why_no_delay(self, queue: str, seconds: int) -> str | None:
         """Why SQS cannot hold a message back for so long: it would delete it before."""
         if seconds < SHORTEST_RETENTION:
             return None
-        if queue not in self._kept:
-            self._kept[queue] = RETENTION
+        if queue not in self._retention:
+            self._retention[queue] = RETENTION
             with suppress(Forbidden):
-                self._kept[queue] = self._attribute(queue, "MessageRetentionPeriod")
-        kept = self._kept[queue]
+                self._retention[queue] = self._attribute(queue, "MessageRetentionPeriod")
+        kept = self._retention[queue]
         if not kept or seconds < kept:
             return None
         return (
@@ -287,7 +287,7 @@ class SQSDriver:
         return self._polls.ask(lambda: self._receive(queue, most, seconds))
 
     def interrupt(self) -> None:
-        """Let who waits for a long poll return."""
+        """Let a `lease` that waits for a long poll return."""
         self._polls.interrupt()
 
     def _receive_surely(self, queue: str, most: int) -> list[Leased]:

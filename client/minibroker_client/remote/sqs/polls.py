@@ -1,4 +1,4 @@
-"""Long polls of SQS that somebody can be called away from.
+"""Long polls of SQS whose caller can be interrupted.
 
 A poll cannot be broken off: SQS answers it within 20 seconds, and leases what it answers. So each
 is made in a thread of its own, and what comes for nobody is given back.
@@ -18,7 +18,7 @@ PATIENCE = 1.0
 
 
 class Poll:
-    """One poll: its answer, or None for who is called away."""
+    """One poll. Its caller gets the answer, or None when it is interrupted."""
 
     def __init__(self) -> None:
         self.answers: SimpleQueue[list[Leased] | BaseException | None] = SimpleQueue()
@@ -84,12 +84,12 @@ class Polls:
                     self._give_back(answer)
 
     def interrupt(self) -> None:
-        """Let who waits go on, with nothing."""
+        """Let all callers that wait return, with nothing."""
         for poll in list(self._polls):
             poll.answers.put(None)
 
     def settle(self) -> None:
-        """Something was given back: see that no poll that was left keeps it."""
+        """After giving something back: wait until no abandoned poll holds it."""
         for poll in list(self._polls):
             if poll.left and not poll.awaited:
                 poll.awaited = True  # once: what it brings later it gives back as well
