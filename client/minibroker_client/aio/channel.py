@@ -1,6 +1,6 @@
-"""A channel for an event loop. What needs an answer is awaited; acks are sent with what follows.
+"""A channel for an event loop, with the calls of `minibroker_client.Channel`.
 
-The calls are those of `minibroker_client.Channel`.
+What needs an answer from the broker is awaited; acks are not.
 """
 
 from __future__ import annotations
@@ -370,7 +370,7 @@ class Channel:
                     number = await number
             except PublisherRefused:
                 raise
-            except PublisherBlocked:  # again, meanwhile
+            except PublisherBlocked:  # it was blocked again meanwhile
                 continue
             break
         if not self.confirming:

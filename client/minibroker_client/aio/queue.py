@@ -174,8 +174,9 @@ class QueueIterator:
         return self if self._begun else ForLoopIterator(self)
 
     async def __anext__(self) -> Incoming:
-        """The next message. Ends when the broker cancels the consumer; raises what ended the
-        connection, if that does not come back by itself, or the channel.
+        """The next message. Ends when the broker cancels the consumer.
+
+        Raises what closed the channel, or the connection if that does not come back by itself.
         """
         if asyncio._get_running_loop() is not self._loop:
             self.channel.connection.check_loop()

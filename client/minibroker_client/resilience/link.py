@@ -1,5 +1,5 @@
-"""One connection of a transport, opened when it is needed, and again when it was lost, there or
-elsewhere (failover): with its channels, and what waits to be sent.
+"""Opens a transport's connection when it is needed, and again after a loss, at the same URL or
+another one (failover). Its channels and unconfirmed publishes go on there.
 """
 
 from __future__ import annotations
@@ -51,8 +51,9 @@ FAILOVER_STRATEGIES: dict[str, Callable[[list[str]], Iterator[str]]] = {
 
 
 def register_failover_strategy(name: str, strategy: Callable[[list[str]], Iterator[str]]) -> None:
-    """Let connections use a strategy by its name: a function that makes of the URLs an endless
-    iterator of those to be tried, in turn. One of that name is replaced.
+    """Let connections use a strategy by its name, in place of any that has that name.
+
+    A strategy takes the list of URLs and returns an endless iterator of those to be tried.
     """
     FAILOVER_STRATEGIES[name] = strategy
 
@@ -65,7 +66,7 @@ FAILOVER_OPTIONS = (
 
 
 class _RetryScope(threading.local):
-    """How the call that goes on in this thread may connect, see `Link.retrying`."""
+    """How the current call of this thread may connect, see `Link.retrying`."""
 
     policy: RetryPolicy | None = None
     end: float | None = None
@@ -110,9 +111,9 @@ class Link:
         """What a URL is completed with."""
         self.parameters = parameters = base if url is None else base.with_url(url)
         self.scheme = _scheme(url)
-        """As the URL in use has it."""
+        """Of the URL in use, as it is written there."""
         self._first = parameters
-        """What the name of another host alone is completed with."""
+        """What a bare host name is completed with, in `switch`."""
         self.alt = list(alternates)
         places = [parameters, *(base.with_url(each) for each in self.alt)]
         self.transport_options: dict[str, Any] = checked_options(
@@ -137,7 +138,7 @@ class Link:
         self.confirm_window = int(options.get("confirm_window") or 0)
         """How many publishes of a channel may be unconfirmed; 0: each is waited for."""
         self.closings = 0
-        """How often it was closed from here: a thread that waits is not to make it again then."""
+        """How often the application has closed it: a thread that drains must not reconnect then."""
         self.is_closed = False
         """Whether it was closed from here, and not opened since."""
         self.recovers = bool(options.get("recover"))
@@ -216,8 +217,8 @@ class Link:
         attempts = count()
 
         def attempt() -> None:
-            waiting = hosts - next(attempts) % hosts  # for their turn in this round
-            with self.lock:  # not while one waits: others may publish into a buffer then
+            waiting = hosts - next(attempts) % hosts  # hosts that are left in this round
+            with self.lock:  # not held during the waits: others may publish into a buffer then
                 if not self.connected:
                     most = None if end is None else (end - self.monotonic()) / waiting
                     self._open(None if most is None else max(SHORTEST_ATTEMPT, most))
@@ -268,7 +269,7 @@ class Link:
             self._scope.policy, self._scope.end = before
 
     def time_left(self) -> float | None:
-        """Seconds that the call has left which `retrying` gave a time to. None: any number."""
+        """Seconds that are left of the `timeout` of `retrying`; None without one."""
         return None if self._scope.end is None else max(0.0, self._scope.end - self.monotonic())
 
     def reconnect_once(self) -> None:
@@ -416,7 +417,7 @@ class Link:
         return self._default_channel
 
     def open_channels(self) -> list[Channel]:
-        """Those of this moment: other threads open and close some meanwhile."""
+        """A copy of `channels`, which other threads may change meanwhile."""
         while True:
             with suppress(RuntimeError):  # one came or went while they were listed
                 return list(self.channels)
@@ -427,7 +428,7 @@ class Link:
         return sorted(lost, key=lambda channel: channel.channel_id)
 
     def go_on_with_next_event(self) -> None:
-        """An error has closed a channel with consumers: they are there again when it drains."""
+        """An error has closed a channel with consumers: the next `drain_events` reopens it."""
         self._drain = self._go_on_and_drain
 
     def _go_on_and_drain(self, timeout: float | None) -> None:
@@ -442,7 +443,7 @@ class Link:
         self._drain(timeout)
 
     def consumes_from(self, queue: str) -> bool:
-        """Whether a consumer of one of its channels is there for the queue."""
+        """Whether any of its channels consumes from the queue."""
         return any(
             started.queue == queue
             for channel in self.open_channels()

@@ -1,7 +1,7 @@
 """What was declared on a connection, to be declared again on a new one.
 
-Kept are the methods as they were called. What is deleted is forgotten, with its bindings; an
-auto-delete queue also when its last consumer here is cancelled, as the broker deletes it then.
+The methods are kept as they were called. What is deleted is forgotten with its bindings. So is an
+auto-delete queue when its last consumer here is cancelled, because the broker deletes it then.
 """
 
 from __future__ import annotations
@@ -29,15 +29,14 @@ class Topology:
     def __init__(self) -> None:
         self.exchanges: dict[str, ExchangeDeclare] = {}
         self.queues: dict[str, QueueDeclare] = {}
-        """By the name that each got; its record has that which was asked for, empty for one that
-        the broker named."""
+        """By their actual names. The record of one that the broker named has an empty name."""
         self._bindings: dict[tuple[object, ...], Bind] = {}
         self.changes = 0
         """Goes up whenever something is declared, bound or deleted."""
 
     @property
     def bindings(self) -> list[Bind]:
-        """All of them."""
+        """A copy, in the order in which they were made."""
         return list(self._bindings.values())
 
     def note(self, method: MethodRecord, answer: Any = None) -> None:

@@ -18,7 +18,7 @@ from ...transport.base import Listener, TransportChannel
 MOST = 200
 """Events that are dealt with in one turn of the loop."""
 ROOM = 256 << 10
-"""Bytes of deliveries that come ahead of it: a backlog does not come at once."""
+"""Bytes that the broker delivers ahead of the loop, so that a long queue does not come at once."""
 
 
 class LocalShell:
@@ -44,7 +44,7 @@ class LocalShell:
         """Done when the broker takes messages again, or the connection is closed."""
         self._gate = self._inner.inner.vhost.host.gate
         self._left = MOST
-        """Events that the loop deals with before others have their turn."""
+        """Events that are left of this turn of the loop."""
         self._inner.watch(self._wake)
         self._inner.relieve(ROOM)
 

@@ -44,7 +44,7 @@ class ReadingSwitch:
         self.transport: asyncio.ReadTransport | None = None
         self.on = True
         self.since = 0.0
-        """When it went on."""
+        """When reading was last resumed."""
         self._time = time
         self._held = False
         self._behind = False
@@ -61,7 +61,7 @@ class ReadingSwitch:
         self._decide()
 
     def ask(self, change: int) -> None:
-        """One more waits for an answer (1), or one less (-1)."""
+        """A task begins to wait for an answer (1), or stops (-1)."""
         self._asked += change
         if self._held or self._behind:
             self._decide()
@@ -135,7 +135,7 @@ class SocketShell(asyncio.BufferedProtocol):
         self._gone = self._loop.create_future()
         self._buffer = memoryview(bytearray(CHUNK))
         self._left = MOST
-        """Events that the loop deals with before others have their turn."""
+        """Events that are left of this turn of the loop."""
         self.protocol = make(address, self)
 
     @classmethod
@@ -241,8 +241,8 @@ class SocketShell(asyncio.BufferedProtocol):
     ) -> None:
         """Wait until the broker takes messages, and the socket bytes.
 
-        What is not `confirmed` is not to go to a broker that has left: the loop reads first what
-        has come. `PublisherBlocked` when it takes none within `timeout` seconds.
+        A publish that is not `confirmed` must not go to a broker that has left, so the loop first
+        reads what has come. `PublisherBlocked` when the broker takes none within `timeout` seconds.
         """
         if not confirmed:
             for _ in range(LOOKS):
@@ -402,7 +402,7 @@ class SocketShell(asyncio.BufferedProtocol):
         self.protocol.end(error)
         if not already:
             on_lost, self._on_lost = self._on_lost, _ignore
-            while self.protocol.inbox:  # what the broker has forgotten
+            while self.protocol.inbox:  # deliveries without acks exist only here
                 self._go_on()
             on_lost()
 

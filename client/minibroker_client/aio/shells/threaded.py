@@ -25,13 +25,13 @@ if TYPE_CHECKING:
     from ...remote.connection import RemoteConnection
 
 CALL, SEND, GET = "call", "send", "get"
-"""A call for itself; what can wait for another of its kind to be sent; `basic.get`."""
+"""Kinds of calls: made alone; sent together with its neighbours; `basic.get`, asked together."""
 KNOWN = frozenset({"closed", "highest_tag", "lost", "properties", "unconfirmed"})
-"""What of a channel asks the system nothing."""
+"""Attributes of a channel that need no call to the system."""
 SETTLING = frozenset({"ack", "nack", "reject"})
 """Calls that nobody awaits: what goes wrong with them is reported to the loop."""
 LOOK = 1.0
-"""Seconds that one look for messages waits for them: closing waits for it, and each may be paid."""
+"""Seconds that a request for messages waits: closing waits for it, and each may cost money."""
 Outcome: TypeAlias = "tuple[asyncio.Future[Any] | None, Any, Exception | None]"
 """Of a call: its `answer`, and its result or its error."""
 
@@ -130,7 +130,8 @@ class CallQueue:
         errors: list[Exception] = []
         for future, answer, error in answers:
             if future is None:
-                errors += [] if error is None else [error]
+                if error is not None:
+                    errors.append(error)
             elif future.done():  # cancelled
                 continue
             elif error is None:
@@ -157,7 +158,7 @@ class ThreadedChannel:
         return self._shell.call(self.raw.publish, *args, kind=SEND, **kwargs)
 
     def get(self, queue: str, no_ack: bool = False) -> Any:
-        """Fetch a message, with all who ask for one at this time."""
+        """Fetch a message; all `get`s of one turn are one request."""
         return self._shell.get(self.raw, queue, no_ack)
 
     def __getattr__(self, name: str) -> Any:
@@ -190,7 +191,7 @@ class ThreadedShell:
         self._thread = thread
         self._queue = CallQueue(inner.remote, thread.submit, self._made)
         self._failures: deque[Exception] = deque()
-        """Of settling, which nobody awaits."""
+        """Errors of acks and rejects, which nobody awaits."""
         self._fetching: threading.Thread | None = None
         self._may_lease = threading.Event()
         self._may_lease.set()
@@ -235,7 +236,7 @@ class ThreadedShell:
         return result
 
     async def get(self, raw: Any, queue: str, no_ack: bool) -> Any:
-        """Fetch a message. Those who ask before the next turn are one question."""
+        """Fetch a message in the next turn."""
         self._check()
         return await self._queue.ask(GET, partial(raw.get, queue, no_ack), queue)
 

@@ -49,14 +49,14 @@ logger = logging.getLogger(__name__)
 
 OPTIONS = {"max_messages": 10_000, "max_bytes": 64 << 20, "directory": None, "fsync": "always"}
 MAX_NAME = 255
-LOOK = 64
-"""Publishes after which one looks for answers."""
+READ_EVERY = 64
+"""Publishes after which the answers that have come are read."""
 WINDOW = 1000
-"""Publishes that may be unconfirmed before one waits, unless `confirm_window` says otherwise."""
-UNSETTLED = 0.05
-"""Seconds after which one looks for answers that nobody waits for."""
+"""Publishes that may be unconfirmed before `send` waits, unless `confirm_window` says otherwise."""
+ATTEND_EVERY = 0.05
+"""Seconds after which the background thread looks for answers that nobody waits for."""
 A_WHILE = 1.0
-"""Seconds that one waits at a time for a broker that takes no messages."""
+"""Seconds that `flush` waits at a time for a broker that takes no messages."""
 CLOCK_WAS_SET = 1_577_836_800.0
 """The beginning of 2020: a clock that was before it had not been set."""
 PASSING_SHARE = 5
@@ -71,19 +71,26 @@ class Owner(Protocol):
     transport_options: dict[str, Any]
     confirm_window: int
     recoverable_connection_errors: tuple[type[Exception], ...]
-    sleep: Callable[[float], object]
+
+    @property
+    def sleep(self) -> Callable[..., object]:
+        """How to wait so many seconds."""
+        ...
 
     @property
     def connected(self) -> bool:
         """Whether `link` is there."""
+        ...
 
     @property
     def link(self) -> Connection:
         """The transport's connection."""
+        ...
 
     @property
     def capabilities(self) -> Capabilities:
         """What the transport can do."""
+        ...
 
     def reconnect_once(self) -> None:
         """Make one attempt to connect."""
@@ -95,7 +102,7 @@ class Unconfirmed:
 
     raw: TransportChannel
     back: deque[Returned]
-    """What came back: each before its answer. Whoever reads appends to it."""
+    """Returned messages, each there before its answer. Any thread that reads appends to it."""
     keys: dict[int, tuple[int, int]] = field(default_factory=dict)
     """By publish sequence number: the key in the store, and `Topology.changes` at that time."""
 
@@ -128,23 +135,23 @@ class Buffer:
 
     def _reset(self) -> None:
         self._store: MessageStore | None = None
-        self._flight: Unconfirmed | None = None
+        self._in_flight: Unconfirmed | None = None
         self._unsent: deque[int] = deque()
-        """Keys of what goes next on that channel, as soon as the broker takes messages."""
+        """Keys of the messages that are sent next, as soon as the broker takes messages."""
         self._refusals = Refusals()
         self._nacked: list[KeptMessage] = []
         """Messages whose refusal is to be raised."""
         self._errors: deque[Exception] = deque()
-        """What else is to be raised, of messages before."""
+        """Other errors of earlier messages that are to be raised."""
         self._returns: deque[tuple[int, Returned]] = deque()
         """Mandatory messages that came back, which the application is to be told of."""
         self._declared = -1
-        """How much was declared when the store was told last."""
+        """`Topology.changes` when the topology was last saved."""
         self._prefix = os.urandom(8).hex()
 
     @property
     def store(self) -> MessageStore:
-        """Where they are kept, opened when it is first needed."""
+        """The messages, opened when it is first needed."""
         if self._store is None:
             self._store = MessageStore(self._directory, self._fsync)
         return self._store
@@ -185,11 +192,11 @@ class Buffer:
             if len(name.encode()) > MAX_NAME:
                 raise ValueError(f"{name[:60]!r}… is longer than {MAX_NAME} bytes")
         with self._connection.lock:
-            flight = self._flight
-            if flight is not None and len(flight.keys) % LOOK == LOOK - 1:
-                self._look(flight)
+            flight = self._in_flight
+            if flight is not None and len(flight.keys) % READ_EVERY == READ_EVERY - 1:
+                self._read_answers(flight)
             if self._refusals:
-                self._try_refused()
+                self._retry_refused()
             if self._is_full(len(body)):
                 self._make_room(len(body), timeout)
             values = {
@@ -203,7 +210,7 @@ class Buffer:
             key = self._keep(kept)
             try:
                 self._send_kept(key, kept)
-            except (TypeError, ValueError):  # this transport cannot carry it: it would not go ever
+            except (TypeError, ValueError):  # this transport can never carry it
                 self._done(key)
                 raise
         self._report(waited=False)
@@ -216,12 +223,12 @@ class Buffer:
         return self.store.add(kept)
 
     def _send_kept(self, key: int, kept: KeptMessage) -> None:
-        flight = self._flight
+        flight = self._in_flight
         if flight is None or flight.raw.closed:
             self.try_to_send(passing=True)  # all that is kept, this one with it
         elif self._unsent:
             self._unsent.append(key)
-            self._send_rest()
+            self._try_unsent()
         else:
             try:
                 self._transmit(flight, key, kept, 0)
@@ -232,17 +239,18 @@ class Buffer:
             except ChannelException as error:
                 self._go_on_after(error, key)
 
-    def _send_rest(self, timeout: float = 0) -> None:
-        """Send what goes next, if the broker takes messages within so many seconds."""
+    def _try_unsent(self, timeout: float = 0) -> None:
+        """`_send_unsent`, and deal with a lost connection or a closed channel."""
         try:
-            self._push(timeout)
+            self._send_unsent(timeout)
         except self._connection.recoverable_connection_errors as error:
             self._wait_for_connection(error)
         except ChannelException as error:
             self._go_on_after(error, self._unsent[0])
 
-    def _push(self, timeout: float) -> None:
-        flight, unsent = self._flight, self._unsent
+    def _send_unsent(self, timeout: float) -> None:
+        """Send what is next, as long as the broker takes messages within so many seconds."""
+        flight, unsent = self._in_flight, self._unsent
         while unsent and flight is not None:
             kept = self.store.get(unsent[0])
             if kept is not None:
@@ -312,7 +320,7 @@ class Buffer:
         return len(store) >= self.max_messages or store.size + more > self.max_bytes
 
     def _make_room(self, more: int, timeout: float | None) -> None:
-        flight = self._flight
+        flight = self._in_flight
         if flight is not None and not flight.raw.closed and flight.keys:
             self._await_answers(flight, len(flight.keys) // 2, timeout)
         while self._is_full(more):
@@ -334,7 +342,7 @@ class Buffer:
 
     # -- answers
 
-    def _look(self, flight: Unconfirmed) -> None:
+    def _read_answers(self, flight: Unconfirmed) -> None:
         """Read answers, if there are any, without waiting."""
         if not flight.raw.closed:
             # Nothing there, or lost: the next one to be sent finds that out.
@@ -345,8 +353,8 @@ class Buffer:
     def settle(self) -> None:
         """Forget what was answered. Reads nothing."""
         with self._connection.lock:
-            if self._flight is not None:
-                self._settle(self._flight)
+            if self._in_flight is not None:
+                self._settle(self._in_flight)
 
     def _settle(self, flight: Unconfirmed) -> None:
         for number, (key, changes) in list(flight.keys.items()):
@@ -405,7 +413,7 @@ class Buffer:
             self._done(key)
 
     def _report(self, waited: bool) -> None:
-        """Tell the application what became of messages before, in its own thread.
+        """Tell the application what became of earlier messages, in its own thread.
 
         What is in an outbox is not lost: its errors are raised only to a caller who waited.
         """
@@ -442,7 +450,7 @@ class Buffer:
 
         `key` is that of the message whose sending raised the error, if there is one.
         """
-        flight, self._flight = self._flight, None
+        flight, self._in_flight = self._in_flight, None
         suspects = []
         if flight is not None:
             self._settle(flight)
@@ -454,7 +462,7 @@ class Buffer:
         self._send_one_by_one(suspects)
 
     def _send_one_by_one(self, keys: Iterable[int]) -> ChannelException | None:
-        """Send one after the other, until one is refused: why, or None."""
+        """Send each and wait for its answer, until one closes the channel. Returns that error."""
         flight = self._new_flight()
         for key in keys:
             kept = self.store.get(key)
@@ -474,14 +482,14 @@ class Buffer:
         return None
 
     def _refuse_exchange(self, exchange: str, reason: str, changes: int) -> None:
-        """It is not there: nothing that goes to it needs to be tried."""
+        """The exchange is missing: no other message to it needs to be tried."""
         for key, kept in self.store.pending():
             if kept.exchange == exchange and key not in self._refusals:
                 self._refusals.add(key, kept, reason, changes, self.monotonic(), closes=True)
 
-    def _try_refused(self) -> None:
+    def _retry_refused(self) -> None:
         """Send again what was refused, if it is time to."""
-        flight = self._flight
+        flight = self._in_flight
         if flight is None or flight.raw.closed:
             return
         due = self._refusals.due(self._connection.topology.changes, self.monotonic())
@@ -489,13 +497,13 @@ class Buffer:
             return
         sent = {key for key, _ in flight.keys.values()} | set(self._unsent)
         self._unsent += [each.key for each in due if not each.closes and each.key not in sent]
-        self._send_rest()
+        self._try_unsent()
         try:
-            self._try_closing([each for each in due if each.closes])
+            self._retry_closing([each for each in due if each.closes])
         except self._connection.recoverable_connection_errors as error:
             self._wait_for_connection(error)
 
-    def _try_closing(self, refused: list[RefusedMessage]) -> None:
+    def _retry_closing(self, refused: list[RefusedMessage]) -> None:
         """Send again what made the broker close the channel: for each exchange, until it does."""
         by_exchange: dict[str, list[int]] = {}
         for each in refused:
@@ -513,8 +521,8 @@ class Buffer:
     def try_to_send(self, passing: bool = False) -> bool:
         """Send all that is kept, if the broker is there, or its turn to be tried has come.
 
-        Whether it is there. `passing`: for somebody who does not wait for it, and so is not to be
-        held up often.
+        Returns whether it is there. `passing` is for a caller who is not waiting for the broker:
+        attempts to connect hold it up less often.
         """
         connection = self._connection
         with connection.lock:
@@ -531,7 +539,7 @@ class Buffer:
                     logger.info("the broker is away: %s", error)
                     return False
                 self._intervals = reconnect_intervals(connection.transport_options)
-            elif self._flight is None or self._flight.raw.closed:
+            elif self._in_flight is None or self._in_flight.raw.closed:
                 self._start_again()
             return True
 
@@ -543,7 +551,7 @@ class Buffer:
 
     def _start_again(self) -> None:
         """Send all that has no answer on a new channel."""
-        flight, self._flight = self._flight, None
+        flight, self._in_flight = self._in_flight, None
         if flight is not None:  # what was confirmed before it was lost does not go again
             with suppress(*self._connection.recoverable_connection_errors):
                 self._settle(flight)
@@ -558,21 +566,21 @@ class Buffer:
             self._wait_for_connection(error)
 
     def _resend(self) -> None:
-        """Send all that is kept, those last that made the broker close the channel."""
+        """Send all that is kept; messages that made the broker close the channel go last."""
         refused = self._refusals.by_key
         while True:
-            self._flight = self._new_flight()
+            self._in_flight = self._new_flight()
             self._unsent = deque(
                 key
                 for key, _ in self.store.pending()
                 if key not in refused or not refused[key].closes
             )
             try:
-                self._push(0)
+                self._send_unsent(0)
             except ChannelException as error:
                 self._find_refused(error, self._unsent[0])
                 continue
-            self._try_closing([each for each in refused.values() if each.closes])
+            self._retry_closing([each for each in refused.values() if each.closes])
             return
 
     def _new_flight(self) -> Unconfirmed:
@@ -588,7 +596,7 @@ class Buffer:
 
     def attend(self, now: float) -> bool:
         """Delete what was confirmed meanwhile; whether there was any."""
-        flight = self._flight
+        flight = self._in_flight
         if flight is None or not flight.keys or not self._connection.lock.acquire(blocking=False):
             return False  # or whoever has the lock does it
         try:
@@ -600,8 +608,8 @@ class Buffer:
 
     def due(self) -> float:
         """When to `attend` next."""
-        flight = self._flight
-        return monotonic() + UNSETTLED if flight is not None and flight.keys else inf
+        flight = self._in_flight
+        return monotonic() + ATTEND_EVERY if flight is not None and flight.keys else inf
 
     def leave(self) -> None:
         """The process ends."""
@@ -619,8 +627,8 @@ class Buffer:
         end = None if timeout is None else self.monotonic() + timeout
         self.settle()
         with self._connection.lock:
-            self._try_refused()
-        while self._waits():
+            self._retry_refused()
+        while self._expects_confirms():
             left = None if end is None else end - self.monotonic()
             if left is not None and left <= 0:
                 raise TimeoutError(
@@ -632,15 +640,15 @@ class Buffer:
                 continue
             if self._unsent:
                 with self._connection.lock:
-                    self._send_rest(A_WHILE if left is None else min(left, A_WHILE))
-            flight = self._flight
+                    self._try_unsent(A_WHILE if left is None else min(left, A_WHILE))
+            flight = self._in_flight
             if flight is not None:
                 self._await_answers(flight, 0, left)
         self._report(waited=True)
 
-    def _waits(self) -> bool:
+    def _expects_confirms(self) -> bool:
         """Whether there are messages that may be confirmed yet."""
-        flight = self._flight
+        flight = self._in_flight
         return len(self.store) > len(self._refusals) or (flight is not None and bool(flight.keys))
 
     def _await_answers(self, flight: Unconfirmed, outstanding: int, left: float | None) -> None:
@@ -652,7 +660,7 @@ class Buffer:
             self._wait_for_connection(error)
         except ChannelException as error:
             with self._connection.lock:
-                if self._flight is flight:
+                if self._in_flight is flight:
                     self._go_on_after(error)
         self.settle()
 
