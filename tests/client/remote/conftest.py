@@ -45,6 +45,14 @@ def side(opened: Callable[..., FakeSide]) -> FakeSide:
 
 
 @pytest.fixture
+def confirming(side: FakeSide) -> FakeSide:
+    """The same in confirm mode."""
+    side.confirm()
+    side.driver.calls.clear()
+    return side
+
+
+@pytest.fixture
 def system(side: FakeSide) -> FakeSystem:
     """What lies in the system of `side`."""
     return side.driver.system

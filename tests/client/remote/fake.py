@@ -33,8 +33,8 @@ __all__ = [
     "FakeDriver",
     "FakeSide",
     "FakeSystem",
-    "Kept",
     "NoRenewer",
+    "Stored",
     "connected",
 ]
 
@@ -42,7 +42,7 @@ FEATURES = Features(priority=True, strict_order=True, wake_up=True)
 
 
 @dataclass(slots=True, eq=False)
-class Kept:
+class Stored:
     """A message in the system; `token` is that of its lease, None while it is ready."""
 
     outgoing: Outgoing
@@ -57,7 +57,7 @@ class FakeSystem:
 
     facts: dict[str, str] = field(default_factory=dict)
     changes: int = 0
-    queues: defaultdict[str, list[Kept]] = field(default_factory=lambda: defaultdict(list))
+    queues: defaultdict[str, list[Stored]] = field(default_factory=lambda: defaultdict(list))
 
     def bodies(self, queue: str) -> list[bytes]:
         """What is ready."""
@@ -156,7 +156,7 @@ class FakeDriver:
                 reason = f"{each.message.body!r} is refused"
                 answer.refused.append(Refused(place, reason, self.is_full))
             else:
-                self.system.queues[each.queue].append(Kept(each))
+                self.system.queues[each.queue].append(Stored(each))
         return answer
 
     def lease(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:
@@ -194,7 +194,7 @@ class FakeDriver:
         self._called("renew", *(each.message.body for each in leases))
         return [lease for lease in leases if self._kept(lease) is None]
 
-    def _kept(self, lease: Leased) -> Kept | None:
+    def _kept(self, lease: Leased) -> Stored | None:
         kept = self.system.queues[lease.queue]
         return next((each for each in kept if each.token is lease.token), None)
 
@@ -251,6 +251,14 @@ class FakeSide(Side):
     def consume(self, queue: str = "q", **options: Any) -> str:
         tag: str = self.channel.consume(queue, self.deliveries.append, **options)
         return tag
+
+    def hold(self, count: int) -> None:
+        """Let a consumer of `q` have so many messages, and forget the calls so far."""
+        for number in range(count):
+            self.publish("q", b"%d" % number)
+        self.consume()
+        self.drain_all()
+        self.driver.calls.clear()
 
     def hurry(self, queue: str = "q") -> None:
         """Let as many messages be leased at once as for consumers that took many."""

@@ -5,19 +5,11 @@ from __future__ import annotations
 import threading
 from typing import Any
 
-from minibroker.model.message import Message
-from minibroker.wire.properties import Properties
-from minibroker_client.remote.driver import Leased, Outgoing
+from minibroker_client.remote.driver import Leased
+
+from .drivers import bodies, put
 
 __all__ = ["LeasesContract"]
-
-
-def put(driver: Any, *bodies: bytes) -> None:
-    driver.put([Outgoing("q", Message("", "q", Properties(), body)) for body in bodies])
-
-
-def bodies(leased: list[Leased]) -> list[bytes]:
-    return [each.message.body for each in leased]
 
 
 class LeasesContract:

@@ -1,5 +1,8 @@
+"""The keys and values of what is declared, and facts that only this process keeps."""
+
 from __future__ import annotations
 
+import secrets
 from typing import Any
 
 import pytest
@@ -10,6 +13,7 @@ from minibroker.model.arguments import QueueDeclaration
 from minibroker.model.exchanges import ExchangeDeclaration
 from minibroker_client.remote.facts import (
     BindingFact,
+    LocalFacts,
     binding_key,
     describe_exchange,
     describe_queue,
@@ -23,6 +27,10 @@ VALUES = st.none() | st.booleans() | st.integers() | NAMES | st.binary(max_size=
 ARGUMENTS = st.dictionaries(NAMES, VALUES | st.lists(VALUES, max_size=2), max_size=4).filter(
     lambda arguments: not {"__type__", "__value__"} <= arguments.keys()
 )
+
+
+def new() -> LocalFacts:
+    return LocalFacts.of(secrets.token_hex(8))
 
 
 @given(st.sampled_from("eq"), NAMES)
@@ -93,3 +101,31 @@ def test_the_same_declaration_has_the_same_text_in_whatever_order_its_arguments_
     one = QueueDeclaration("q", arguments={"x-message-ttl": 1, "x-max-priority": 2})
     other = QueueDeclaration("q", arguments={"x-max-priority": 2, "x-message-ttl": 1})
     assert describe_queue(one, "me") == describe_queue(other, "me")
+
+
+def test_all_who_name_a_place_have_the_same_facts_and_others_do_not() -> None:
+    place = secrets.token_hex(8)
+    LocalFacts.of(place).add("k", "v")
+    assert LocalFacts.of(place).load() == {"k": "v"}
+    assert new().load() == {}
+
+
+def test_a_fact_is_not_replaced() -> None:
+    facts = new()
+    assert facts.add("k", "first") == "first"
+    assert facts.add("k", "second") == "first"
+    assert facts.load() == {"k": "first"}
+
+
+def test_the_version_changes_with_the_facts_and_only_with_them() -> None:
+    facts = new()
+    versions = [facts.version()]
+    facts.add("k", "v")
+    versions.append(facts.version())
+    facts.add("k", "other")
+    facts.load()["k"] = "mine alone"
+    assert facts.version() == versions[-1]
+    facts.remove(["k", "not there"])
+    versions.append(facts.version())
+    assert len(set(versions)) == 3
+    assert facts.load() == {}

@@ -1,10 +1,25 @@
+"""What no system can do, or not this one, is refused by name."""
+
 from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from minibroker.wire.amqp.spec import QueueDeclare
+from minibroker.wire.amqp.spec import QueueDeclare, TxSelect
+from minibroker_client import exceptions
 from minibroker_client.remote import Features
 from minibroker_client.remote.remote_channel import check_consumer, check_queue
+
+from .fake import FEATURES
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from .fake import FakeSide
+
+    Opened = Callable[..., FakeSide]
 
 ALL = Features(priority=True, delivery_count=True)
 NONE = Features(priority=False, delivery_count=False)
@@ -63,3 +78,36 @@ def test_consumers_of_direct_replies_and_exclusive_ones_are_refused() -> None:
     assert text is not None
     assert text.startswith(f"{method}: an exclusive consumer is not supported here")
     assert check_consumer("q", False) is None
+
+
+@pytest.mark.parametrize(
+    ("attempt", "text"),
+    [
+        (lambda channel: channel.consume("amq.rabbitmq.reply-to", print), "direct reply-to"),
+        (lambda channel: channel.consume("q", print, exclusive=True), "an exclusive consumer"),
+        (lambda channel: channel.call(TxSelect()), "transactions are not supported"),
+        (lambda channel: channel.call(QueueDeclare("x", auto_delete=True)), "auto_delete"),
+        (lambda channel: channel.call(QueueDeclare("x", arguments={"x-expires": 1})), "x-expires"),
+    ],
+)
+def test_what_no_system_can_do_closes_the_channel(
+    side: FakeSide, attempt: Callable[[Any], None], text: str
+) -> None:
+    with pytest.raises(exceptions.NotSupported, match=text):
+        attempt(side.channel)
+    assert side.channel.closed
+    assert not side.connection.closed
+    with pytest.raises(exceptions.RecoverableConnectionError):
+        attempt(side.channel)
+
+
+def test_what_the_system_at_hand_cannot_do_is_refused(opened: Opened) -> None:
+    side = opened(replace(FEATURES, delivery_count=False))
+    with pytest.raises(exceptions.NotSupported, match="x-delivery-limit"):
+        side.channel.call(QueueDeclare("q", arguments={"x-delivery-limit": 1}))
+    assert side.driver.taken("declare") == []
+
+
+def test_a_passive_declaration_asks_for_nothing_and_so_is_not_refused(side: FakeSide) -> None:
+    found = side.channel.call(QueueDeclare("q", passive=True, arguments={"x-expires": 1}))
+    assert found.queue == "q"

@@ -2,20 +2,17 @@
 
 from __future__ import annotations
 
-import secrets
-from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from minibroker.model.message import Message
 from minibroker.wire.properties import Properties
-from minibroker_client.parameters import Parameters
-from minibroker_client.remote.driver import Outgoing, QueueInfo
 from minibroker_client.remote.nats import NatsDriver
 from minibroker_client.remote.nats.loop_thread import LoopThread
 
-from ..places import server_of, url_of
+from ..drivers import declare, drivers_at
+from ..places import address_of, server_of, url_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -50,22 +47,13 @@ class Stranger:
 
 @pytest.fixture
 def address(other_programs: None) -> Address:
-    options = {"prefix": f"t{secrets.token_hex(6)}", "lease": 5}
-    return Parameters().with_url(url_of(server_of("nats"))).address(options)
+    return address_of(url_of(server_of("nats")), {"lease": 5})
 
 
 @pytest.fixture
 def opened(address: Address) -> Iterator[Opened]:
-    """Makes drivers in one place, with options if need be."""
-    drivers: list[NatsDriver] = []
-
-    def opened(**options: Any) -> NatsDriver:
-        drivers.append(NatsDriver(replace(address, options={**address.options, **options})))
-        return drivers[-1]
-
-    yield opened
-    for driver in drivers:
-        driver.close()
+    with drivers_at(address, NatsDriver) as opened:
+        yield opened
 
 
 @pytest.fixture
@@ -83,14 +71,5 @@ def stranger(other_programs: None) -> Iterator[Stranger]:
     stranger.close()
 
 
-def declare(driver: NatsDriver, queue: str) -> None:
-    driver.know(QueueInfo(queue, {}))
-    driver.declare(QueueInfo(queue, {}))
-
-
 def message(body: bytes = b"hello", queue: str = "q", **properties: Any) -> Message:
     return Message("", queue, Properties(**properties), body)
-
-
-def outgoing(body: bytes = b"hello", queue: str = "q", **properties: Any) -> Outgoing:
-    return Outgoing(queue, message(body, queue, **properties))

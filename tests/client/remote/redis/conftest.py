@@ -2,23 +2,17 @@
 
 from __future__ import annotations
 
-import secrets
-from dataclasses import replace
-from types import MappingProxyType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
 
-from minibroker.model.message import Message
-from minibroker.wire.properties import Properties
-from minibroker_client.parameters import Parameters
-from minibroker_client.remote.driver import Outgoing, QueueInfo
 from minibroker_client.remote.redis import RedisDriver
 
-from ..places import server_of, url_of
+from ..drivers import declare, drivers_at
+from ..places import address_of, server_of, url_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import Callable, Iterator
 
     from minibroker_client.remote.driver import Leased
     from minibroker_client.transport.base import Address
@@ -28,23 +22,14 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def address(other_programs: None) -> Address:
-    options = {"prefix": f"t{secrets.token_hex(6)}"}
-    return Parameters().with_url(url_of(server_of("redis"))).address(options)
+    return address_of(url_of(server_of("redis")), {})
 
 
 @pytest.fixture
 def opened(address: Address) -> Iterator[Opened]:
-    """Makes drivers in one place, with options if need be."""
-    drivers: list[RedisDriver] = []
-
-    def opened(**options: Any) -> RedisDriver:
-        drivers.append(RedisDriver(replace(address, options={**address.options, **options})))
-        return drivers[-1]
-
-    yield opened
-    empty(drivers[0])
-    for driver in drivers:
-        driver.close()
+    with drivers_at(address, RedisDriver) as opened:
+        yield opened
+        empty(opened())
 
 
 @pytest.fixture(params=["stream", "sorted"])
@@ -62,30 +47,10 @@ def pair(opened: Opened, layout: str) -> tuple[RedisDriver, RedisDriver]:
     return one, other
 
 
-def declare(
-    driver: RedisDriver, queue: str = "q", arguments: Mapping[str, Any] = MappingProxyType({})
-) -> None:
-    info = QueueInfo(queue, arguments)
-    driver.know(info)
-    driver.declare(info)
-
-
-def outgoing(body: bytes = b"hello", delay: int = 0, **properties: Any) -> Outgoing:
-    return Outgoing("q", Message("", "q", Properties(**properties), body), None, delay)
-
-
-def put(driver: RedisDriver, *bodies: bytes) -> None:
-    driver.put([outgoing(body) for body in bodies])
-
-
 def lease(driver: RedisDriver, most: int = 100) -> list[Leased]:
     """What can be leased now, also of leases that have ended."""
     driver._looked.clear()
     return driver.lease([("q", most)], 0)
-
-
-def bodies(leased: list[Leased]) -> list[bytes]:
-    return [each.message.body for each in leased]
 
 
 def key(driver: RedisDriver, part: str = "") -> str:

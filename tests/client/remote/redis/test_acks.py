@@ -13,7 +13,8 @@ from minibroker_client.remote.driver import DriverError
 from minibroker_client.remote.redis.acks import AckConnection
 
 from ....forking import FORKS, in_a_child
-from .conftest import bodies, declare, empty, end_leases, lease, put
+from ..drivers import bodies, declare, put
+from .conftest import empty, end_leases, lease
 
 if TYPE_CHECKING:
     from minibroker_client.remote.redis import RedisDriver

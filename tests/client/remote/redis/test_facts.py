@@ -2,8 +2,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from ..drivers import declare, outgoing
 from ..facts_contract import FactsContract
-from .conftest import declare, outgoing
 
 if TYPE_CHECKING:
     from .conftest import Opened

@@ -15,7 +15,8 @@ from minibroker_client.remote.facts import key_of
 from minibroker_client.remote.redis import RedisDriver
 
 from ....external.servers import RedisServer
-from .conftest import bodies, lease, outgoing, put
+from ..drivers import bodies, outgoing, put
+from .conftest import lease
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

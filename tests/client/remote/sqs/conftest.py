@@ -2,19 +2,14 @@
 
 from __future__ import annotations
 
-import secrets
-from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from minibroker.model.message import Message
-from minibroker.wire.properties import Properties
-from minibroker_client.parameters import Parameters
-from minibroker_client.remote.driver import Outgoing, QueueInfo
 from minibroker_client.remote.sqs import SQSDriver
 
-from ..places import server_of, url_of
+from ..drivers import declare, drivers_at
+from ..places import address_of, server_of, url_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -26,22 +21,13 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def address(other_programs: None) -> Address:
-    options = {"prefix": f"t{secrets.token_hex(6)}"}
-    return Parameters().with_url(url_of(server_of("moto"))).address(options)
+    return address_of(url_of(server_of("moto")), {})
 
 
 @pytest.fixture
 def opened(address: Address) -> Iterator[Opened]:
-    """Makes drivers in one place, with options if need be."""
-    drivers: list[SQSDriver] = []
-
-    def opened(**options: Any) -> SQSDriver:
-        drivers.append(SQSDriver(replace(address, options={**address.options, **options})))
-        return drivers[-1]
-
-    yield opened
-    for driver in drivers:
-        driver.close()
+    with drivers_at(address, SQSDriver) as opened:
+        yield opened
 
 
 @pytest.fixture
@@ -50,23 +36,6 @@ def driver(opened: Opened) -> SQSDriver:
     driver = opened()
     declare(driver)
     return driver
-
-
-def declare(driver: SQSDriver, queue: str = "q") -> None:
-    driver.know(QueueInfo(queue, {}))
-    driver.declare(QueueInfo(queue, {}))
-
-
-def outgoing(body: bytes = b"hello", queue: str = "q", delay: int = 0, **values: Any) -> Outgoing:
-    return Outgoing(queue, Message("", queue, Properties(**values), body), None, delay)
-
-
-def lease(driver: SQSDriver, queue: str = "q", most: int = 100) -> Any:
-    return driver.lease([(queue, most)], 0)
-
-
-def bodies(leased: Any) -> list[bytes]:
-    return [each.message.body for each in leased]
 
 
 def requests(driver: SQSDriver, operation: str) -> list[dict[str, Any]]:

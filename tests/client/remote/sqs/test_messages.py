@@ -13,7 +13,7 @@ from minibroker.wire.properties import Properties
 from minibroker_client.remote.driver import Outgoing
 from minibroker_client.remote.sqs.messages import LONGEST_DELAY, entry_of, leased_of, queue_name
 
-from .conftest import outgoing
+from ..drivers import outgoing
 
 NOW = 1_700_000_000_000
 TEXTS = st.none() | st.text(max_size=8)

@@ -1,9 +1,13 @@
+"""What one client declares, the others read from the facts of the system."""
+
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from minibroker.model.message import Message
 from minibroker.wire.amqp.spec import (
     ExchangeBind,
     ExchangeDeclare,
@@ -14,15 +18,21 @@ from minibroker.wire.amqp.spec import (
     QueueDelete,
     QueueUnbind,
 )
+from minibroker.wire.properties import PLAIN
 from minibroker_client import exceptions
+from minibroker_client.remote.connection import READ_AGAIN
 from minibroker_client.remote.facts import key_of
+
+from .fake import FEATURES
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from .fake import FakeSide, FakeSystem
+    from .fake import Clock, FakeSide, FakeSystem
 
     Opened = Callable[..., FakeSide]
+
+AGEING = replace(FEATURES, refresh=5.0)
 
 
 def bound(side: FakeSide, exchange: str = "e", queue: str = "q") -> None:
@@ -274,3 +284,93 @@ def test_a_queue_is_known_to_the_driver_before_it_is_used(opened: Opened) -> Non
     assert side.driver.taken("know", "declare") == [("know", "q")]
     queue: Any = side.remote.vhost.queues["q"]
     assert queue.declaration.arguments == {"x-max-priority": 3}
+
+
+def test_a_consumer_reads_what_others_declared_once_in_a_while(
+    side: FakeSide, clock: Clock
+) -> None:
+    side.consume()
+    side.drain_all()
+    side.driver.calls.clear()
+    side.drain_all()
+    clock.seconds += READ_AGAIN - 0.1
+    side.drain_all()
+    assert side.driver.taken("version") == []
+    clock.seconds += 0.1
+    side.drain_all()
+    side.drain_all()
+    assert side.driver.taken("version") == [("version",)]
+
+
+def test_facts_are_loaded_only_when_their_version_changed(side: FakeSide, opened: Opened) -> None:
+    side.remote.refresh(at_once=True)
+    side.driver.calls.clear()
+    side.remote.refresh(at_once=True)
+    assert side.driver.taken("version", "load") == [("version",)]
+    opened().channel.call(QueueDeclare("another"))
+    side.remote.refresh(at_once=True)
+    assert side.driver.taken("version", "load") == [("version",), ("load",)]
+
+
+def test_facts_without_a_version_are_loaded_each_time(
+    side: FakeSide, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(side.driver, "version", lambda: None)
+    side.remote.refresh(at_once=True)
+    side.remote.refresh(at_once=True)
+    assert side.driver.taken("load") == [("load",), ("load",)]
+
+
+def test_where_put_does_not_tell_a_publisher_reads_once_in_a_while(
+    opened: Opened, clock: Clock
+) -> None:
+    other, side = opened(AGEING), opened(AGEING)
+    side.driver.tells = other.driver.tells = False
+    other.channel.call(ExchangeDeclare("e", "fanout"))
+    other.channel.call(QueueDeclare("q"))
+    other.channel.call(QueueDeclare("late"))
+    other.channel.call(QueueBind("q", "e"))
+    record = side.channel.properties({})
+    side.channel.publish("e", "", b"1", record)
+    other.channel.call(QueueBind("late", "e"))
+    side.channel.publish("e", "", b"2", record)
+    clock.seconds += 5
+    side.channel.publish("e", "", b"3", record)
+    assert side.driver.system.bodies("q") == [b"1", b"2", b"3"]
+    assert side.driver.system.bodies("late") == [b"3"]
+
+
+def test_asking_for_the_routes_of_a_message_moves_nothing(side: FakeSide) -> None:
+    side.channel.call(
+        ExchangeDeclare("e", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
+    )
+    side.driver.calls.clear()
+    queue = side.remote.vhost.queues["q"]
+    assert side.remote.routes(Message("", "q", PLAIN, b"")) == (queue,)
+    assert side.remote.routes(Message("", "nowhere", PLAIN, b"")) == ()
+    assert side.remote.routes(Message("not there", "q", PLAIN, b"")) == ()
+    assert side.driver.calls == []
+    assert side.remote.going == []
+
+
+def test_a_queue_that_another_has_just_declared_is_found(opened: Opened) -> None:
+    other, side = opened(), opened()
+    other.channel.call(QueueDeclare("q"))
+    other.publish("q", b"1")
+    other.publish("q", b"2")
+    got = side.channel.get("q")
+    assert got is not None
+    assert got.delivery.message.body == b"1"
+    third = opened()
+    third.consume("q")
+    assert third.drain_all() == [b"2"]
+
+
+def test_declaring_reads_what_others_declared_first(
+    opened: Opened,
+) -> None:
+    other, side = opened(), opened()
+    other.channel.call(QueueDeclare("q", durable=True))
+    with pytest.raises(exceptions.PreconditionFailed, match="inequivalent arg 'durable'"):
+        side.channel.call(QueueDeclare("q"))
+    assert side.driver.taken("add") == []

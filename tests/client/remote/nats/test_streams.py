@@ -10,7 +10,7 @@ from minibroker_client.remote.nats import NatsDriver
 from minibroker_client.remote.nats.pulls import CONSUMER
 
 from ....external.servers import NatsServer
-from .conftest import declare, outgoing
+from ..drivers import declare, outgoing
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

@@ -1,3 +1,5 @@
+"""Waiting for messages, getting them, and counting them."""
+
 from __future__ import annotations
 
 import threading
@@ -6,11 +8,11 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from minibroker.wire.amqp.spec import BasicQos, QueueDeclare, QueueDelete
+from minibroker.wire.amqp.spec import BasicQos, QueueDeclare, QueueDelete, QueuePurge
 from minibroker_client import exceptions
-from minibroker_client.remote.connection import POLL_FIRST, POLL_MOST
+from minibroker_client.remote.connection import POLL_FIRST, POLL_MOST, READ_AGAIN
 
-from .fake import FEATURES, FakeDriver
+from .fake import FEATURES
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -20,16 +22,6 @@ if TYPE_CHECKING:
     Opened = Callable[..., FakeSide]
 
 SLEEPLESS = replace(FEATURES, wake_up=False)
-LEASE = FakeDriver.lease_seconds
-
-
-def held(side: FakeSide, count: int = 1) -> None:
-    """The side's consumer has so many messages."""
-    for number in range(count):
-        side.publish("q", b"%d" % number)
-    side.consume()
-    side.drain_all()
-    side.driver.calls.clear()
 
 
 def test_messages_come_in_their_order(side: FakeSide) -> None:
@@ -52,7 +44,7 @@ def test_queues_of_all_consumers_are_asked_at_once(side: FakeSide) -> None:
 
 
 def test_draining_sends_what_was_published_and_settled_first(side: FakeSide) -> None:
-    held(side)
+    side.hold(1)
     side.confirm()
     side.publish("q", b"new")
     side.channel.ack(1)
@@ -178,128 +170,111 @@ def test_what_is_leased_of_a_queue_that_is_gone_meanwhile_is_given_back(
     assert side.remote.held == {}
 
 
-def test_a_lease_is_renewed_when_a_third_of_it_is_over(side: FakeSide, clock: Clock) -> None:
-    held(side, 2)
-    side.remote.renew()
-    clock.seconds += LEASE / 3
-    side.remote.renew()
-    assert side.driver.taken("renew") == []
-    clock.seconds += 1
-    side.remote.renew()
-    assert side.driver.taken("renew") == [("renew", b"0", b"1")]
-    side.remote.renew()
-    clock.seconds += LEASE - 1
-    side.channel.ack(1)
-    assert side.driver.taken("renew") == []
-
-
-def test_what_is_prefetched_and_not_looked_at_is_renewed_as_well(
-    side: FakeSide, clock: Clock
-) -> None:
+def test_taking_events_keeps_deliveries_and_their_order(side: FakeSide) -> None:
     for number in range(3):
         side.publish("q", b"%d" % number)
+    side.confirm()
     side.consume()
-    side.hurry()
     side.connection.drain(0)
-    side.driver.calls.clear()
-    clock.seconds += LEASE / 2
-    side.remote.renew()
-    assert side.driver.taken("renew") == [("renew", b"0", b"1", b"2")]
-    clock.seconds += LEASE * 0.9
-    assert side.drain_all() == [b"1", b"2"]
-    side.channel.ack(3, multiple=True)
-    assert side.driver.system.queues["q"] == []
-
-
-def test_a_lease_that_was_not_renewed_in_time_cannot_be_settled(
-    side: FakeSide, clock: Clock
-) -> None:
-    held(side)
-    clock.seconds += LEASE + 1
-    with pytest.raises(exceptions.LeaseLost, match="delivery 1"):
-        side.channel.ack(1)
-    assert side.driver.taken("ack") == []
-
-
-def test_what_a_renewal_finds_lost_is_lost_and_the_rest_is_not(
-    side: FakeSide, system: FakeSystem, clock: Clock
-) -> None:
-    held(side, 2)
-    system.queues["q"][0].token = None
-    clock.seconds += LEASE / 2
-    side.remote.renew()
-    side.channel.ack(2)
-    with pytest.raises(exceptions.LeaseLost):
-        side.channel.ack(1)
+    number = side.publish("q", b"3")
     side.remote.flush()
-    assert system.bodies("q") == [b"0"]
+    link: Any = side.connection
+    link.take_events()
+    assert len(side.deliveries) == 1
+    assert side.channel.unconfirmed == 0
+    assert side.channel.confirmed(number)
+    assert side.drain_all() == [b"1", b"2", b"3"]
 
 
-def test_what_was_settled_while_it_was_renewed_is_no_loss(side: FakeSide, clock: Clock) -> None:
-    held(side, 2)
-    clock.seconds += LEASE / 2
+def test_what_is_fetched_lies_here_until_it_is_dispatched(side: FakeSide) -> None:
+    link: Any = side.connection
+    side.publish("q")
+    assert not link.consumes
+    side.consume()
+    assert link.consumes
+    link.fetch(0.0)
+    assert side.deliveries == []
+    assert link.dispatch_one()
+    assert [each.message.body for each in side.deliveries] == [b"hello"]
+    assert not link.dispatch_one()
 
-    def ack_and_flush() -> None:
-        side.channel.ack(1)
-        side.remote.flush()
 
-    side.driver.before["renew"] = ack_and_flush
-    side.remote.renew()
-    side.channel.ack(2)
-    assert side.driver.system.queues["q"] == []
+def test_fetching_sends_what_was_settled(side: FakeSide, system: FakeSystem) -> None:
+    link: Any = side.connection
+    side.publish("q", b"1")
+    side.publish("q", b"2")
+    side.consume()
+    side.drain_all()
+    side.channel.ack(1)
+    link.fetch(0.0)
+    assert len(system.queues["q"]) == 1
 
 
-def test_closing_gives_back_what_was_prefetched_and_what_is_unacked(
+def test_there_is_no_heartbeat_to_miss(side: FakeSide) -> None:
+    side.driver.calls.clear()
+    side.connection.heartbeat_check()
+    assert side.driver.calls == []
+
+
+def test_get_asks_what_is_left_only_where_the_message_does_not_say_it(
+    side: FakeSide, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    side.channel.call(QueueDeclare("q"))
+    for body in (b"1", b"2", b"3"):
+        side.publish("q", body)
+    driver = side.driver
+    assert side.channel.get("q").message_count == 2
+    lease = driver.lease
+    monkeypatch.setattr(driver, "lease", lambda *what: [e._replace(left=7) for e in lease(*what)])
+    monkeypatch.setattr(driver, "size", pytest.fail)
+    assert side.channel.get("q").message_count == 7
+
+
+def test_what_was_handed_out_before_is_redelivered(side: FakeSide) -> None:
+    side.publish("q", b"one")
+    side.consume()
+    side.drain_all()
+    side.channel.nack(1)
+    assert side.drain_all() == [b"one"]
+    assert [each.redelivered for each in side.deliveries] == [False, True]
+
+
+def test_what_is_leased_for_a_consumer_that_left_meanwhile_goes_back(
     side: FakeSide, system: FakeSystem
 ) -> None:
     for number in range(3):
         side.publish("q", b"%d" % number)
-    side.consume()
+    tag = side.consume()
     side.hurry()
-    side.connection.drain(0)
-    side.channel.ack(1)
-    side.connection.close()
-    assert system.bodies("q") == [b"1", b"2"]
-    assert side.remote.held == {}
-    assert side.driver.calls[-1] == ("close",)
-    assert side.renewer.told[-1] == "stop"
+    side.driver.before["lease"] = lambda: side.channel.cancel(tag)
+    assert side.drain_all() == []
+    assert system.bodies("q") == [b"0", b"1", b"2"]
+    assert side.driver.taken("nack") == [("nack", b"0", b"1", b"2")]
 
 
-def test_closing_sends_what_waits_for_its_confirm(side: FakeSide, system: FakeSystem) -> None:
-    side.confirm()
-    side.publish("q", b"unconfirmed")
-    side.connection.close()
-    assert system.bodies("q") == [b"unconfirmed"]
+def test_size_and_purge_are_the_systems(side: FakeSide, system: FakeSystem) -> None:
+    for _ in range(3):
+        side.publish("q")
+    assert side.channel.get("q") is not None
+    assert side.channel.call(QueueDeclare("q", passive=True)).message_count == 2
+    assert side.channel.call(QueuePurge("q")).message_count == 2
+    assert len(system.queues["q"]) == 1
 
 
-def test_closing_twice_does_nothing_more(side: FakeSide) -> None:
-    side.connection.close()
+def test_a_queue_that_is_gone_is_asked_for_nothing(side: FakeSide) -> None:
+    queue: Any = side.remote.vhost.queues["q"]
+    side.channel.call(QueueDelete("q"))
     side.driver.calls.clear()
-    side.connection.close()
+    assert (queue.message_count, queue.purge()) == (0, 0)
     assert side.driver.calls == []
+    with pytest.raises(exceptions.NotFound):
+        side.channel.get("q")
 
 
-@pytest.mark.parametrize("method", ["put", "ack", "nack", "remove"])
-def test_closing_when_the_system_is_lost_raises_nothing(side: FakeSide, method: str) -> None:
-    side.channel.call(QueueDeclare("mine", exclusive=True))
-    held(side, 3)
-    side.confirm()
-    side.publish("q")
-    side.channel.ack(1)
-    side.driver.fails.add(method)
-    side.connection.close()
-    assert side.connection.closed
-    assert ("close",) in side.driver.calls
-    assert side.renewer.told[-1] == "stop"
-
-
-def test_a_connection_that_is_closed_says_so(side: FakeSide) -> None:
-    side.connection.close()
-    for attempt in (
-        lambda: side.connection.drain(0),
-        lambda: side.publish("q"),
-        lambda: side.channel.get("q"),
-        lambda: side.channel.call(QueueDeclare("new")),
-    ):
-        with pytest.raises(exceptions.RecoverableConnectionError):
-            attempt()
+def test_a_connection_without_consumers_asks_nothing_while_it_waits(
+    side: FakeSide, clock: Clock
+) -> None:
+    side.driver.calls.clear()
+    clock.seconds += READ_AGAIN
+    side.drain_all()
+    assert side.driver.calls == []

@@ -1,4 +1,4 @@
-"""The renewer's thread: what it does is waited for, by events with a generous limit."""
+"""Leases are renewed in time, by a thread. What that does is waited for, with a generous limit."""
 
 from __future__ import annotations
 
@@ -11,13 +11,19 @@ import pytest
 
 from minibroker.errors import ConnectionForced
 from minibroker.wire.amqp.spec import QueueDeclare
+from minibroker_client import exceptions
 from minibroker_client.remote.renewer import MOMENT, LeaseRenewer
+
+from .fake import FakeDriver
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from .fake import FakeSide
+    from .fake import Clock, FakeSide, FakeSystem
 
+    Opened = Callable[..., FakeSide]
+
+LEASE = FakeDriver.lease_seconds
 LONG = 600.0
 """Seconds of a lease that needs nothing during a test."""
 SHORT = 0.006
@@ -70,6 +76,94 @@ def until_gone() -> None:
 def stopped(renewer: LeaseRenewer) -> None:
     renewer.stop()
     until_gone()
+
+
+def test_a_lease_is_renewed_when_a_third_of_it_is_over(side: FakeSide, clock: Clock) -> None:
+    side.hold(2)
+    side.remote.renew()
+    clock.seconds += LEASE / 3
+    side.remote.renew()
+    assert side.driver.taken("renew") == []
+    clock.seconds += 1
+    side.remote.renew()
+    assert side.driver.taken("renew") == [("renew", b"0", b"1")]
+    side.remote.renew()
+    clock.seconds += LEASE - 1
+    side.channel.ack(1)
+    assert side.driver.taken("renew") == []
+
+
+def test_what_is_prefetched_and_not_looked_at_is_renewed_as_well(
+    side: FakeSide, clock: Clock
+) -> None:
+    for number in range(3):
+        side.publish("q", b"%d" % number)
+    side.consume()
+    side.hurry()
+    side.connection.drain(0)
+    side.driver.calls.clear()
+    clock.seconds += LEASE / 2
+    side.remote.renew()
+    assert side.driver.taken("renew") == [("renew", b"0", b"1", b"2")]
+    clock.seconds += LEASE * 0.9
+    assert side.drain_all() == [b"1", b"2"]
+    side.channel.ack(3, multiple=True)
+    assert side.driver.system.queues["q"] == []
+
+
+def test_a_lease_that_was_not_renewed_in_time_cannot_be_settled(
+    side: FakeSide, clock: Clock
+) -> None:
+    side.hold(1)
+    clock.seconds += LEASE + 1
+    with pytest.raises(exceptions.LeaseLost, match="delivery 1"):
+        side.channel.ack(1)
+    assert side.driver.taken("ack") == []
+
+
+def test_what_a_renewal_finds_lost_is_lost_and_the_rest_is_not(
+    side: FakeSide, system: FakeSystem, clock: Clock
+) -> None:
+    side.hold(2)
+    system.queues["q"][0].token = None
+    clock.seconds += LEASE / 2
+    side.remote.renew()
+    side.channel.ack(2)
+    with pytest.raises(exceptions.LeaseLost):
+        side.channel.ack(1)
+    side.remote.flush()
+    assert system.bodies("q") == [b"0"]
+
+
+def test_what_was_settled_while_it_was_renewed_is_no_loss(side: FakeSide, clock: Clock) -> None:
+    side.hold(2)
+    clock.seconds += LEASE / 2
+
+    def ack_and_flush() -> None:
+        side.channel.ack(1)
+        side.remote.flush()
+
+    side.driver.before["renew"] = ack_and_flush
+    side.remote.renew()
+    side.channel.ack(2)
+    assert side.driver.system.queues["q"] == []
+
+
+def test_what_a_renewal_found_lost_cannot_be_settled_and_nobody_else_is_harmed(
+    side: FakeSide, system: FakeSystem
+) -> None:
+    side.publish("q", b"work")
+    side.consume()
+    side.drain_all()
+    system.lose_leases()
+    [entry] = side.remote.held.values()
+    side.remote.mark_lost([entry.lease])
+    side.driver.calls.clear()
+    with pytest.raises(exceptions.LeaseLost, match="delivery 1"):
+        side.channel.nack(1)
+    assert side.driver.taken("ack", "nack") == []
+    assert side.remote.held == {}
+    assert side.remote.take_losses() == 0
 
 
 def test_there_is_no_thread_before_something_is_held() -> None:

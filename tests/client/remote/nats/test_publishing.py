@@ -8,7 +8,7 @@ import pytest
 from minibroker_client.remote.nats import streams
 from minibroker_client.remote.nats.streams import names_of
 
-from .conftest import declare, outgoing
+from ..drivers import declare, outgoing
 
 if TYPE_CHECKING:
     from minibroker_client.remote.nats import NatsDriver

@@ -1,6 +1,9 @@
+"""Reaching Redis: URLs and options, socket files and Sentinel."""
+
 from __future__ import annotations
 
-import secrets
+import os
+from contextlib import contextmanager
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -8,16 +11,20 @@ import pytest
 import redis
 
 from minibroker_client import Connection, exceptions
+from minibroker_client.exceptions import OperationalError
 from minibroker_client.remote.driver import DriverError
-from minibroker_client.remote.redis import FEATURES, RedisDriver, transport
+from minibroker_client.remote.redis import RedisDriver, transport
 from minibroker_client.transport import get_transport
-from minibroker_client.transport.base import Listener
 
+from ....external.servers import RedisServer
 from ....interop.servers import free_ports
-from ..places import server_of
-from .conftest import bodies, declare, lease, outgoing, put
+from ..drivers import bodies, declare, put
+from .conftest import lease
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+    from pathlib import Path
+
     from minibroker_client.transport.base import Address
 
     from .conftest import Opened
@@ -38,6 +45,59 @@ def said(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
 
     monkeypatch.setattr(redis, "Redis", Recorder)
     return told
+
+
+class SocketRedis(RedisServer):
+    """Redis that listens at a file, too."""
+
+    def _command(self) -> Sequence[str | Path]:
+        return [*super()._command(), "--unixsocket", self.directory / "r.sock"]
+
+
+class Sentinel(RedisServer):
+    """What knows which server is written to."""
+
+    ready = "Sentinel ID is"
+    watched: dict[str, int]
+
+    def _command(self) -> Sequence[str | Path]:
+        config = self.directory / "sentinel.conf"
+        lines = [f"sentinel monitor {name} {self.host} {port} 1\n" for name, port in
+                 self.watched.items()]  # fmt: skip
+        config.write_text(f"port {self.port}\nbind {self.host}\n{''.join(lines)}")
+        return [self._program(), config, "--sentinel"]
+
+
+@contextmanager
+def sentinel_of(directory: Path, **watched: int) -> Iterator[Sentinel]:
+    directory.mkdir()
+    sentinel = Sentinel(directory)
+    sentinel.watched = watched
+    sentinel.start()
+    try:
+        yield sentinel
+    finally:
+        sentinel.close()
+
+
+@pytest.fixture
+def server(other_programs: None, tmp_path: Path) -> Iterator[SocketRedis]:
+    server = SocketRedis(tmp_path)
+    if server.service:
+        pytest.skip("a real service has its own addresses")
+    server.start()
+    yield server
+    server.close()
+
+
+def there_and_back(url: str, **options: Any) -> Any:
+    """What comes of a message, and whether it lies in the server's database 3."""
+    with Connection(url, transport_options=options) as connection:
+        queue = connection.SimpleQueue("q")
+        queue.put("hello")
+        message = queue.get(timeout=10)
+        message.ack()
+        return message.payload
 
 
 def test_both_schemes_are_this_transport() -> None:
@@ -110,29 +170,6 @@ def test_a_lease_and_a_prefix_are_options(opened: Opened) -> None:
     assert driver.client.exists(f"{driver.prefix}:{{q}}")
 
 
-def test_an_argument_that_is_not_known_leaves_no_queue(address: Address) -> None:
-    link = get_transport("redis").connect(address)
-    channel = link.channel(Listener(print, print))
-    with pytest.raises(ValueError, match="x-redis-layout"):
-        channel.declare_queue("q", arguments={"x-redis-layout": "list"})
-    with pytest.raises(exceptions.NotFound):
-        channel.declare_queue("q", passive=True)
-    link.close()
-
-
-def test_one_message_says_how_many_are_left(pair: tuple[RedisDriver, RedisDriver]) -> None:
-    one, other = pair
-    put(one, b"1", b"2", b"3")
-    assert [each.left for _ in range(3) for each in lease(other, 1)] == [2, 1, 0]
-
-
-def test_one_message_of_kombus_lists_says_how_many_are_left(opened: Opened) -> None:
-    driver = opened(envelope="kombu", global_keyprefix=f"t{secrets.token_hex(6)}")
-    declare(driver)
-    put(driver, b"1", b"2")
-    assert [each.left for _ in range(2) for each in lease(driver, 1)] == [1, 0]
-
-
 def test_a_server_that_is_not_there_is_a_driver_error(address: Address) -> None:
     nowhere = replace(address, port=free_ports(1)[0])
     with pytest.raises(DriverError, match="^Redis: "):
@@ -142,59 +179,25 @@ def test_a_server_that_is_not_there_is_a_driver_error(address: Address) -> None:
         connection.connect()
 
 
-def test_a_key_of_another_type_is_a_driver_error(opened: Opened) -> None:
-    driver = opened()
-    driver.client.set(f"{driver.prefix}:{{q}}", "of another program")
-    with pytest.raises(DriverError, match="WRONGTYPE"):
-        declare(driver)
+def test_the_file_of_a_socket_is_named_as_in_celery_or_in_redis_py(server: SocketRedis) -> None:
+    path = os.path.relpath(server.directory / "r.sock", "/")
+    for form in ("redis+socket:///{}?virtual_host=3", "unix:///{}?db=3", "redis+unix:///{}?db=3"):
+        assert there_and_back(form.format(path)) == "hello"
+    redis = pytest.importorskip("redis")
+    with redis.Redis(host=server.host, port=server.port, db=3) as client:
+        assert client.dbsize() > 0
 
 
-def test_a_script_that_the_server_forgot_is_sent_again(opened: Opened) -> None:
-    driver = opened()
-    declare(driver)
-    put(driver, b"1")
-    lease(driver)
-    driver.client.script_flush()
-    driver.put([outgoing(b"2"), outgoing(b"later", 1), outgoing(b"3")])
-    assert bodies(lease(driver, 1)) == [b"2"]
-
-
-def test_queues_are_leased_from_together(opened: Opened) -> None:
-    driver = opened()
-    declare(driver, "q")
-    declare(driver, "r")
-    one = outgoing(b"1")
-    driver.put([one, one._replace(queue="r")])
-    leased = driver.lease([("q", 5), ("not known", 5), ("r", 5)], 0)
-    assert [each.queue for each in leased] == ["q", "r"]
-    assert driver.ack(leased) == []
-
-
-def test_settling_what_was_in_a_deleted_queue_does_nothing(opened: Opened) -> None:
-    driver = opened()
-    declare(driver)
-    put(driver, b"1")
-    leased = lease(driver)
-    driver.delete("q")
-    driver.delete("q")
-    assert driver.ack(leased) == []
-    assert driver.lease([("q", 1)], 60) == []
-
-
-def test_a_large_body_of_any_bytes_travels(opened: Opened) -> None:
-    driver = opened()
-    declare(driver)
-    body = bytes(range(256)) * 4096 * 8
-    driver.put([outgoing(body)])
-    assert bodies(lease(driver)) == [body]
-    assert FEATURES.max_message_size > len(body)
-
-
-def test_what_was_leased_still_is_after_a_restart_of_the_server(opened: Opened) -> None:
-    driver = opened()
-    declare(driver)
-    put(driver, b"held", b"ready")
-    leased = lease(driver, 1)
-    server_of("redis").restart()
-    assert bodies(lease(driver)) == [b"ready"]
-    assert driver.ack(leased) == []
+def test_sentinel_says_which_server_is_written_to(server: SocketRedis, tmp_path: Path) -> None:
+    with sentinel_of(tmp_path / "one", main=server.port) as one:
+        url = f"sentinel://{one.host}:{one.port}"
+        assert there_and_back(f"{url}/3") == "hello"
+        assert there_and_back(url, master_name="main", sentinel_kwargs={}) == "hello"
+        # The next one is asked when nobody answers.
+        assert there_and_back(f"sentinel://{one.host}:1;{url}") == "hello"
+        with pytest.raises(OperationalError, match="No master found for 'other'"):
+            there_and_back(url, master_name="other", max_retries=0)
+    with sentinel_of(tmp_path / "two", a=server.port, b=server.port + 1) as two:
+        with pytest.raises(ValueError, match="watches a, b: say which one by .*'master_name'"):
+            there_and_back(f"sentinel://{two.host}:{two.port}")
+        assert there_and_back(f"sentinel://{two.host}:{two.port}", master_name="a") == "hello"

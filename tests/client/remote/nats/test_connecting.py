@@ -13,7 +13,7 @@ from minibroker_client.remote.nats import NatsDriver
 from minibroker_client.remote.nats.wire import APIError
 
 from ....external.servers import NatsServer
-from .conftest import declare, outgoing
+from ..drivers import declare, outgoing
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

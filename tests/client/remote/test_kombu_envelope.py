@@ -13,11 +13,7 @@ from hypothesis import strategies as st
 from minibroker.model.message import Message
 from minibroker.wire.fields import FarTimestamp
 from minibroker.wire.properties import Properties
-from minibroker_client.remote.kombu import (
-    envelope_in,
-    envelope_of,
-    is_asked_for,
-)
+from minibroker_client.remote.kombu import envelope_in, envelope_of, is_asked_for
 
 from ...interop.needed import needed_module
 

@@ -1,24 +1,40 @@
-"""The steps on a real server: each test on both layouts where nothing else is said."""
+"""Queues and leases on a real server: on both layouts where nothing else is said."""
 
 from __future__ import annotations
 
 import json
+import secrets
 import threading
 from typing import TYPE_CHECKING
 
 import pytest
 
+from minibroker_client import exceptions
+from minibroker_client.remote.driver import DriverError
+from minibroker_client.remote.redis import FEATURES, RedisDriver
+from minibroker_client.transport import get_transport
+from minibroker_client.transport.base import Listener
+
+from ..drivers import bodies, declare, outgoing, put
 from ..leases_contract import LeasesContract
-from .conftest import bodies, declare, empty, end_leases, key, lease, outgoing, put
+from ..places import server_of
+from .conftest import empty, end_leases, key, lease
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from minibroker_client.remote.redis import RedisDriver
+    from minibroker_client.transport.base import Address
 
     from .conftest import Opened
 
     Pair = tuple[RedisDriver, RedisDriver]
+
+
+def consumers(driver: RedisDriver) -> set[bytes]:
+    """The names that the queue's group knows, but for the one of what was given back."""
+    found = driver.client.xinfo_consumers(key(driver), "minibroker")
+    return {each["name"] for each in found} - {b"-"}
 
 
 class TestLeasesInRedis(LeasesContract):
@@ -52,7 +68,7 @@ def test_what_is_given_back_for_later_is_not_leased_before(pair: Pair) -> None:
 
 def test_a_delayed_message_is_leased_when_the_server_says_that_it_is_due(pair: Pair) -> None:
     one, other = pair
-    one.put([outgoing(b"later", 3_600_000), outgoing(b"now")])
+    one.put([outgoing(b"later", delay=3_600_000), outgoing(b"now")])
     assert bodies(lease(other)) == [b"now"]
     [member] = one.client.zrange(key(one, ":delayed"), 0, -1)
     one.client.zadd(key(one, ":delayed"), {member: 1})
@@ -62,7 +78,7 @@ def test_a_delayed_message_is_leased_when_the_server_says_that_it_is_due(pair: P
 
 def test_waiting_ends_when_something_is_due(pair: Pair) -> None:
     one, other = pair
-    one.put([outgoing(b"soon", 30)])
+    one.put([outgoing(b"soon", delay=30)])
     found = other.lease([("q", 1)], 60) or other.lease([("q", 1)], 60)
     assert bodies(found) == [b"soon"]
 
@@ -111,7 +127,7 @@ def test_what_is_acked_leaves_nothing_behind(pair: Pair) -> None:
 def test_size_counts_what_could_be_leased_now(pair: Pair) -> None:
     one, _ = pair
     put(one, b"0", b"1", b"2")
-    one.put([outgoing(b"later", 3_600_000)])
+    one.put([outgoing(b"later", delay=3_600_000)])
     assert one.size("q") == 3
     leased = lease(one, 2)
     assert one.size("q") == 1
@@ -136,7 +152,7 @@ def test_a_queue_works_on_after_the_server_was_emptied(pair: Pair) -> None:
 def test_a_deleted_queue_is_gone_with_all_its_keys(pair: Pair) -> None:
     one, _ = pair
     put(one, b"0", b"1")
-    one.put([outgoing(b"later", 3_600_000)])
+    one.put([outgoing(b"later", delay=3_600_000)])
     lease(one, 1)
     one.delete("q")
     assert list(one.client.scan_iter(f"{one.prefix}:*")) == []
@@ -220,12 +236,6 @@ def test_other_programs_read_the_stream_field_by_field(opened: Opened) -> None:
     }
 
 
-def consumers(driver: RedisDriver) -> set[bytes]:
-    """The names that the queue's group knows, but for the one of what was given back."""
-    found = driver.client.xinfo_consumers(key(driver), "minibroker")
-    return {each["name"] for each in found} - {b"-"}
-
-
 def test_a_client_that_closes_leaves_no_consumer_in_the_group(opened: Opened) -> None:
     stays, *others = (opened() for _ in range(4))
     for driver in (stays, *others):
@@ -251,3 +261,84 @@ def test_the_consumers_of_killed_clients_are_forgotten_once_they_have_nothing(
     assert bodies(lease(works)) == [b"1", b"2"]
     assert lease(latest) == []
     assert consumers(works) == {works.consumer.encode()}
+
+
+def test_an_argument_that_is_not_known_leaves_no_queue(address: Address) -> None:
+    link = get_transport("redis").connect(address)
+    channel = link.channel(Listener(print, print))
+    with pytest.raises(ValueError, match="x-redis-layout"):
+        channel.declare_queue("q", arguments={"x-redis-layout": "list"})
+    with pytest.raises(exceptions.NotFound):
+        channel.declare_queue("q", passive=True)
+    link.close()
+
+
+def test_one_message_says_how_many_are_left(pair: tuple[RedisDriver, RedisDriver]) -> None:
+    one, other = pair
+    put(one, b"1", b"2", b"3")
+    assert [each.left for _ in range(3) for each in lease(other, 1)] == [2, 1, 0]
+
+
+def test_one_message_of_kombus_lists_says_how_many_are_left(opened: Opened) -> None:
+    driver = opened(envelope="kombu", global_keyprefix=f"t{secrets.token_hex(6)}")
+    declare(driver)
+    put(driver, b"1", b"2")
+    assert [each.left for _ in range(2) for each in lease(driver, 1)] == [1, 0]
+
+
+def test_a_key_of_another_type_is_a_driver_error(opened: Opened) -> None:
+    driver = opened()
+    driver.client.set(f"{driver.prefix}:{{q}}", "of another program")
+    with pytest.raises(DriverError, match="WRONGTYPE"):
+        declare(driver)
+
+
+def test_a_script_that_the_server_forgot_is_sent_again(opened: Opened) -> None:
+    driver = opened()
+    declare(driver)
+    put(driver, b"1")
+    lease(driver)
+    driver.client.script_flush()
+    driver.put([outgoing(b"2"), outgoing(b"later", delay=1), outgoing(b"3")])
+    assert bodies(lease(driver, 1)) == [b"2"]
+
+
+def test_queues_are_leased_from_together(opened: Opened) -> None:
+    driver = opened()
+    declare(driver, "q")
+    declare(driver, "r")
+    one = outgoing(b"1")
+    driver.put([one, one._replace(queue="r")])
+    leased = driver.lease([("q", 5), ("not known", 5), ("r", 5)], 0)
+    assert [each.queue for each in leased] == ["q", "r"]
+    assert driver.ack(leased) == []
+
+
+def test_settling_what_was_in_a_deleted_queue_does_nothing(opened: Opened) -> None:
+    driver = opened()
+    declare(driver)
+    put(driver, b"1")
+    leased = lease(driver)
+    driver.delete("q")
+    driver.delete("q")
+    assert driver.ack(leased) == []
+    assert driver.lease([("q", 1)], 60) == []
+
+
+def test_a_large_body_of_any_bytes_travels(opened: Opened) -> None:
+    driver = opened()
+    declare(driver)
+    body = bytes(range(256)) * 4096 * 8
+    driver.put([outgoing(body)])
+    assert bodies(lease(driver)) == [body]
+    assert FEATURES.max_message_size > len(body)
+
+
+def test_what_was_leased_still_is_after_a_restart_of_the_server(opened: Opened) -> None:
+    driver = opened()
+    declare(driver)
+    put(driver, b"held", b"ready")
+    leased = lease(driver, 1)
+    server_of("redis").restart()
+    assert bodies(lease(driver)) == [b"ready"]
+    assert driver.ack(leased) == []

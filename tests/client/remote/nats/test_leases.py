@@ -11,7 +11,8 @@ from minibroker_client.remote.driver import DriverError, Outgoing
 from minibroker_client.remote.nats import NatsDriver
 
 from ....external.servers import NatsServer
-from .conftest import declare, message, outgoing
+from ..drivers import bodies, declare, outgoing
+from .conftest import message
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -21,10 +22,6 @@ if TYPE_CHECKING:
     from .conftest import Opened, Stranger
 
 ODD = ["a.b", "a b", "a*", ">", "/etc", "..", "a\\b", "\n\t\0", "é€", "_", "q+later", "x" * 255]
-
-
-def bodies(leased: Any) -> list[bytes]:
-    return [each.message.body for each in leased]
 
 
 def leased_within(driver: NatsDriver, seconds: float) -> list[Any]:

@@ -10,16 +10,12 @@ import pytest
 from minibroker_client.remote.driver import DriverError
 from minibroker_client.remote.nats.pulls import CONSUMER
 
-from .conftest import declare, outgoing
+from ..drivers import bodies, declare, outgoing
 
 if TYPE_CHECKING:
     from minibroker_client.remote.nats import NatsDriver
 
     from .conftest import Opened, Stranger
-
-
-def bodies(leased: Any) -> list[bytes]:
-    return [each.message.body for each in leased]
 
 
 def waiting_pulls(stranger: Stranger, driver: NatsDriver, queue: str = "q") -> int:

@@ -9,9 +9,10 @@ import pytest
 
 from minibroker.model.message import Message
 from minibroker.wire.properties import Properties
-from minibroker_client.remote import Leased, Outgoing, QueueInfo
+from minibroker_client.remote import Outgoing, QueueInfo
 from minibroker_client.remote.levels import Levels, with_levels
 
+from .drivers import bodies
 from .fake import FEATURES, FakeDriver, FakeSystem
 
 if TYPE_CHECKING:
@@ -40,10 +41,6 @@ def levels(driver: Any) -> Levels:
 
 def outgoing(queue: str, body: bytes, priority: int | None = None) -> Outgoing:
     return Outgoing(queue, Message("", queue, Properties(priority=priority), body))
-
-
-def bodies(leased: list[Leased]) -> list[bytes]:
-    return [each.message.body for each in leased]
 
 
 def test_a_system_with_priorities_is_left_alone() -> None:

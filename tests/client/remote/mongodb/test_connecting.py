@@ -1,3 +1,5 @@
+"""Reaching MongoDB: URLs and options."""
+
 from __future__ import annotations
 
 from dataclasses import replace
@@ -8,17 +10,16 @@ import pymongo
 import pytest
 from pymongo.monitoring import CommandListener
 
-from minibroker_client import Connection, exceptions
+from minibroker_client import exceptions
 from minibroker_client.parameters import Parameters
 from minibroker_client.remote.driver import DriverError
 from minibroker_client.remote.facts import key_of
-from minibroker_client.remote.mongodb import FEATURES, MongoDriver, transport
+from minibroker_client.remote.mongodb import MongoDriver, transport
 from minibroker_client.transport import get_transport
 
 from ....interop.servers import free_ports
-from ..leases_contract import LeasesContract
+from ..drivers import declare, lease, put
 from ..places import server_of
-from .conftest import bodies, declare, end_leases, lease, outgoing, put
 
 if TYPE_CHECKING:
     from minibroker_client.transport.base import Address
@@ -26,8 +27,6 @@ if TYPE_CHECKING:
     from .conftest import Opened
 
     Pair = tuple[MongoDriver, MongoDriver]
-
-# -- where it connects to
 
 
 @pytest.fixture
@@ -43,6 +42,23 @@ def said(other_programs: None, monkeypatch: pytest.MonkeyPatch) -> list[Any]:
 
     monkeypatch.setattr(pymongo, "MongoClient", Recorder)
     return told
+
+
+class Listener(CommandListener):
+    """What is asked of a server, by the collection."""
+
+    def __init__(self) -> None:
+        self.commands: list[tuple[str, dict[str, Any]]] = []
+
+    def started(self, event: Any) -> None:
+        if isinstance(event.command.get(event.command_name), str):
+            self.commands.append((event.command_name, dict(event.command)))
+
+    def succeeded(self, event: Any) -> None:
+        """Nothing to note."""
+
+    def failed(self, event: Any) -> None:
+        """Nothing to note."""
 
 
 def test_both_schemes_are_this_transport() -> None:
@@ -77,23 +93,6 @@ def test_tls_is_asked_for_by_the_option(said: list[Any], query: str, expected: s
     address = replace(Parameters().with_url(f"mongodb://host/{query}"), ssl=True).address({})
     MongoDriver(address).close()
     assert said[0] == f"mongodb://host/{expected}"
-
-
-class Listener(CommandListener):
-    """What is asked of a server, by the collection."""
-
-    def __init__(self) -> None:
-        self.commands: list[tuple[str, dict[str, Any]]] = []
-
-    def started(self, event: Any) -> None:
-        if isinstance(event.command.get(event.command_name), str):
-            self.commands.append((event.command_name, dict(event.command)))
-
-    def succeeded(self, event: Any) -> None:
-        """Nothing to note."""
-
-    def failed(self, event: Any) -> None:
-        """Nothing to note."""
 
 
 @pytest.mark.parametrize("options", [{}, {"envelope": "kombu"}])
@@ -154,94 +153,3 @@ def test_a_prefix_is_of_the_collections_and_a_lease_is_an_option(opened: Opened)
     driver = opened(prefix="p", lease="2.5")
     assert driver.messages.name == "p_messages"
     assert driver.lease_seconds == 2.5
-
-
-# -- queues and messages
-
-
-class TestLeasesInMongoDB(LeasesContract):
-    """Those of the contract."""
-
-    end_leases = staticmethod(end_leases)
-
-
-def test_what_is_put_one_after_the_other_comes_in_that_order(driver: MongoDriver) -> None:
-    expected = [b"%d" % number for number in range(20)]
-    for body in expected:
-        put(driver, body)
-    assert bodies(lease(driver)) == expected
-
-
-def test_what_is_given_back_for_later_or_delayed_is_not_leased_before(pair: Pair) -> None:
-    one, other = pair
-    put(one, b"back")
-    one.nack(lease(one), 3_600_000)
-    one.put([outgoing(b"later", delay=3_600_000), outgoing(b"now")])
-    assert other.size("q") == 1
-    assert bodies(lease(other)) == [b"now"]
-    other.messages.update_many({"token": ""}, {"$set": {"until": 1}})
-    assert bodies(lease(other)) == [b"back", b"later"]
-
-
-def test_higher_priorities_come_first_also_when_they_are_given_back(opened: Opened) -> None:
-    driver = opened()
-    declare(driver, highest=9)
-    driver.put([outgoing(b"%d" % priority, priority=priority) for priority in (1, 9, 5, 200)])
-    leased = lease(driver, 2)
-    assert bodies(leased) == [b"9", b"200"]
-    driver.nack(leased[1:])
-    assert bodies(lease(driver)) == [b"200", b"5", b"1"]
-
-
-def test_of_many_acks_only_the_late_ones_are_told(pair: Pair) -> None:
-    one, other = pair
-    put(one, b"0", b"1", b"2")
-    leased = lease(one)
-    one.messages.update_one({"_id": leased[1].token[0]}, {"$set": {"until": 1}})
-    [current] = lease(other)
-    assert one.renew(leased) == [leased[1]]
-    assert one.ack(leased) == [leased[1]]
-    assert other.ack([current]) == []
-
-
-def test_a_deleted_queue_is_gone_with_all_its_messages_and_others_are_not(
-    driver: MongoDriver,
-) -> None:
-    declare(driver, "r")
-    driver.put([outgoing(b"0"), outgoing(b"1"), outgoing(b"kept", "r")])
-    leased = lease(driver, 1)
-    driver.delete("q")
-    assert driver.ack(leased) == leased
-    assert bodies(driver.lease([("q", 5), ("r", 5)], 0)) == [b"kept"]
-
-
-def test_declaring_again_changes_nothing(pair: Pair) -> None:
-    one, other = pair
-    put(one, b"kept")
-    declare(other)
-    assert bodies(lease(other)) == [b"kept"]
-
-
-def test_a_document_of_another_program_is_leased(driver: MongoDriver) -> None:
-    document = {"_id": "theirs", "queue": "q", "seq": 1, "order": 0, "until": 0, "token": "",
-                "body": "text"}  # fmt: skip
-    driver.messages.insert_one(document)
-    [leased] = lease(driver)
-    assert (leased.message.body, leased.message.properties.content_type) == (b"text", "text/plain")
-    assert driver.ack([leased]) == []
-
-
-def test_a_body_that_is_too_large_for_a_document_is_refused_and_harms_nobody(
-    address: Address,
-) -> None:
-    url = f"mongodb://{address.hostname}:{address.port}/?{address.query}"
-    with Connection(url, transport_options=dict(address.options)) as connection:
-        queue = connection.SimpleQueue("q")
-        channel = connection.channel().raw
-        record, body = channel.properties({}), b"x" * (FEATURES.max_message_size + 1)
-        with pytest.raises(exceptions.PreconditionFailed, match="larger than configured max size"):
-            channel.publish("", "q", body, record)
-        queue.put("small")
-        message = queue.get(timeout=5)
-        assert message.payload == "small"
-        message.ack()

@@ -15,6 +15,7 @@ from minibroker_client.remote.kombu import envelope_of
 from minibroker_client.remote.redis import RedisDriver
 from minibroker_client.remote.redis.kombu_lists import KombuNames, ListLayout
 
+from ..drivers import bodies
 from ..places import server_of
 
 if TYPE_CHECKING:
@@ -52,10 +53,6 @@ def put(driver: RedisDriver, *bodies: bytes, delay: int = 0, priority: int | Non
 
 def lease(driver: RedisDriver, most: int = 100, wait: float = 0) -> list[Leased]:
     return driver.lease([(Q, most)], wait)
-
-
-def bodies(leases: list[Leased]) -> list[bytes]:
-    return [each.message.body for each in leases]
 
 
 def ended(driver: RedisDriver) -> None:

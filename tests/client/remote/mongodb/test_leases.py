@@ -1,0 +1,109 @@
+"""Queues and leases in a collection."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+
+from minibroker_client import Connection, exceptions
+from minibroker_client.remote.mongodb import FEATURES, MongoDriver
+
+from ..drivers import bodies, declare, lease, outgoing, put
+from ..leases_contract import LeasesContract
+from .conftest import end_leases
+
+if TYPE_CHECKING:
+    from minibroker_client.transport.base import Address
+
+    from .conftest import Opened
+
+    Pair = tuple[MongoDriver, MongoDriver]
+
+
+class TestLeasesInMongoDB(LeasesContract):
+    """Those of the contract."""
+
+    end_leases = staticmethod(end_leases)
+
+
+def test_what_is_put_one_after_the_other_comes_in_that_order(driver: MongoDriver) -> None:
+    expected = [b"%d" % number for number in range(20)]
+    for body in expected:
+        put(driver, body)
+    assert bodies(lease(driver)) == expected
+
+
+def test_what_is_given_back_for_later_or_delayed_is_not_leased_before(pair: Pair) -> None:
+    one, other = pair
+    put(one, b"back")
+    one.nack(lease(one), 3_600_000)
+    one.put([outgoing(b"later", delay=3_600_000), outgoing(b"now")])
+    assert other.size("q") == 1
+    assert bodies(lease(other)) == [b"now"]
+    other.messages.update_many({"token": ""}, {"$set": {"until": 1}})
+    assert bodies(lease(other)) == [b"back", b"later"]
+
+
+def test_higher_priorities_come_first_also_when_they_are_given_back(opened: Opened) -> None:
+    driver = opened()
+    declare(driver, arguments={"x-max-priority": 9})
+    driver.put([outgoing(b"%d" % priority, priority=priority) for priority in (1, 9, 5, 200)])
+    leased = lease(driver, 2)
+    assert bodies(leased) == [b"9", b"200"]
+    driver.nack(leased[1:])
+    assert bodies(lease(driver)) == [b"200", b"5", b"1"]
+
+
+def test_of_many_acks_only_the_late_ones_are_told(pair: Pair) -> None:
+    one, other = pair
+    put(one, b"0", b"1", b"2")
+    leased = lease(one)
+    one.messages.update_one({"_id": leased[1].token[0]}, {"$set": {"until": 1}})
+    [current] = lease(other)
+    assert one.renew(leased) == [leased[1]]
+    assert one.ack(leased) == [leased[1]]
+    assert other.ack([current]) == []
+
+
+def test_a_deleted_queue_is_gone_with_all_its_messages_and_others_are_not(
+    driver: MongoDriver,
+) -> None:
+    declare(driver, "r")
+    driver.put([outgoing(b"0"), outgoing(b"1"), outgoing(b"kept", "r")])
+    leased = lease(driver, 1)
+    driver.delete("q")
+    assert driver.ack(leased) == leased
+    assert bodies(driver.lease([("q", 5), ("r", 5)], 0)) == [b"kept"]
+
+
+def test_declaring_again_changes_nothing(pair: Pair) -> None:
+    one, other = pair
+    put(one, b"kept")
+    declare(other)
+    assert bodies(lease(other)) == [b"kept"]
+
+
+def test_a_document_of_another_program_is_leased(driver: MongoDriver) -> None:
+    document = {"_id": "theirs", "queue": "q", "seq": 1, "order": 0, "until": 0, "token": "",
+                "body": "text"}  # fmt: skip
+    driver.messages.insert_one(document)
+    [leased] = lease(driver)
+    assert (leased.message.body, leased.message.properties.content_type) == (b"text", "text/plain")
+    assert driver.ack([leased]) == []
+
+
+def test_a_body_that_is_too_large_for_a_document_is_refused_and_harms_nobody(
+    address: Address,
+) -> None:
+    url = f"mongodb://{address.hostname}:{address.port}/?{address.query}"
+    with Connection(url, transport_options=dict(address.options)) as connection:
+        queue = connection.SimpleQueue("q")
+        channel = connection.channel().raw
+        record, body = channel.properties({}), b"x" * (FEATURES.max_message_size + 1)
+        with pytest.raises(exceptions.PreconditionFailed, match="larger than configured max size"):
+            channel.publish("", "q", body, record)
+        queue.put("small")
+        message = queue.get(timeout=5)
+        assert message.payload == "small"
+        message.ack()

@@ -1,0 +1,104 @@
+"""Reaching SQS: endpoints and options."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from minibroker_client import Connection
+from minibroker_client.parameters import Parameters
+from minibroker_client.remote.driver import DriverError
+from minibroker_client.remote.sqs import SQSDriver, transport
+from minibroker_client.remote.sqs.driver import LONGEST_LEASE
+from minibroker_client.transport import get_transport
+
+from ....interop.servers import free_ports
+from ..drivers import lease
+
+if TYPE_CHECKING:
+    from minibroker_client.transport.base import Address
+
+    from .conftest import Opened
+
+
+def test_the_scheme_is_this_transport() -> None:
+    assert get_transport("sqs") is transport
+
+
+@pytest.mark.parametrize(("port", "endpoint"), [(":4566", "localhost:4566"), ("", "localhost")])
+def test_a_host_is_an_endpoint_other_than_amazons(port: str, endpoint: str) -> None:
+    url = f"sqs://key:secret@localhost{port}/"
+    driver = SQSDriver(Parameters().with_url(url).address({}))
+    assert driver.client.meta.endpoint_url == f"http://{endpoint}"
+    assert driver.client.meta.region_name == "us-east-1"
+    driver.close()
+
+
+def test_without_a_host_it_is_amazons_endpoint_of_the_region(address: Address) -> None:
+    driver = SQSDriver(replace(address, hostname=None, options={"region": "eu-west-3"}))
+    assert re.match(r"https://[a-z.]*eu-west-3\.amazonaws\.", driver.client.meta.endpoint_url)
+    driver.close()
+
+
+def test_tls_makes_the_endpoint_a_secure_one(address: Address) -> None:
+    driver = SQSDriver(replace(address, ssl=True))
+    assert driver.client.meta.endpoint_url.startswith("https://")
+    driver.close()
+
+
+def test_without_region_and_endpoint_it_says_what_is_missing(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    for name in ("AWS_REGION", "AWS_DEFAULT_REGION", "AWS_PROFILE"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv("AWS_CONFIG_FILE", "/dev/null")
+    address = replace(Parameters().address({}), transport="sqs", hostname=None)
+    with pytest.raises(ValueError, match="sqs:// .*region"):
+        SQSDriver(address)
+
+
+@pytest.mark.parametrize("seconds", [0, 0.5, LONGEST_LEASE + 1])
+def test_a_lease_that_sqs_does_not_have_is_refused(opened: Opened, seconds: float) -> None:
+    with pytest.raises(ValueError, match=f"lease is 1 to {LONGEST_LEASE} seconds, not {seconds:g}"):
+        opened(lease=seconds)
+
+
+@pytest.mark.parametrize(
+    ("virtual_host", "options", "prefix"),
+    [
+        ("/", {}, ""),
+        ("orders", {}, "orders-"),
+        ("orders", {"prefix": "own"}, "own-"),
+        ("orders", {"prefix": ""}, ""),
+    ],
+)
+def test_the_prefix_of_names_is_the_virtual_host_or_the_option(
+    address: Address, virtual_host: str, options: dict[str, Any], prefix: str
+) -> None:
+    driver = SQSDriver(replace(address, virtual_host=virtual_host, options=options))
+    assert driver.prefix == prefix
+    driver.close()
+
+
+def test_a_server_that_is_not_there_is_a_driver_error(address: Address) -> None:
+    driver = SQSDriver(replace(address, port=free_ports(1)[0], connect_timeout=1))
+    for attempt in (driver.facts.load, lambda: driver.size("q"), lambda: lease(driver)):
+        with pytest.raises(DriverError, match="^SQS: "):
+            attempt()
+    driver.close()
+
+
+def test_a_whole_program_publishes_and_consumes(address: Address) -> None:
+    options = {**address.options, "lease": 5}
+    url = f"sqs://key:secret@{address.hostname}:{address.port}/"
+    with Connection(url, transport_options=options) as connection:
+        queue = connection.SimpleQueue("hello")
+        queue.put({"hello": "world"})
+        message = queue.get(timeout=5)
+        assert message.payload == {"hello": "world"}
+        message.ack()
+        with pytest.raises(queue.Empty):
+            queue.get(block=False)

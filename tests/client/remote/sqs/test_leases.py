@@ -1,0 +1,146 @@
+"""Receiving from SQS, settling, and the twelve hours of a lease."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from minibroker_client.remote.sqs import SQSDriver
+from minibroker_client.remote.sqs.driver import AT_ONCE
+from minibroker_client.remote.sqs.messages import LONGEST_LEASE, MARGIN, Receipt, looks_before
+
+from ..drivers import bodies, declare, lease, outgoing
+from .conftest import requests
+
+if TYPE_CHECKING:
+    from .conftest import Opened
+
+HOUR = 3600
+
+
+def test_a_message_that_some_servers_of_sqs_do_not_have_is_got(driver: SQSDriver) -> None:
+    driver.put([outgoing()])
+    receive = driver.client.receive_message
+    driver.client.receive_message = lambda **asked: {} if not asked["WaitTimeSeconds"] else None
+    assert bodies(lease(driver)) == [b"hello"]
+    driver.client.receive_message = receive
+
+
+def test_what_is_delayed_is_not_leased_before(driver: SQSDriver) -> None:
+    driver.put([outgoing(b"later", delay=600_000), outgoing(b"now")])
+    assert bodies(lease(driver)) == [b"now"]
+
+
+def test_more_than_ten_are_leased_by_several_requests(driver: SQSDriver) -> None:
+    driver.put([outgoing(b"%d" % number) for number in range(25)])
+    asked = requests(driver, "ReceiveMessage")
+    assert len(lease(driver, most=23)) == 23
+    assert [each["MaxNumberOfMessages"] for each in asked] == [10, 10, 3]
+
+
+def test_waiting_is_a_long_poll_of_one_queue_and_of_several_in_turn(opened: Opened) -> None:
+    driver = opened()
+    waits: list[tuple[str, int]] = []
+    for queue in ("q", "r"):
+        declare(driver, queue)
+
+    def answer(**asked: Any) -> dict[str, Any]:
+        if asked["WaitTimeSeconds"]:
+            waits.append((asked["QueueUrl"][-1], asked["WaitTimeSeconds"]))
+        return {}
+
+    driver.client.receive_message = driver._polling.receive_message = answer
+    assert driver.lease([("q", 1)], 20.0) == []
+    for _ in range(2):
+        assert driver.lease([("q", 1), ("r", 1)], 20.0) == []
+    assert waits[0] == ("q", 20)
+    assert sorted(waits[1:]) == [("q", 1), ("r", 1)]
+
+
+def test_only_the_first_of_several_requests_waits(driver: SQSDriver) -> None:
+    waits: list[int] = []
+
+    def answer(**asked: Any) -> dict[str, Any]:
+        waits.append(asked["WaitTimeSeconds"])
+        some = AT_ONCE if len(waits) == 1 else 0
+        return {"Messages": [{"ReceiptHandle": "h", "Body": "x"}] * some}
+
+    driver.client.receive_message = driver._polling.receive_message = answer
+    assert len(driver.lease([("q", 25)], 20.0)) == AT_ONCE
+    assert waits == [20, 0]
+
+
+def test_what_is_requeued_comes_at_once_and_counts(driver: SQSDriver) -> None:
+    driver.put([outgoing()])
+    first = lease(driver)
+    assert lease(driver) == []
+    driver.nack(first)
+    [again] = lease(driver)
+    assert (first[0].deliveries, again.deliveries) == (0, 1)
+    driver.nack([again], 600_000)
+    assert lease(driver) == []
+
+
+def test_leases_are_renewed_and_settled_in_tens(opened: Opened) -> None:
+    driver = opened(lease=40)
+    declare(driver)
+    driver.put([outgoing(b"%d" % number) for number in range(12)])
+    leased = lease(driver)
+    renewed = requests(driver, "ChangeMessageVisibilityBatch")
+    deleted = requests(driver, "DeleteMessageBatch")
+    assert driver.renew(leased) == []
+    assert [len(each["Entries"]) for each in renewed] == [10, 2]
+    assert {each["VisibilityTimeout"] for each in renewed[0]["Entries"]} == {40}
+    assert driver.ack(leased) == []
+    assert [len(each["Entries"]) for each in deleted] == [10, 2]
+    assert driver.size("q") == 0
+
+
+def test_a_lease_ends_twelve_hours_after_the_message_was_received(opened: Opened) -> None:
+    driver = opened(lease=LONGEST_LEASE)
+    declare(driver)
+    driver.put([outgoing(b"old"), outgoing(b"ended")])
+    old, ended = lease(driver)
+    now = time.monotonic()
+    old = old._replace(token=old.token._replace(ends=now + 3600))
+    ended = ended._replace(token=ended.token._replace(ends=now))
+    asked = requests(driver, "ChangeMessageVisibilityBatch")
+    assert driver.renew([old, ended]) == [ended]
+    driver.nack([old], 86_400_000)
+    seconds = [entry["VisibilityTimeout"] for each in asked for entry in each["Entries"]]
+    assert len(seconds) == 2
+    assert all(3500 < each <= 3600 for each in seconds)
+    assert driver.ack([old, ended]) == [ended]
+
+
+def test_what_sqs_does_not_settle_is_lost(driver: SQSDriver) -> None:
+    driver.put([outgoing(b"%d" % number) for number in range(12)])
+    leased = lease(driver)
+    answers = iter([{"Failed": [{"Id": "3"}]}, {"Failed": [{"Id": "1"}]}])
+    driver.client.delete_message_batch = lambda **_: next(answers)
+    assert driver.ack(leased) == [leased[3], leased[11]]
+
+
+@pytest.mark.parametrize(
+    ("wanted", "hours", "seconds"),
+    [(30, 0, 30), (30, 11, 30), (12 * HOUR, 4, 8 * HOUR - MARGIN), (30, 12, 0), (0, 1, 0)],
+)
+def test_a_message_is_hidden_for_twelve_hours_in_all(
+    wanted: float, hours: int, seconds: int
+) -> None:
+    receipt = Receipt.of("handle", 1000.0)
+    assert receipt.seconds(wanted, 1000.0 + hours * HOUR) == seconds
+    assert receipt.ends == 1000.0 + LONGEST_LEASE - MARGIN
+
+
+@pytest.mark.parametrize(
+    ("hours", "first", "looks"),
+    [(None, 0, 0), (1, None, 0), (1, 1, 0), (1, 2, 0), (2, 1, 1), (14, 1, 2), (36, 0, 4)],
+)
+def test_looks_at_what_was_not_due_are_no_deliveries(
+    hours: int | None, first: int | None, looks: int
+) -> None:
+    due = None if hours is None else hours * HOUR * 1000
+    assert looks_before(due, None if first is None else first * HOUR * 1000) == looks

@@ -1,0 +1,202 @@
+"""Making, finding and deleting queues of SQS, and sending to them."""
+
+from __future__ import annotations
+
+import json
+from typing import TYPE_CHECKING, Any
+
+import pytest
+from botocore.exceptions import ClientError
+
+from minibroker_client.remote.driver import DriverError, Refused
+from minibroker_client.remote.sqs import SQSDriver
+from minibroker_client.remote.sqs.driver import MOST_BYTES
+from minibroker_client.remote.sqs.messages import queue_name
+
+from ..drivers import bodies, declare, lease, outgoing
+from .conftest import requests
+
+if TYPE_CHECKING:
+    from .conftest import Opened
+
+
+def url_of(driver: SQSDriver, queue: str = "q") -> str:
+    name = queue_name(queue, driver.prefix)
+    found: str = driver.client.get_queue_url(QueueName=name)["QueueUrl"]
+    return found
+
+
+def test_a_queue_that_is_there_stays_as_it_is(opened: Opened) -> None:
+    driver = opened(lease=7)
+    declare(driver)
+    declare(opened(lease=9))
+    names = ["VisibilityTimeout", "MessageRetentionPeriod"]
+    found = driver.client.get_queue_attributes(QueueUrl=url_of(driver), AttributeNames=names)
+    assert found["Attributes"] == {"VisibilityTimeout": "7", "MessageRetentionPeriod": "1209600"}
+
+
+def test_a_name_that_does_not_fit_is_made_to(opened: Opened) -> None:
+    driver = opened()
+    name = "orders.grüß " + "x" * 90
+    declare(driver, name)
+    assert driver.put([outgoing(queue=name)]).refused == []
+    [leased] = lease(driver, queue=name)
+    assert (leased.queue, leased.message.body) == (name, b"hello")
+
+
+def test_size_and_purge_leave_what_is_leased(driver: SQSDriver) -> None:
+    driver.put([outgoing(b"%d" % number) for number in range(25)])
+    held = lease(driver, most=2)
+    assert driver.size("q") == driver.purge("q") == 23
+    assert driver.size("q") == 0
+    driver.nack(held)
+    assert driver.size("q") == 2
+
+
+def test_a_queue_that_another_deleted_is_empty_and_takes_nothing(
+    driver: SQSDriver, opened: Opened
+) -> None:
+    driver.put([outgoing()])
+    leased = lease(driver)
+    opened().delete("q")
+    assert lease(driver) == []
+    assert driver.ack(leased) == []
+    assert driver.size("q") == 0
+    assert driver.put([outgoing()]).refused == [Refused(0, "queue 'q' is not there in SQS")]
+    driver.delete("q")
+
+
+def test_the_size_of_a_queue_that_another_has_just_deleted_is_nothing(
+    driver: SQSDriver, opened: Opened
+) -> None:
+    driver.put([outgoing()])
+    opened().delete("q")
+    assert driver.size("q") == 0
+
+
+def test_a_put_to_a_queue_that_another_has_just_deleted_is_refused(
+    driver: SQSDriver, opened: Opened
+) -> None:
+    driver.put([outgoing()])
+    opened().delete("q")
+    [refused] = driver.put([outgoing()]).refused
+    assert (refused.place, refused.reason) == (0, "queue 'q' is not there in SQS")
+    assert driver.size("q") == 0
+
+
+def test_without_create_queues_are_used_and_neither_made_nor_deleted(
+    driver: SQSDriver, opened: Opened
+) -> None:
+    user = opened(create=False)
+    declare(user)
+    declare(user, "not there")
+    assert user.put([outgoing(), outgoing(queue="not there")]).refused == [
+        Refused(1, "queue 'not there' is not there in SQS")
+    ]
+    user.delete("q")
+    assert bodies(lease(driver)) == [b"hello"]
+
+
+def test_queues_may_be_given_by_their_urls(opened: Opened) -> None:
+    owner = opened()
+    declare(owner)
+    key = {"url": owner.urls["q"], "access_key_id": "k", "secret_access_key": "s"}
+    user = opened(prefix="elsewhere", predefined_queues={"mine": key})
+    declare(user, "mine")
+    user.put([outgoing(b"hello", "mine")])
+    assert bodies(lease(user, queue="mine")) == [b"hello"]
+    user.delete("mine")
+    assert owner.size("q") == 0
+    assert user.size("mine") == 0
+
+
+def test_without_create_what_is_declared_is_known_to_the_process_alone(opened: Opened) -> None:
+    one, other, creating = opened(create=False), opened(create=False), opened()
+    one.facts.add("k", "v")
+    assert other.facts.load() == {"k": "v"}
+    assert creating.facts.load() == {}
+
+
+def test_messages_of_boto3_are_read(driver: SQSDriver) -> None:
+    client, url = driver.client, url_of(driver)
+    client.send_message(QueueUrl=url, MessageBody="plain text")
+    attributes = {"kind": {"DataType": "String", "StringValue": "order"}}
+    client.send_message(QueueUrl=url, MessageBody='{"n": 1}', MessageAttributes=attributes)
+    found = {each.message.body: each.message.properties for each in lease(driver)}
+    assert found[b"plain text"].content_type == "text/plain"
+    assert found[b'{"n": 1}'].content_type == "application/json"
+    assert found[b'{"n": 1}'].headers == {"kind": "order"}
+
+
+def test_boto3_reads_body_and_properties(driver: SQSDriver) -> None:
+    driver.put([outgoing(b'{"n": 1}', content_type="application/json", headers={"a": [1]})])
+    answer = driver.client.receive_message(QueueUrl=url_of(driver), MessageAttributeNames=["All"])
+    [message] = answer["Messages"]
+    attributes = {
+        name: value["StringValue"] for name, value in message["MessageAttributes"].items()
+    }
+    assert json.loads(message["Body"]) == {"n": 1}
+    assert attributes["content_type"] == "application/json"
+    assert json.loads(attributes["headers"]) == {"a": [1]}
+
+
+@pytest.mark.parametrize(("kept", "days"), [("1209600", 14), ("86400", 1)])
+def test_a_delay_that_a_message_would_not_outlive_is_refused(
+    opened: Opened, kept: str, days: int
+) -> None:
+    driver = opened()
+    declare(driver)
+    attributes = {"MessageRetentionPeriod": kept}
+    driver.client.set_queue_attributes(QueueUrl=url_of(driver), Attributes=attributes)
+    day = 86_400_000
+    batch = [outgoing(delay=delay) for delay in (0, days * day - 1000, days * day)]
+    [refused] = driver.put(batch).refused
+    assert refused.place == 2
+    assert f"SQS deletes what is in queue 'q' after {kept} s" in refused.reason
+
+
+def test_who_may_not_ask_about_a_queue_uses_it(driver: SQSDriver) -> None:
+    def refuse(**_: Any) -> None:
+        raise ClientError({"Error": {"Code": "AccessDenied"}}, "GetQueueAttributes")
+
+    driver.client.get_queue_attributes = refuse
+    assert lease(driver) == []
+    driver.put([outgoing(b"now"), outgoing(b"later", delay=86_400_000)])
+    assert bodies(lease(driver)) == [b"now"]
+    assert driver.purge("q") == 0
+    with pytest.raises(DriverError, match="AccessDenied"):
+        driver.size("q")
+
+
+def test_ten_messages_go_in_one_request(driver: SQSDriver) -> None:
+    sent = requests(driver, "SendMessageBatch")
+    driver.put([outgoing(b"%d" % number) for number in range(25)])
+    assert [len(each["Entries"]) for each in sent] == [10, 10, 5]
+
+
+def test_a_request_is_no_larger_than_sqs_takes(driver: SQSDriver) -> None:
+    sent: list[int] = []
+
+    def answer(QueueUrl: str, Entries: list[dict[str, Any]]) -> dict[str, Any]:  # noqa: N803 -- boto3's names
+        sent.append(len(Entries))
+        return {}
+
+    driver.client.send_message_batch = answer  # moto takes less than SQS
+    driver.put([outgoing(b"x" * (MOST_BYTES // 3)) for _ in range(5)])
+    assert sent == [2, 2, 1]
+    answered = driver.put([outgoing(b"small"), outgoing(b"x" * MOST_BYTES), outgoing(b"small")])
+    assert [each.place for each in answered.refused] == [1]
+    assert f"over {MOST_BYTES} bytes" in answered.refused[0].reason
+
+
+def test_what_fails_in_a_batch_is_refused_unless_the_fault_is_sqs_own(
+    driver: SQSDriver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    failed = {"Id": "1", "Code": "Bad", "Message": "no", "SenderFault": True}
+    driver.client.send_message_batch = lambda **_: {"Failed": [failed]}
+    batch = [outgoing(b"0"), outgoing(b"1")]
+    assert driver.put(batch).refused == [Refused(1, "SQS: Bad: no")]
+    failed["SenderFault"] = False
+    monkeypatch.setattr("minibroker_client.remote.sqs.requests.PAUSES", (0.0,))
+    with pytest.raises(DriverError, match="SQS: Bad: no"):
+        driver.put(batch)

@@ -1,0 +1,186 @@
+"""Closing channels and connections: what is sent, what goes back, and what is raised afterwards."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import threading
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import pytest
+
+from minibroker.wire.amqp.spec import QueueDeclare
+from minibroker_client import Connection, exceptions
+from minibroker_client.remote import RemoteTransport, connection, transport
+from minibroker_client.transport.base import Address
+
+from ..transport.side import Side
+from .fake import FEATURES, FakeDriver, FakeSystem
+from .places import howto_driver
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from .fake import FakeSide
+
+    Opened = Callable[..., FakeSide]
+
+
+def test_closing_gives_back_what_was_prefetched_and_what_is_unacked(
+    side: FakeSide, system: FakeSystem
+) -> None:
+    for number in range(3):
+        side.publish("q", b"%d" % number)
+    side.consume()
+    side.hurry()
+    side.connection.drain(0)
+    side.channel.ack(1)
+    side.connection.close()
+    assert system.bodies("q") == [b"1", b"2"]
+    assert side.remote.held == {}
+    assert side.driver.calls[-1] == ("close",)
+    assert side.renewer.told[-1] == "stop"
+
+
+def test_closing_sends_what_waits_for_its_confirm(side: FakeSide, system: FakeSystem) -> None:
+    side.confirm()
+    side.publish("q", b"unconfirmed")
+    side.connection.close()
+    assert system.bodies("q") == [b"unconfirmed"]
+
+
+def test_closing_twice_does_nothing_more(side: FakeSide) -> None:
+    side.connection.close()
+    side.driver.calls.clear()
+    side.connection.close()
+    assert side.driver.calls == []
+
+
+@pytest.mark.parametrize("method", ["put", "ack", "nack", "remove"])
+def test_closing_when_the_system_is_lost_raises_nothing(side: FakeSide, method: str) -> None:
+    side.channel.call(QueueDeclare("mine", exclusive=True))
+    side.hold(3)
+    side.confirm()
+    side.publish("q")
+    side.channel.ack(1)
+    side.driver.fails.add(method)
+    side.connection.close()
+    assert side.connection.closed
+    assert ("close",) in side.driver.calls
+    assert side.renewer.told[-1] == "stop"
+
+
+def test_a_connection_that_is_closed_says_so(side: FakeSide) -> None:
+    side.connection.close()
+    for attempt in (
+        lambda: side.connection.drain(0),
+        lambda: side.publish("q"),
+        lambda: side.channel.get("q"),
+        lambda: side.channel.call(QueueDeclare("new")),
+    ):
+        with pytest.raises(exceptions.RecoverableConnectionError):
+            attempt()
+
+
+def test_a_channel_that_closes_gives_back_what_is_unacked(
+    side: FakeSide, system: FakeSystem
+) -> None:
+    side.hold(2)
+    side.channel.ack(1)
+    side.channel.close()
+    assert system.bodies("q") == [b"1"]
+    assert [call[0] for call in side.driver.taken("ack", "nack")] == ["ack", "nack"]
+    side.channel.close()
+
+
+def test_channels_are_numbered_from_one(side: FakeSide) -> None:
+    other = side.another()
+    assert (side.channel.channel_id, other.channel_id) == (1, 2)
+
+
+def test_a_closed_connection_opens_no_channel(side: FakeSide) -> None:
+    side.connection.close()
+    with pytest.raises(exceptions.RecoverableConnectionError):
+        side.another()
+
+
+def test_an_error_of_a_channel_leaves_the_connection_and_other_channels(side: FakeSide) -> None:
+    other = side.another()
+    with pytest.raises(exceptions.NotFound):
+        side.channel.call(QueueDeclare("not there", passive=True))
+    assert side.channel.closed
+    assert not side.channel.lost
+    assert other.call(QueueDeclare("q", passive=True)).queue == "q"
+
+
+def test_what_a_library_says_to_being_closed_meanwhile_is_that_it_is_closed(
+    side: FakeSide, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def closed_meanwhile(*_: object) -> None:
+        other = threading.Thread(target=side.connection.close)
+        other.start()
+        other.join(10)
+        raise AttributeError("'NoneType' object has no attribute 'recv'")
+
+    side.consume()
+    monkeypatch.setattr(connection, "PATIENCE", 0.01)
+    monkeypatch.setattr(side.driver, "lease", closed_meanwhile)
+    with pytest.raises(exceptions.RecoverableConnectionError, match="connection is closed"):
+        side.connection.drain(0)
+
+
+def test_a_signal_handler_closes_when_the_answer_that_it_interrupts_is_there(
+    side: FakeSide, system: FakeSystem
+) -> None:
+    side.publish("q", b"1")
+    side.publish("q", b"2")
+    side.consume()
+    side.drain_all()
+    side.driver.calls.clear()
+    side.driver.before["ack"] = side.connection.close
+    side.channel.ack(1)
+    assert [call[0] for call in side.driver.calls] == ["ack", "nack", "close"]
+    assert side.connection.closed
+    assert system.bodies("q") == [b"2"]
+
+
+def test_a_program_that_does_not_close_gives_back_what_it_had_when_it_ends(tmp_path: Path) -> None:
+    program = """
+import sys
+from minibroker.wire.amqp.spec import QueueDeclare
+from minibroker_client import Connection
+from tests.client.remote.places import howto_driver
+channel = Connection(f"{howto_driver()}:///{sys.argv[1]}/queues.db").channel()
+channel.raw.call(QueueDeclare("q"))
+channel.raw.publish("", "q", b"x", channel.raw.properties({}))
+assert channel.raw.get("q") is not None
+"""
+    done = subprocess.run(
+        [sys.executable, "-W", "error", "-c", program, str(tmp_path)],
+        cwd=Path(__file__).parents[3], env={**os.environ, "PYTHONPATH": "client"}, timeout=60,
+        capture_output=True, text=True, check=False,
+    )  # fmt: skip
+    assert (done.stderr, done.returncode) == ("", 0)
+    with Connection(f"{howto_driver()}:///{tmp_path}/queues.db") as connection:
+        fetched = connection.channel().raw.get("q")
+    assert fetched is not None
+    assert fetched.delivery.redelivered
+
+
+def test_a_program_that_ends_without_closing_gives_back_what_it_has() -> None:
+    system = FakeSystem()
+    drivers = [FakeDriver(system) for _ in range(3)]
+    left = iter(drivers)
+    remote = RemoteTransport(lambda _: next(left), FEATURES)
+    sides = [Side(remote, Address("fake")) for _ in drivers]
+    sides[0].channel.call(QueueDeclare("q"))
+    for number, side in enumerate(sides):
+        side.publish("q", b"%d" % number)
+        assert side.channel.get("q") is not None
+    assert system.bodies("q") == []
+    drivers[1].fails.add("nack")
+    transport._close_all()
+    assert system.bodies("q") == [b"0", b"2"]
+    assert all(side.connection.closed for side in sides)

@@ -1,0 +1,211 @@
+"""Expiry, delivery limits and dead letters, also in queues that nobody consumes from."""
+
+from __future__ import annotations
+
+import logging
+import time
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from minibroker.wire.amqp.spec import QueueDeclare
+from minibroker_client import exceptions
+from minibroker_client.parameters import Parameters
+from minibroker_client.remote.expiry import LONGEST, sweep
+from minibroker_client.transport import get_transport
+
+from ..transport.side import Side
+from .places import howto_driver
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+    from .fake import Clock, FakeSide, FakeSystem
+
+    Opened = Callable[..., FakeSide]
+
+DEAD = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "graves"}
+STEP = {"x-message-ttl": 50, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "after"}
+
+
+def deaths(side: FakeSide, queue: str) -> list[tuple[str, str]]:
+    [kept] = side.driver.system.queues[queue]
+    headers: Any = kept.outgoing.message.headers
+    return [(each["queue"], each["reason"]) for each in headers["x-death"]]
+
+
+def declare_dying(side: FakeSide, **arguments: Any) -> None:
+    side.channel.call(QueueDeclare("graves"))
+    side.channel.call(QueueDeclare("dying", durable=True, arguments={**DEAD, **arguments}))
+
+
+@pytest.fixture
+def on_sqlite(tmp_path: Path) -> Any:
+    url = f"{howto_driver()}:///{tmp_path}/queues.db"
+    side = Side(get_transport("sqlite"), Parameters().with_url(url).address({}))
+    side.channel.call(QueueDeclare("after"))
+    side.channel.call(QueueDeclare("step", arguments=STEP))
+    yield side
+    side.connection.close()
+
+
+def bodies(side: Side) -> list[bytes]:
+    return [delivery.message.body for delivery in side.deliveries]
+
+
+def test_an_expired_message_is_dead_lettered_and_not_delivered(
+    side: FakeSide, clock: Clock, system: FakeSystem
+) -> None:
+    declare_dying(side, **{"x-message-ttl": 1000})
+    side.publish("dying", b"old")
+    clock.seconds += 1
+    side.publish("dying", b"new")
+    side.consume("dying")
+    assert side.drain_all() == [b"new"]
+    assert system.bodies("graves") == [b"old"]
+    assert deaths(side, "graves") == [("dying", "expired")]
+
+
+def test_the_shorter_time_to_live_counts(side: FakeSide, clock: Clock, system: FakeSystem) -> None:
+    declare_dying(side, **{"x-message-ttl": 5000})
+    begun = clock.time_ns() // 1_000_000
+    side.publish("dying", expiration="2000")
+    side.publish("dying", expiration="9000")
+    expires = [each.outgoing.expires for each in system.queues["dying"]]
+    assert expires == [begun + 2000, begun + 5000]
+
+
+def test_what_came_back_too_often_is_dead_lettered(side: FakeSide, system: FakeSystem) -> None:
+    declare_dying(side, **{"x-queue-type": "quorum", "x-delivery-limit": 1})
+    side.publish("dying", b"bad")
+    side.consume("dying")
+    for count in (None, 1):
+        [body] = side.drain_all()
+        headers = side.deliveries[-1].message.properties.headers or {}
+        assert (body, headers.get("x-delivery-count")) == (b"bad", count)
+        side.channel.nack(side.deliveries[-1].tag)
+    assert side.drain_all() == []
+    assert deaths(side, "graves") == [("dying", "delivery_limit")]
+    message = system.queues["graves"][0].outgoing.message
+    assert "x-delivery-count" not in message.headers
+
+
+def test_get_passes_over_what_is_too_late(side: FakeSide, clock: Clock, system: FakeSystem) -> None:
+    declare_dying(side)
+    side.publish("dying", b"old", expiration="1")
+    side.publish("dying", b"new")
+    clock.seconds += 1
+    got = side.channel.get("dying", no_ack=True)
+    assert got is not None
+    assert (got.delivery.message.body, got.message_count) == (b"new", 0)
+    assert system.bodies("graves") == [b"old"]
+    assert system.queues["dying"] == []
+    assert side.channel.get("dying") is None
+
+
+def test_a_dead_letter_is_in_its_new_place_before_it_leaves_the_old_one(side: FakeSide) -> None:
+    side.channel.call(QueueDeclare("graves"))
+    side.channel.call(QueueDeclare("dying", arguments=DEAD))
+    side.publish("dying", b"bad")
+    side.consume("dying")
+    side.drain_all()
+    side.driver.calls.clear()
+    side.channel.reject(1, requeue=False)
+    put, ack = side.driver.taken("put", "ack")
+    assert (put, ack) == (("put", ("graves", b"bad")), ("ack", b"bad"))
+
+
+def test_a_dead_letter_that_cannot_be_put_stays_in_its_old_place(side: FakeSide) -> None:
+    side.channel.call(QueueDeclare("graves"))
+    side.channel.call(QueueDeclare("dying", arguments=DEAD))
+    side.publish("dying", b"bad")
+    side.consume("dying")
+    side.drain_all()
+    side.driver.fails.add("put")
+    with pytest.raises(exceptions.ConnectionForced):
+        side.channel.reject(1, requeue=False)
+    system = side.driver.system
+    assert side.driver.taken("ack") == []
+    system.lose_leases()
+    assert system.bodies("dying") == [b"bad"]
+
+
+def test_a_dead_letter_that_finds_no_room_stays_in_its_old_place(side: FakeSide) -> None:
+    side.channel.declare_queue("graves")
+    side.channel.declare_queue("dying", arguments=DEAD)
+    side.publish("dying", b"bad")
+    side.consume("dying")
+    side.drain_all()
+    side.driver.refuses, side.driver.is_full = {b"bad"}, True
+    with pytest.raises(exceptions.ConnectionForced, match="b'bad' is refused"):
+        side.channel.reject(1, requeue=False)
+    assert side.driver.taken("ack") == []
+
+
+def test_a_dead_letter_that_is_refused_is_logged_and_harms_no_consumer(
+    side: FakeSide, clock: Clock, caplog: pytest.LogCaptureFixture
+) -> None:
+    side.channel.call(QueueDeclare("graves"))
+    side.channel.call(QueueDeclare("dying", arguments=DEAD))
+    side.publish("dying", b"bad", expiration="1")
+    side.publish("dying", b"good")
+    clock.seconds += 1
+    side.driver.refuses = {b"bad"}
+    side.consume("dying")
+    with caplog.at_level(logging.WARNING):
+        assert side.drain_all() == [b"good"]
+    assert [each.getMessage() for each in caplog.records] == [
+        "queue 'graves' did not take a dead letter: b'bad' is refused"
+    ]
+
+
+def test_a_late_dead_letter_is_not_acked_in_its_queue(
+    side: FakeSide, clock: Clock, system: FakeSystem
+) -> None:
+    side.hold(1)
+    clock.seconds += side.driver.lease_seconds + 1
+    with pytest.raises(exceptions.LeaseLost):
+        side.channel.reject(1, requeue=False)
+    assert side.driver.taken("ack", "nack") == []
+    assert len(system.queues["q"]) == 1
+
+
+def test_what_expires_in_a_queue_without_consumers_comes_to_who_consumes_elsewhere(
+    on_sqlite: Side,
+) -> None:
+    side = on_sqlite
+    for number in range(5):
+        side.publish("step", b"%d" % number)
+    side.channel.consume("after", side.deliveries.append)
+    side.drain_until(lambda: len(side.deliveries) == 5)
+    assert bodies(side) == [b"0", b"1", b"2", b"3", b"4"]
+    death = side.deliveries[0].message.properties.headers["x-death"][0]  # type: ignore[index]  # there
+    assert (death["queue"], death["reason"]) == ("step", "expired")
+
+
+def test_what_has_not_expired_stays_in_its_place_and_is_looked_at_when_it_does(
+    on_sqlite: Side,
+) -> None:
+    side = on_sqlite
+    arguments = {**STEP, "x-message-ttl": 60_000}
+    side.channel.call(QueueDeclare("long", arguments=arguments))
+    for body in (b"1", b"2"):
+        side.publish("long", body)
+    remote: Any = side.connection
+    queues = remote.remote.vhost.queues
+    before = time.monotonic()
+    assert sweep(queues.values()) <= LONGEST
+    assert queues["long"].next_sweep - before == pytest.approx(LONGEST, abs=1)
+    got = side.channel.get("long")
+    assert got is not None
+    assert got.delivery.message.body == b"1"
+
+
+def test_a_queue_that_is_consumed_from_is_left_to_its_consumer(on_sqlite: Side) -> None:
+    side = on_sqlite
+    side.channel.consume("step", side.deliveries.append)
+    remote: Any = side.connection
+    queues = remote.remote.vhost.queues
+    sweep(queues.values())
+    assert queues["step"].next_sweep == 0

@@ -1,0 +1,131 @@
+"""A system that is lost: the connection ends, says why, and asks nothing more."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from minibroker.errors import ConnectionForced
+from minibroker.wire.amqp.spec import ExchangeDeclare, QueueBind, QueueDeclare, QueuePurge
+from minibroker_client import exceptions
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from .fake import FakeSide
+
+    Opened = Callable[..., FakeSide]
+
+METHODS = ["version", "load", "add", "declare", "put", "lease", "ack", "nack", "size", "purge"]
+
+
+def do_all(side: FakeSide) -> None:
+    """Something that asks each method of the driver."""
+    side.channel.call(QueueDeclare("other"))
+    side.publish("q")
+    side.channel.call(QueuePurge("q"))
+    side.publish("q")
+    side.publish("q")
+    side.consume()
+    side.drain_all()
+    side.channel.ack(1)
+    side.channel.nack(2)
+    side.channel.call(QueueDeclare("q", passive=True))
+
+
+def test_all_methods_are_asked_when_nothing_fails(side: FakeSide, opened: Opened) -> None:
+    opened().channel.call(QueueDeclare("of another"))
+    do_all(side)
+    assert {call[0] for call in side.driver.calls} >= set(METHODS)
+
+
+@pytest.mark.parametrize("method", METHODS)
+def test_a_system_that_is_lost_anywhere_ends_the_connection(
+    side: FakeSide, opened: Opened, method: str
+) -> None:
+    opened().channel.call(QueueDeclare("of another"))
+    side.driver.fails.add(method)
+    with pytest.raises(exceptions.ConnectionForced, match=f"{method} failed"):
+        do_all(side)
+    assert side.connection.closed
+    assert side.channel.lost
+    assert side.driver.calls[-1] == ("close",)
+    assert side.renewer.told[-1] == "stop"
+
+
+def test_nothing_more_is_asked_of_a_system_that_is_lost(side: FakeSide) -> None:
+    side.channel.call(QueueDeclare("mine", exclusive=True))
+    side.channel.call(ExchangeDeclare("e", "fanout", auto_delete=True))
+    side.channel.call(QueueBind("mine", "e"))
+    side.publish("q")
+    side.consume()
+    side.drain_all()
+    side.driver.calls.clear()
+    side.remote.lost(RuntimeError("the cable was cut"))
+    assert side.driver.calls == [("close",)]
+    with pytest.raises(exceptions.RecoverableConnectionError):
+        side.publish("q")
+    side.connection.close()
+    assert side.driver.calls == [("close",)]
+
+
+def test_the_first_reason_of_the_end_stays(side: FakeSide) -> None:
+    first = side.remote.lost(RuntimeError("first"))
+    assert isinstance(first, ConnectionForced)
+    assert side.remote.lost(RuntimeError("second")) is first is side.remote.error
+
+
+def test_a_mistake_of_a_driver_is_not_taken_for_a_lost_system(
+    side: FakeSide, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def mistaken(*_: object) -> None:
+        raise AttributeError("a mistake")
+
+    side.consume()
+    monkeypatch.setattr(side.driver, "lease", mistaken)
+    with pytest.raises(AttributeError, match="a mistake"):
+        side.connection.drain(0)
+    assert not side.connection.closed
+
+
+def test_every_call_says_why_the_connection_was_lost(side: FakeSide) -> None:
+    side.driver.fails.add("put")
+    for _ in range(2):
+        with pytest.raises(exceptions.ConnectionForced, match="put failed"):
+            side.publish("q")
+
+
+def test_who_drains_is_told_why_the_system_was_lost_in_the_background(side: FakeSide) -> None:
+    side.consume()
+    side.remote.lost(RuntimeError("the cable was cut"))
+    with pytest.raises(exceptions.ConnectionForced, match="the cable was cut"):
+        side.connection.drain(0)
+    assert side.channel.lost
+
+
+def test_whoever_fetches_is_told_why_the_system_was_lost(side: FakeSide) -> None:
+    link: Any = side.connection
+    side.consume()
+    side.driver.fails.add("lease")
+    with pytest.raises(exceptions.ConnectionForced, match="lease failed"):
+        link.fetch(0.0)
+    assert link.closed
+
+
+def test_what_a_lost_connection_held_is_given_back_by_the_next_one(opened: Opened) -> None:
+    first, second = opened(), opened()
+    first.channel.call(QueueDeclare("q"))
+    for number in range(3):
+        first.publish("q", b"%d" % number)
+    first.consume()
+    first.hurry()
+    first.connection.drain(0)
+    first.remote.lost(RuntimeError("the cable was cut"))
+    assert first.driver.system.bodies("q") == []
+    second.channel.go_on_from(first.channel)
+    assert second.driver.taken("nack") == [("nack", b"0", b"1", b"2")]
+    second.channel.go_on_from(first.channel)
+    assert second.driver.taken("nack") == []
+    with pytest.raises(exceptions.LeaseLost):
+        second.channel.ack(1)

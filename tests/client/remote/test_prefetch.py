@@ -1,0 +1,88 @@
+"""How many messages consumers lease at once."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from minibroker.wire.amqp.spec import BasicQos
+from minibroker_client.remote.remote_queue import BYTES_AT_ONCE, UNLIMITED_AT_ONCE
+
+if TYPE_CHECKING:
+    from .fake import FakeSide, FakeSystem
+
+
+def asked(side: FakeSide) -> list[Any]:
+    """What the last look for messages asked for."""
+    side.drain_all()
+    return list(side.driver.taken("lease")[-1][1:])
+
+
+def test_a_consumer_asks_for_what_its_prefetch_leaves(side: FakeSide, system: FakeSystem) -> None:
+    for _ in range(3):
+        side.publish("q")
+    side.channel.call(BasicQos(prefetch_count=5))
+    side.consume()
+    assert side.drain_all() == [b"hello"] * 3
+    assert asked(side) == [("q", 2)]
+    side.channel.ack(1, multiple=True)
+    assert asked(side) == [("q", 3)]
+
+
+def test_a_consumer_that_has_all_it_may_asks_for_nothing(side: FakeSide) -> None:
+    side.publish("q")
+    side.channel.call(BasicQos(prefetch_count=1))
+    side.consume()
+    side.drain_all()
+    side.publish("q")
+    side.driver.calls.clear()
+    assert side.drain_all() == []
+    assert side.driver.taken("lease") == []
+
+
+def test_a_consumer_without_a_limit_asks_for_some(side: FakeSide) -> None:
+    side.consume()
+    side.hurry()
+    assert asked(side) == [("q", UNLIMITED_AT_ONCE)]
+    side.consume()
+    assert asked(side) == [("q", UNLIMITED_AT_ONCE)]
+
+
+def test_a_consumer_asks_for_more_as_long_as_it_takes_all(side: FakeSide) -> None:
+    for _ in range(10):
+        side.publish("q")
+    tag = side.consume()
+    side.drain_all()
+    assert side.driver.taken("lease")[:4] == [("lease", ("q", 2**each)) for each in range(4)]
+    side.channel.cancel(tag)
+    side.consume()
+    assert asked(side) == [("q", 1)]
+
+
+def test_a_consumer_asks_for_as_many_bytes_as_fit(side: FakeSide, system: FakeSystem) -> None:
+    for size in [BYTES_AT_ONCE // 3] * 8 + [2 * BYTES_AT_ONCE]:
+        side.channel.publish("", "q", bytes(size), side.channel.properties({}))
+    side.consume()
+    side.drain_all()
+    asked = [each[1] for each in side.driver.taken("lease")]
+    assert asked == [("q", 1), ("q", 2), ("q", 3), ("q", 3), ("q", 1)]
+
+
+def test_consumers_with_their_own_prefetch_ask_for_the_sum(side: FakeSide) -> None:
+    side.channel.call(BasicQos(prefetch_count=2))
+    side.consume()
+    side.channel.call(BasicQos(prefetch_count=3))
+    side.consume()
+    side.hurry()
+    assert asked(side) == [("q", 5)]
+
+
+def test_consumers_that_share_a_prefetch_do_not_ask_for_it_twice(side: FakeSide) -> None:
+    side.channel.call(BasicQos(prefetch_count=3, global_=True))
+    side.consume()
+    side.consume()
+    side.hurry()
+    assert asked(side) == [("q", 3)]
+    for _ in range(4):
+        side.publish("q")
+    assert len(side.drain_all()) == 3
+    assert side.driver.system.bodies("q") == [b"hello"]
