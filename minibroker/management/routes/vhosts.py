@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import asdict
-from functools import partial
+from functools import lru_cache, partial
 
 from ...errors import PreconditionFailed
 from ...model.counts import vhost_counts
@@ -20,10 +20,11 @@ from ..to_json import VHOST_LIMITS, Fields, Row, vhost_limits
 
 
 def _fields(node: Node) -> Fields[VHost]:
+    totals = lru_cache(maxsize=1)(lambda vhost: message_totals([vhost]))  # six fields need them
     numbers: dict[str, Callable[[VHost], int]] = {
-        "messages": lambda vhost: message_totals([vhost])["messages"],
-        "messages_ready": lambda vhost: message_totals([vhost])["messages_ready"],
-        "messages_unacknowledged": lambda vhost: message_totals([vhost])["messages_unacknowledged"],
+        "messages": lambda vhost: totals(vhost)["messages"],
+        "messages_ready": lambda vhost: totals(vhost)["messages_ready"],
+        "messages_unacknowledged": lambda vhost: totals(vhost)["messages_unacknowledged"],
         "recv_oct": lambda vhost: sum(peer.received for peer in _peers(vhost)),
         "send_oct": lambda vhost: sum(peer.sent for peer in _peers(vhost)),
     }
