@@ -39,7 +39,7 @@ def window(role: str, url: str, queue: str) -> Side:
 
 
 def ours_requests(role: str, url: str, queue: str) -> Side:
-    """The same, where each message has three headers, a reply-to and a correlation id of its own."""
+    """The same, with three headers, a reply-to, and another correlation id for each message."""
     import minibroker_client  # noqa: PLC0415 -- as above
 
     if role != "publish":

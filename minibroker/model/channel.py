@@ -1211,9 +1211,13 @@ def _owned(channel: Channel, properties: Properties) -> Properties:
     """Properties that a message can keep, even if the publisher changes its headers afterwards."""
     headers, is_logged = properties.headers, channel.journal is not None
     if properties.checked:
-        properties.checked = False  # from here on consumers have the headers
         if is_logged:
             encoded_once(properties)
+        if properties.reused and headers:
+            own = properties.with_headers(copy_table(headers))
+            own.encoded, own.packed = properties.encoded, properties.packed
+            return own
+        properties.checked = False  # from here on consumers have the headers
         return properties
     if not is_logged and properties.is_plain():
         if headers:

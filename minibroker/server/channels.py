@@ -23,12 +23,41 @@ if TYPE_CHECKING:
     from ..model.channel import Channel
     from ..model.message import Message
     from ..wire.amqp.spec import MethodRecord
+    from ..wire.properties import Properties
     from .amqp.deliveries import Deliveries
     from .native.deliveries import NativeDeliveries
     from .sasl import LoginRefused
 
 OPEN_CHANNEL, CLOSE, CLOSE_OK = (20, 10), (20, 40), (20, 41)
 CLOSING_IDS = {(10, 50), (10, 51)}
+REMEMBERED = 1000
+"""Encodings of one kind that a connection remembers at one time."""
+SHORT = 256
+"""Bytes of encoded properties up to which they are worth remembering."""
+
+
+class PropertiesMemo:
+    """Decodes the properties of one connection's publishes, those that repeat only once."""
+
+    __slots__ = ("_decode", "known")
+
+    def __init__(self, decode: Callable[[bytes], Properties]) -> None:
+        self._decode = decode
+        self.known: dict[bytes, Properties] = {}
+
+    def get(self, data: bytes) -> Properties:
+        """The properties of bytes. Raises what decoding raises."""
+        found = self.known.get(data)
+        if found is not None and found.checked:
+            return found
+        properties = self._decode(data)
+        if len(data) <= SHORT:
+            # The first message has taken its headers along. These stay here, to be copied.
+            properties.reused = found is not None
+            if len(self.known) >= REMEMBERED:
+                self.known.clear()
+            self.known[data] = properties
+        return properties
 
 
 class MethodConnection(ServerConnection):

@@ -45,7 +45,7 @@ class Properties:
     field table.
     """
 
-    __slots__ = (*FIELDS, "checked", "encoded", "inspect", "packed")
+    __slots__ = (*FIELDS, "checked", "encoded", "inspect", "packed", "reused")
 
     encoded: bytes | None
     """The properties as AMQP carries them, once somebody needed that."""
@@ -53,6 +53,8 @@ class Properties:
     """The same for the native protocol."""
     checked: bool
     """Whether AMQP can carry them, and no program can have changed the headers since."""
+    reused: bool
+    """Whether a connection keeps them for many messages: each gets a copy if there are headers."""
     inspect: bool
     """Whether a rule of the broker depends on one of them. Most messages have none of those, and
     publishing looks at nothing else here."""
@@ -90,7 +92,7 @@ class Properties:
         self.app_id = app_id
         self.encoded = None
         self.packed = None
-        self.checked = False
+        self.checked = self.reused = False
         self.inspect = (
             expiration is not None
             or user_id is not None

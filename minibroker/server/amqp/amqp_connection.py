@@ -12,7 +12,7 @@ from ...errors import AMQPError, FrameInvalid, UnexpectedFrame
 from ...wire.amqp import decode_method, version_0_8
 from ...wire.amqp.constants import BODY, FRAME_END, HEADER, HEARTBEAT, METHOD
 from ...wire.amqp.reading import LATER, STOP, FrameReader, shown
-from ..channels import MethodConnection
+from ..channels import MethodConnection, PropertiesMemo
 from ..connection import CLOSED, CLOSING, GREETING
 from .content import HEADER_SIZE, FramedChannel, decoded
 from .deliveries import Deliveries
@@ -43,8 +43,8 @@ class AMQPConnection(MethodConnection):
         super().begin()
         least = self.broker.profile.frame_min
         self.deliveries = Deliveries(least)
-        self.publisher = Publisher(decoded)
-        self.properties = self.publisher.properties
+        self.properties = PropertiesMemo(decoded)
+        self.publisher = Publisher(self.properties)
         self.at = 0
         """Where the message ends that is published just now; see `Publisher.run`."""
         self.reader = FrameReader(self._frame, self._hot, least)

@@ -82,7 +82,7 @@ class FramedChannel(ServerChannel):
             )
         if size > ABSOLUTE_MAX:
             raise FrameInvalid(f"content of {size} bytes is over {ABSOLUTE_MAX}")
-        content.properties = self.connection.properties(payload[HEADER_SIZE:])
+        content.properties = self.connection.properties.get(payload[HEADER_SIZE:])
         content.size = content.waiting = size
         if not size:
             self._complete(content)

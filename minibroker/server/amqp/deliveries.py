@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from ...wire.amqp import encoded_once
 from ...wire.amqp.constants import BODY, FRAME_OVERHEAD, HEADER, METHOD
 from ...wire.amqp.frames import BASIC, Piece, body_frames, content_frames
+from ..channels import REMEMBERED
 
 if TYPE_CHECKING:
     from ...model.message import Message
@@ -21,8 +22,6 @@ if TYPE_CHECKING:
     from ...wire.amqp.spec import MethodRecord
 
 DELIVER = b"\x00\x3c\x00\x3c"
-REMEMBERED = 1000
-"""Beginnings of deliveries that are remembered at one time."""
 _pack_frame = struct.Struct(">BHI").pack
 _pack_body = struct.Struct(">BBHI").pack
 _END = b"\xce"

@@ -8,22 +8,18 @@ from __future__ import annotations
 
 import struct
 from bisect import bisect_left
-from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from ...model.counts import SIZES, count_size
 from ...wire.amqp import decode_method
 from ...wire.amqp.spec import BasicPublish
+from ..channels import REMEMBERED, PropertiesMemo
 
 if TYPE_CHECKING:
     from ...wire.properties import Properties
     from .content import FramedChannel
 
 PUBLISH = 60 << 16 | 40
-REMEMBERED = 1000
-"""Methods, and properties, that are remembered at one time."""
-SHORT = 128
-"""Bytes of encoded properties up to which they are worth remembering."""
 BASIC = 60 << 16
 END = 0xCE
 _read_method = struct.Struct(">II").unpack_from
@@ -58,27 +54,15 @@ class _Kind:
 class Publisher:
     """Reads publishes for one connection, and remembers what repeats. Not thread-safe."""
 
-    __slots__ = ("_kind", "_last", "_methods", "_properties", "decode")
+    __slots__ = ("_kind", "_last", "_methods", "_properties")
 
-    def __init__(self, decode: Callable[[bytes], Properties]) -> None:
-        self.decode = decode
+    def __init__(self, properties: PropertiesMemo) -> None:
         self._methods: dict[bytes, tuple[str, str, bool]] = {}
-        self._properties: dict[bytes, Properties] = {}
+        self._properties = properties
         self._last = b"", b""
         """Method and properties of the last message."""
         self._kind: _Kind | None = None
         """What the last two messages were, if they were of a kind."""
-
-    def properties(self, encoded: bytes) -> Properties:
-        """Decoded properties; those that are short are shared between messages."""
-        properties = self._properties.get(encoded)
-        if properties is None:
-            properties = self.decode(encoded)
-            if len(encoded) <= SHORT:
-                if len(self._properties) >= REMEMBERED:
-                    self._properties.clear()
-                self._properties[encoded] = properties
-        return properties
 
     def _method(self, payload: bytes) -> tuple[str, str, bool] | None:
         """Exchange, routing key and mandatory; None for what the general way has to look at."""
@@ -161,7 +145,7 @@ class Publisher:
         if target is None:
             return at
         encoded = data[stop + 20 : header_stop]
-        properties = self._properties.get(encoded) or self.properties(encoded)
+        properties = self._properties.get(encoded)
         if length and (key, encoded) == self._last:
             begin, middle = data[at : stop + 12], data[stop + 20 : header_stop + 4]
             self._kind = _Kind(target, properties, begin, middle)

@@ -91,7 +91,7 @@ class NativeChannel(ServerChannel):
         for name in (exchange, routing_key):
             if len(name) > 63 and len(name.encode()) > 255:
                 raise SyntaxInvalid(f"{shown(name)} is longer than 255 bytes")
-        return exchange, routing_key, self.connection.properties(properties), mandatory
+        return exchange, routing_key, self.connection.properties.get(properties), mandatory
 
     def _wait(self, payload: list[Any], route: Route, index: int) -> None:
         """The broker takes no messages just now: the rest of the batch has to wait."""

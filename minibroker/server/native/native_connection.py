@@ -30,8 +30,7 @@ from ...wire.native import (
     method_of,
     unpack_properties,
 )
-from ...wire.properties import PLAIN, Properties
-from ..channels import MethodConnection
+from ..channels import MethodConnection, PropertiesMemo
 from ..connection import CLOSED, CLOSING, GREETING, OPEN, WINDOW
 from ..outgoing import undeliverable
 from .batches import NativeChannel, shown
@@ -45,12 +44,8 @@ if TYPE_CHECKING:
     from ...wire.amqp.frames import Piece
     from ...wire.amqp.spec import MethodRecord
 
-REMEMBERED = 1000
-"""Properties that are remembered at one time."""
 LONG = 64 << 10
 """Bytes of a part from which on they are read into the place where they stay."""
-SHORT = 256
-"""Bytes up to which they are worth remembering."""
 
 
 class NativeConnection(MethodConnection):
@@ -65,8 +60,7 @@ class NativeConnection(MethodConnection):
         self.capabilities = CAPABILITIES
         self.frame_max = self.settings.native_frame_max
         self.reader = Reader(FRAME_MIN)
-        self._properties: dict[bytes, Properties] = {}
-        """Those that repeat, by their bytes: decoded once."""
+        self.properties = PropertiesMemo(unpack_properties)
         self.repeated = Repeated(self)
         self._payloads: deque[list[Any]] = deque()
         """What came and was not handled: it has to wait."""
@@ -125,19 +119,6 @@ class NativeConnection(MethodConnection):
     def clear(self) -> None:
         """See the base."""
         self._payloads.clear()
-
-    def properties(self, data: bytes) -> Properties:
-        """The properties of bytes. Raises SyntaxInvalid."""
-        if not data:
-            return PLAIN
-        found = self._properties.get(data)
-        if found is None:
-            found = unpack_properties(data)
-            if len(data) <= SHORT:
-                if len(self._properties) >= REMEMBERED:
-                    self._properties.clear()
-                self._properties[data] = found
-        return found
 
     # -- what the base asks
 

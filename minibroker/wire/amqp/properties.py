@@ -113,10 +113,10 @@ def _encode_text(text: str) -> bytes:
 
 def refuse(properties: Properties) -> None:
     """Raise what is wrong with properties that cannot be encoded, if something is."""
-    for name in FIELDS:
+    for name, what, check in _CHECKS:
         value = getattr(properties, name)
         if value is not None:
-            _CHECKS.get(name, _check_text)(f"property {name!r}", value)
+            check(what, value)
 
 
 def _check_text(what: str, value: object) -> None:
@@ -156,13 +156,14 @@ def _check_headers(what: str, value: Any) -> None:
     encode_table(value)
 
 
-_CHECKS: dict[str, Callable[[str, Any], None]] = {
+_OTHER_CHECKS: dict[str, Callable[[str, Any], None]] = {
     "headers": _check_headers,
     "delivery_mode": _check_octet,
     "priority": _check_octet,
     "timestamp": _check_timestamp,
 }
 """Of the properties that are not texts."""
+_CHECKS = [(name, f"property {name!r}", _OTHER_CHECKS.get(name, _check_text)) for name in FIELDS]
 
 
 def decode_properties(data: bytes, offset: int = 0) -> tuple[Properties, int]:

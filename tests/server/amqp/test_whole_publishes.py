@@ -8,9 +8,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker import Properties
-from minibroker.server.amqp.content import decoded
-from minibroker.server.amqp.publishing import REMEMBERED, SHORT, Publisher
-from minibroker.wire.amqp import encode_properties, spec
+from minibroker.server.amqp.publishing import REMEMBERED
+from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.constants import BODY, HEADER, HEARTBEAT_FRAME
 from minibroker.wire.amqp.frames import header_frame, method_frame
 
@@ -176,14 +175,6 @@ def test_names_with_every_byte_that_utf_8_has(client: Client) -> None:
 # -- what is remembered
 
 
-def test_short_properties_are_shared_between_messages_and_long_ones_are_not() -> None:
-    publisher = Publisher(decoded)
-    short = encode_properties(Properties(content_type="a" * 50))
-    long = encode_properties(Properties(content_type="a" * SHORT))
-    assert publisher.properties(short) is publisher.properties(short)
-    assert publisher.properties(long) is not publisher.properties(long)
-
-
 def test_only_so_many_are_remembered_at_one_time(client: Client) -> None:
     client.declare(1, "q")
     for number in range(2 * REMEMBERED + 10):
@@ -191,7 +182,7 @@ def test_only_so_many_are_remembered_at_one_time(client: Client) -> None:
         client.server.receive(publishing(1, b"", key=f"k{number}", properties=properties))
     publisher = client.server.publisher
     assert len(publisher._methods) <= REMEMBERED
-    assert len(publisher._properties) <= REMEMBERED
+    assert len(client.server.properties.known) <= REMEMBERED
     assert client.said() == []
 
 

@@ -14,8 +14,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from minibroker.server import ServerSettings
+from minibroker.server.channels import REMEMBERED
 from minibroker.server.connection import BACKLOG, CLOSED, CLOSING
-from minibroker.server.native.native_connection import REMEMBERED
 from minibroker.wire.amqp import spec
 from minibroker.wire.native import METHOD, frame
 
@@ -83,7 +83,7 @@ def check(client: NativeClient, piece: bytes) -> None:
     assert buffered <= server.reader.limit + 4 + len(piece)
     assert server.weight <= BACKLOG
     assert server.out == []
-    assert len(server._properties) <= REMEMBERED
+    assert len(server.properties.known) <= REMEMBERED
     assert len(server.batches.held) <= 1000
 
 

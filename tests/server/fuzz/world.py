@@ -124,7 +124,7 @@ def check_size(client: Client, piece: bytes) -> None:
     assert server.out == []
     assert len(server.channels) <= max(server.channel_max, 0)
     assert len(server.publisher._methods) <= REMEMBERED
-    assert len(server.publisher._properties) <= REMEMBERED
+    assert len(server.properties.known) <= REMEMBERED
     if server.model is not None:
         assert not server.model.closed or not server.channels
 

@@ -1,0 +1,55 @@
+"""Properties that a client sends again and again are decoded once, and never encoded again."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import pytest
+
+from minibroker import Broker, Properties
+from minibroker.errors import SyntaxInvalid
+from minibroker.server.channels import REMEMBERED, SHORT, PropertiesMemo
+from minibroker.wire.native import pack_properties, unpack_properties
+from minibroker_client import Connection
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from minibroker.server import HostedServer
+
+
+def test_the_same_bytes_are_the_same_properties() -> None:
+    memo, data = PropertiesMemo(unpack_properties), pack_properties(Properties(type="x"))
+    assert memo.get(data) is memo.get(bytes(bytearray(data)))
+
+
+def test_long_ones_are_not_remembered_and_many_start_anew() -> None:
+    memo = PropertiesMemo(unpack_properties)
+    memo.get(pack_properties(Properties(headers={"h": "x" * SHORT})))
+    assert not memo.known
+    for number in range(2 * REMEMBERED + 10):
+        memo.get(pack_properties(Properties(type=str(number))))
+    assert 0 < len(memo.known) <= REMEMBERED
+
+
+def test_what_are_no_properties_is_refused() -> None:
+    with pytest.raises(SyntaxInvalid):
+        PropertiesMemo(unpack_properties).get(b"\xc1")
+
+
+@pytest.mark.parametrize(("url", "carried"), [("url", "encoded"), ("native_url", "packed")])
+def test_each_message_keeps_its_bytes_and_has_headers_of_its_own(
+    broker: Broker, serve: Callable[..., HostedServer], url: str, carried: str
+) -> None:
+    local = broker.connect().channel()
+    with Connection(getattr(serve(broker), url)) as connection:
+        channel = connection.default_channel
+        for _ in range(6):
+            channel.declare_queue("q")
+            channel.publish("", "q", b"body", {"headers": {"list": [1], "text": "a"}})
+            channel.declare_queue("q", passive=True)
+            properties = local.get("q", True).entry.message.properties
+            assert properties.headers == {"list": [1], "text": "a"}
+            assert getattr(properties, carried)
+            properties.headers["list"].append(2)
+            properties.headers["text"] = "changed by a consumer in the broker's process"
