@@ -71,16 +71,20 @@ class Durability:
         """Run what fell due while the log was closed; under the lock, before anybody else has it.
 
         What comes of it is committed meanwhile where it is much, so that it need not be held.
+        After a Ctrl-C nothing more is written, and the directory is free.
         """
         host = self.clock.host
         now = host.now()
         due = True
-        while due:
-            try:
-                due = host.timers.run_next(now)
-            except Exception as error:  # noqa: BLE001 -- it is told, and runs again
-                host.failed("what fell due while the log was closed is tried again: it", error)
-            self.committer.keep_up()
+        with ExitStack() as on_failure:
+            on_failure.callback(self._let_go)
+            while due:
+                try:
+                    due = host.timers.run_next(now)
+                except Exception as error:  # noqa: BLE001 -- it is told, and runs again
+                    host.failed("what fell due while the log was closed is tried again: it", error)
+                self.committer.keep_up()
+            on_failure.pop_all()
 
     def snapshot(self, path: str | bytes | os.PathLike[str]) -> None:
         """Copy everything as it is now into a directory that is empty, or made here.
@@ -154,9 +158,13 @@ class Durability:
                 elif self._writer.failed:  # the worker gave up, and said why
                     raise LogError(f"nothing more could be written: {self._writer.error}")
         finally:
-            self._writer.log.close()
-            if self._directory is not None:
-                self._directory.release()
+            self._let_go()
+
+    def _let_go(self) -> None:
+        _open.discard(self)
+        self._writer.log.close()
+        if self._directory is not None:
+            self._directory.release()
 
     def _finish(self) -> None:
         writer, upkeep = self._writer, self._upkeep

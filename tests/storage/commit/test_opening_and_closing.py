@@ -14,6 +14,7 @@ import pytest
 from faulty import FaultyFiles
 from minibroker import Broker
 from minibroker.errors import ConnectionForced, InternalError, LogDamaged, LogError, LogLocked
+from minibroker.model.timers import Timers
 from minibroker.storage.commit import DurabilityOptions
 from minibroker.storage.journal import checkpoint as checkpoints
 
@@ -93,6 +94,26 @@ def test_a_directory_that_cannot_be_opened_is_free_afterwards(
             Broker(data=tmp_path, clock=clock)
     (tmp_path / name).write_bytes(whole)
     Broker(data=tmp_path, clock=clock).close()
+
+
+def test_a_ctrl_c_while_what_fell_due_is_done_leaves_the_directory_free_and_whole(
+    tmp_path: Path, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with Broker(data=tmp_path, clock=clock) as broker:
+        channel = broker.connect().channel()
+        channel.declare_queue("q", durable=True)
+        channel.publish("", "q", b"kept", PERSISTENT)
+
+    def interrupt(*_: object) -> None:
+        raise KeyboardInterrupt
+
+    with monkeypatch.context() as patched:
+        patched.setattr(Timers, "run_next", interrupt)
+        with pytest.raises(KeyboardInterrupt) as interrupted:  # which keeps the frames alive
+            Broker(data=tmp_path, clock=clock)
+    with Broker(data=tmp_path, clock=clock) as broker:
+        assert broker.connect().channel().get("q").entry.message.body == b"kept"
+    assert interrupted.traceback
 
 
 def test_a_broker_that_could_not_be_opened_keeps_no_time(clock: ManualClock) -> None:
