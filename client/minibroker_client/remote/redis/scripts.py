@@ -10,6 +10,7 @@ can be taken and removed. Source: redis.io, "Scripting with Lua" and "OOM error"
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import cast
 
 import msgpack
 
@@ -72,8 +73,7 @@ WAKE = _COMMON + "for _, key in ipairs(KEYS) do wake(key) end"
 def tokens_of(leases: Iterable[Leased]) -> bytes:
     """Their tokens as one argument: writing an argument takes longer than Redis takes to ack."""
     columns = list(zip(*[each.token for each in leases], strict=True))
-    packed: bytes = msgpack.packb(columns, use_bin_type=False)
-    return packed
+    return cast("bytes", msgpack.packb(columns, use_bin_type=False))
 
 
 def scripts_of(functions: str, steps: dict[str, str]) -> dict[str, str]:
