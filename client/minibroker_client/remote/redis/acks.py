@@ -61,7 +61,7 @@ class AckConnection:
             if not alone:
                 return False
             if self._connection is None:
-                self._connection = self._client.connection_pool.get_connection()
+                self._connection = _connection_of(self._client.connection_pool)
             if script.sha not in self._known:
                 self._client.script_load(script.script)
                 self._known.add(script.sha)
@@ -96,3 +96,11 @@ class AckConnection:
         """What was acked after its lease had ended, once."""
         lost, self._lost = self._lost, []
         return lost
+
+
+def _connection_of(pool: Any) -> Any:
+    """Before 5.3 redis-py wants the name of a command here; since then it warns of one."""
+    try:
+        return pool.get_connection()
+    except TypeError:
+        return pool.get_connection("EVALSHA")

@@ -36,6 +36,15 @@ def test_a_written_ack_is_done_before_anything_else_is_asked(pair: Pair) -> None
     assert bodies(lease(driver)) == [b"3"]
 
 
+def test_an_ack_is_written_with_a_pool_of_redis_py_before_5_3() -> None:
+    sent = []
+    connection = SimpleNamespace(can_read=lambda _: False, send_command=lambda *a: sent.append(a))
+    pool = SimpleNamespace(get_connection=lambda command_name: connection)  # noqa: ARG005 -- it is required there
+    client = SimpleNamespace(connection_pool=pool, script_load=lambda _: None)
+    assert AckConnection(client, KeyError).write(SimpleNamespace(sha="sha", script=""), ["k"], [])
+    assert [command[:4] for command in sent] == [("EVALSHA", "sha", 1, "k")]
+
+
 def test_an_ack_that_comes_too_late_is_told_by_a_later_one_and_harms_nobody(pair: Pair) -> None:
     late, other = pair
     put(late, b"1", b"2")
