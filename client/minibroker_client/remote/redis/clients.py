@@ -65,7 +65,12 @@ def owner_of(redis: Any, client: Any, key: str, address: Address) -> Address:
     """The address of the server of a cluster that has a key, from that of any of them."""
     try:
         client.get(key)
-    except redis.exceptions.MovedError as moved:
+    except redis.exceptions.ResponseError as error:
+        moved = error
+        if str(error).startswith("MOVED "):  # redis-py 5 has a class for it only in its clusters
+            moved = redis.exceptions.MovedError(str(error).removeprefix("MOVED "))
+        if not isinstance(moved, redis.exceptions.MovedError):
+            raise
         return replace(address, hostname=moved.host or address.hostname, port=moved.port)
     return address
 

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import time
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 import pytest
+import redis
 
 from minibroker_client import Connection
-from minibroker_client.remote.redis.clients import in_one_slot
+from minibroker_client.remote.redis.clients import in_one_slot, owner_of
+from minibroker_client.transport.base import Address
 
 from ....external.servers import RedisServer
 from ....interop.servers import free_ports
@@ -98,3 +101,11 @@ def test_kombus_keys_need_a_tag_in_their_prefix(cluster: list[Node]) -> None:
 )
 def test_a_prefix_is_a_hash_tag_unless_it_has_one(prefix: str, tagged: str) -> None:
     assert in_one_slot(prefix) == tagged
+
+
+def test_the_owner_of_a_key_is_found_where_redis_py_has_no_class_for_the_answer() -> None:
+    def get(_: str) -> None:
+        raise redis.exceptions.ResponseError("MOVED 15945 127.0.0.1:22104")
+
+    found = owner_of(redis, SimpleNamespace(get=get), "key", Address("redis", "localhost", 1))
+    assert (found.hostname, found.port) == ("127.0.0.1", 22104)
