@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from minibroker.common.lazily import asked_for
+from minibroker.common.lazy_imports import asked_for
 from minibroker.version import __version__
 
 if TYPE_CHECKING:
@@ -20,10 +20,10 @@ if TYPE_CHECKING:
     from .kombu_version import VERSION, version_info_t
     from .message import Message
     from .messaging import Consumer, Producer
-    from .parameters import parse_url
     from .pools import connections, producers
     from .resilience.link import register_failover_strategy
     from .serialization import disable_insecure_serializers, enable_insecure_serializers
+    from .settings.parameters import parse_url
 
     version_info: version_info_t
 
@@ -74,7 +74,7 @@ __getattr__ = asked_for(
         "enable_insecure_serializers": "serialization",
         "eventloop": "common",
         "maybe_declare": "common",
-        "parse_url": "parameters",
+        "parse_url": "settings.parameters",
         "producers": "pools",
         "register_failover_strategy": "resilience.link",
         "uuid": "common",

@@ -26,7 +26,7 @@ from .message import Message, ReceivedMessage, SettledMessage, returned_error
 from .queue_arguments import to_rabbitmq_queue_arguments
 from .resilience.recovery import left, nothing, reopened, rolled_back, run
 from .transport.base import Listener
-from .transport.properties import table_of
+from .transport.property_records import table_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping

@@ -14,12 +14,12 @@ from .channel import maybe_channel
 from .connection_pool import ChannelPool, ConnectionPool
 from .consumer import Consumer
 from .exceptions import OperationalError
-from .parameters import MASK, Parameters, Password
 from .producer import Producer
 from .resilience.link import FAILOVER_STRATEGIES, Link
 from .resilience.retry import RetryPolicy
+from .settings.parameters import MASK, Parameters, Password
+from .settings.spelling import spelled
 from .simple import SimpleBuffer, SimpleQueue
-from .spelling import spelled
 from .transport.kombu import class_of
 
 if TYPE_CHECKING:

@@ -8,14 +8,14 @@ from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING, Any
 
-from .ahead import FEW, acked_when_asked_for, counts_returns, patient, settled
 from .channel import Channel, maybe_channel
 from .exceptions import ContentDisallowed, NotBoundError, NotImplementedByBroker
 from .message import ReceivedMessage, SettledMessage
+from .prefetching import FEW, acked_when_asked_for, counts_returns, patient, settled
 from .queue import Queue
 from .resilience.recovery import nothing
 from .serialization import prepare_accept_content, registry
-from .spelling import spelled
+from .settings.spelling import spelled
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 from . import message as messages
 from .abstract import Entity
-from .spelling import spelled
+from .settings.spelling import spelled
 
 if TYPE_CHECKING:
     from .channel import Channel

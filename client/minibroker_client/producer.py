@@ -17,8 +17,8 @@ from .message import copied
 from .queue_arguments import milliseconds
 from .resilience.retry import RetryPolicy
 from .serialization import dumps
-from .spelling import spelled
-from .transport.properties import Own, with_own
+from .settings.spelling import spelled
+from .transport.property_records import Own, with_own
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping

@@ -12,7 +12,7 @@ from .exceptions import ContentDisallowed
 from .exchange import Exchange, binding, exchange_name
 from .queue_arguments import SETTINGS, to_rabbitmq_queue_arguments
 from .serialization import prepare_accept_content
-from .spelling import spelled
+from .settings.spelling import spelled
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

@@ -13,13 +13,13 @@ from weakref import ref
 
 from minibroker.common.real_time import monotonic
 
-from .ahead import counts_returns
 from .channel import maybe_channel
 from .consumer import Consumer
 from .exchange import Exchange
+from .prefetching import counts_returns
 from .producer import Producer
 from .queue import Queue
-from .spelling import spelled
+from .settings.spelling import spelled
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping

@@ -19,10 +19,10 @@ from typing import Any
 from opentelemetry import propagate, trace
 from opentelemetry.trace import Span, SpanKind, TracerProvider
 
+from .aio.async_channel import Channel as AsyncChannel
+from .aio.async_producer import Producer as AsyncProducer
+from .aio.async_queue import QueueIterator
 from .aio.backlog import ConsumerCallback
-from .aio.channel import Channel as AsyncChannel
-from .aio.producer import Producer as AsyncProducer
-from .aio.queue import QueueIterator
 from .channel import Channel
 from .consumer import Consumer
 from .producer import Producer

@@ -12,10 +12,10 @@ from collections.abc import Iterable
 from typing import Any, TextIO
 
 from minibroker_client.bridge import Bridge, BridgeLink, Health, LinkError, read_links
-from minibroker_client.bridge.connecting import in_directories
+from minibroker_client.bridge.declaring import in_directories
 from minibroker_client.bridge.link import link_from
 
-from . import logs
+from . import logging_setup
 from .processes import stopped_by_signals
 
 REFRESH_EVERY = 0.5
@@ -81,7 +81,7 @@ def _run(options: argparse.Namespace) -> int:
     except (LinkError, OSError) as error:
         print(f"minibroker: {error}", file=sys.stderr)
         return 2
-    logs.set_up("info", "text")
+    logging_setup.set_up("info", "text")
     progress = Progress(sys.stderr, time.monotonic())
     for handler in logging.getLogger().handlers:
         handler.addFilter(progress.make_way)

@@ -12,12 +12,12 @@ from pathlib import Path
 from typing import Any
 
 from ..clock import Clock, ManualClock, SystemClock
-from ..management.asked import Refused
+from ..management.refusals import Refused
 from ..server import Server
 from ..server.settings import OptionError, profile_of
 from ..testing import TestBroker
 from ..testing.control import BorrowedServer, Endpoint, HttpError, Target, serve_control
-from ..testing.hearing import keep_beating
+from ..testing.waiting.heartbeats import keep_beating
 
 MARK = "minibroker-test.json"
 

@@ -12,8 +12,8 @@ from typing import Any, TypeAlias
 
 from ..common.advice import meant, nearest
 from ..common.userfiles import expanded, read_text
-from ..server.configuration import Configuration, is_configuration, read_configuration
 from ..server.settings import LISTEN, OPTIONS, USER, Option, OptionError
+from .rabbitmq_conf import Configuration, is_configuration, read_configuration
 
 PREFIX = "MINIBROKER_"
 TABLES = {"listen": LISTEN, "users": USER}

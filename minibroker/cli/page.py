@@ -6,7 +6,7 @@ import argparse
 import sys
 from typing import TYPE_CHECKING
 
-from ..management.hosting import HostedApp
+from ..management.hosted_app import HostedApp
 from .processes import stopped_by_signals
 from .remote.api import DEFAULT, Api, Unreachable
 

@@ -16,7 +16,7 @@ from datetime import UTC, datetime
 
 from ..common.userfiles import expanded
 from ..recording import Event, Header, ProxySettings, RecordingProxy, TraceWriter
-from . import logs
+from . import logging_setup
 from .processes import on_signal
 
 LOOPBACK = "127.0.0.1:0"
@@ -91,7 +91,7 @@ async def _record(options: argparse.Namespace) -> int:
     try:
         # Before anybody can have connected: the loop did not turn.
         recording.writer = _writer(options, proxy.upstream.url)
-        logs.set_up("info", "text")
+        logging_setup.set_up("info", "text")
         print(f"ready {proxy.url}", flush=True)
         await stopping.wait()
     finally:

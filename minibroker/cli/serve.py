@@ -23,7 +23,7 @@ from ..errors import LogDamaged, LogError, LogLocked
 from ..server import Server
 from ..server.hosting import new_event_loop, tell_failures
 from ..server.settings import OPTIONS, OptionError, profile_of, server_settings_of
-from . import logs
+from . import logging_setup
 from .accounts import accounts_of, apply_accounts, log_earlier_users
 from .listeners import Listeners, open_http
 from .options import collect, unread
@@ -83,7 +83,7 @@ def _run(options: argparse.Namespace) -> int:
             loop = new_event_loop(LOOPS[values["loop"]])
         except ImportError as error:
             raise OptionError(f"--loop: {error}") from None
-        logs.set_up(values["log-level"], values["log-format"])
+        logging_setup.set_up(values["log-level"], values["log-format"])
         for text in [*unread(os.environ), *values["notes"]]:
             logger.warning(text)
         return BrokerProcess(vars(options), values).run(loop)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ..common.lazily import asked_for
+from ..common.lazy_imports import asked_for
 from . import shared_names as shared_names  # before processes are forked that have to see them
 from .registration import make_known
 

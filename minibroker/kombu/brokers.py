@@ -21,7 +21,7 @@ from ..errors import ConnectionForced, NotAllowed
 from .shared_names import SharedNames, names, why_not_here
 
 if TYPE_CHECKING:
-    from .connection import Connection
+    from .kombu_connection import Connection
 
 BrokerT = TypeVar("BrokerT", bound=Broker)
 HERE = frozenset({"", "localhost"})

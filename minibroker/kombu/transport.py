@@ -10,9 +10,9 @@ from ..errors import AMQPError
 from ..version import __version__
 from ..wire.amqp import spec
 from .brokers import address_of, brokers
-from .channel import Channel
-from .connection import Connection, OpenChannel
 from .conversions import as_amqp_error, base, pyamqp, text
+from .kombu_channel import Channel
+from .kombu_connection import Connection, OpenChannel
 
 OWN_CHOICE = (3, 3), (4, 0)
 """Since the first of these versions, and until the last, RabbitMQ's `global` of qos was its own."""

@@ -3,7 +3,7 @@
 `app` can be mounted in another program, `serve` gives it a port and a thread of its own. What they
 need is the extra `management`, and is imported when it is asked for.
 
-A request goes from `hosting` through `application` and `access` to a module in `routes`.
+A request goes from `hosted_app` through `application` and `login` to a module in `routes`.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import TYPE_CHECKING
 
-from .hosting import HostedApp, ensure_installed
+from .hosted_app import HostedApp, ensure_installed
 from .stats.rates import History
 
 if TYPE_CHECKING:

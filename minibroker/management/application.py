@@ -22,9 +22,9 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from starlette.websockets import WebSocket
 
 from ..errors import AMQPError, MiniBrokerError
-from .access import Login, credentials, ensure_own_page, is_from_here, log_in
-from .asked import Refused, bad_request, not_found, refusal_of
+from .login import Login, credentials, ensure_own_page, is_from_here, log_in
 from .node import Node
+from .refusals import Refused, bad_request, not_found, refusal_of
 from .request import ApiRequest, Handler, Resource, json_response
 from .routes import (
     bindings,
@@ -41,7 +41,7 @@ from .routes import (
     permissions,
     policies,
     queues,
-    users,
+    user_accounts,
     vhosts,
 )
 from .routes.event_stream import event_stream
@@ -54,7 +54,7 @@ if TYPE_CHECKING:
     from ..broker.broker import Broker
 
 MODULES = (
-    overview, health, vhosts, queues, exchanges, bindings, messages, connections, users,
+    overview, health, vhosts, queues, exchanges, bindings, messages, connections, user_accounts,
     permissions, policies, parameters, nodes, cluster, definitions,
 )  # fmt: skip
 """They have the `RESOURCES` below `/api`. Of two paths that match, the first one counts."""

@@ -13,7 +13,7 @@ from operator import itemgetter
 from typing import Any, TypeAlias, TypeVar
 
 from ..common.turns import in_turns
-from .asked import Refused, bad_request
+from .refusals import Refused, bad_request
 from .request import ApiRequest
 from .to_json import LEFT_OUT, Fields, Row
 

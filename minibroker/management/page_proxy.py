@@ -11,8 +11,8 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
-from .access import ensure_own_page, is_from_here
-from .asked import Refused
+from .login import ensure_own_page, is_from_here
+from .refusals import Refused
 from .routes.page_files import page_routes
 
 Send: TypeAlias = Callable[[str, str, bytes, Mapping[str, str]], tuple[int, str, bytes]]

@@ -17,10 +17,10 @@ from ..model.channel import Channel
 from ..model.exchanges import Exchange
 from ..model.queues import BaseQueue
 from ..model.vhost import VHost
-from .access import Login, Tag
-from .asked import Refused, bad_request, not_authorised, not_found, or_not_found
 from .from_json import JsonObject
+from .login import Login, Tag
 from .node import Node
+from .refusals import Refused, bad_request, not_authorised, not_found, or_not_found
 
 if TYPE_CHECKING:
     from ..broker.broker import Broker

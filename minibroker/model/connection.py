@@ -22,7 +22,7 @@ from .queues import BaseQueue, Consumer
 from .queues.entry import Entry
 
 if TYPE_CHECKING:
-    from ..server.connection import ServerConnection
+    from ..server.protocol import ServerConnection
     from .vhost import VHost
 
 Event: TypeAlias = Blocked | Cancelled | ChannelClosed | Confirmed | Returned | Unblocked

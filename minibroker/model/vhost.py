@@ -34,7 +34,7 @@ from .routing import Router
 from .settlement import SettlementBacklog
 
 if TYPE_CHECKING:
-    from ..server.mqtt.shared import Shared
+    from ..server.mqtt.clients import Shared
     from ..storage.journal.journal import Journal
     from ..storage.journal.places import QueuePlace
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ..common.lazily import asked_for
+from ..common.lazy_imports import asked_for
 
 if TYPE_CHECKING:
     from .hosting import HostedServer, Serving

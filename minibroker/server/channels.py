@@ -16,8 +16,8 @@ from ..model.method_table import METHODS, call
 from ..wire.amqp import spec
 from ..wire.amqp.constants import HEARTBEAT_FRAME
 from ..wire.amqp.frames import method_frame
-from .connection import CLOSING, OPEN, ServerConnection
 from .outgoing import Confirms, drain
+from .protocol import CLOSING, OPEN, ServerConnection
 
 if TYPE_CHECKING:
     from ..model.channel import Channel

@@ -20,7 +20,7 @@ from ..wire.amqp1.frames import GREETING, SASL_GREETING
 from ..wire.native import MAGIC
 from .amqp import AMQPConnection
 from .amqp1 import AMQP1Connection
-from .events import log_event
+from .event_log import log_event
 from .mqtt import MQTTConnection
 from .native import NativeConnection
 from .sasl import Peer
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
 
     from ..broker.broker import Broker
     from ..wire.amqp.frames import Piece
-    from .connection import ServerConnection
+    from .protocol import ServerConnection
 
 READ_SIZE = 128 << 10
 """Bytes that are read at one time: it takes some milliseconds to publish so many."""

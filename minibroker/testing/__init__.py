@@ -7,16 +7,16 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ..common.lazily import asked_for
+from ..common.lazy_imports import asked_for
 
 if TYPE_CHECKING:
-    from .broker import TestBroker
     from .consumers import Consumers
+    from .kit_broker import TestBroker
     from .patches.program_time import move_program
-    from .questions import TestVHost
-    from .settling import NotSettled
     from .unittest_cases import AsyncBrokerTestCase, BrokerTestCase
+    from .vhost import TestVHost
     from .waiting.deadline import set_patience
+    from .waiting.settling import NotSettled
 
 __all__ = [
     "AsyncBrokerTestCase",
@@ -33,9 +33,9 @@ _HOMES = {
     "AsyncBrokerTestCase": "unittest_cases",
     "BrokerTestCase": "unittest_cases",
     "Consumers": "consumers",
-    "NotSettled": "settling",
-    "TestBroker": "broker",
-    "TestVHost": "questions",
+    "NotSettled": "waiting.settling",
+    "TestBroker": "kit_broker",
+    "TestVHost": "vhost",
     "move_program": "patches.program_time",
     "set_patience": "waiting.deadline",
 }

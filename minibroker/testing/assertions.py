@@ -12,9 +12,9 @@ from typing import Any, TypeVar
 
 from ..wire.properties import FIELDS
 from .matching import ANYTHING, difference, differs, matches
-from .seen import DeadMessage, MessageView, PublishedMessage, QueuedMessage
 from .texts import listed
 from .waiting.deadline import Deadline
+from .watching.messages import DeadMessage, MessageView, PublishedMessage, QueuedMessage
 from .watching.watcher import WAYS
 
 T = TypeVar("T")

@@ -17,12 +17,12 @@ from unittest.mock import patch
 
 from ..clock import ManualClock
 from ..model.queues import Entry
-from .broker import TestBroker
+from .kit_broker import TestBroker
 from .patches.program_time import EPOCH, as_datetime
-from .settling import NotSettled
 from .texts import section
 from .waiting.deadline import Deadline
-from .waiting.sockets import unread_by
+from .waiting.settling import NotSettled
+from .waiting.unread_bytes import unread_by
 
 __all__ = ["follow_clock"]
 

@@ -14,8 +14,8 @@ from typing import Any, Protocol, Self
 from ..errors import ConnectionForced
 from ..model.vhost import VHost
 from .matching import a_list
-from .threads import where_all_stand
 from .waiting.deadline import Deadline
+from .waiting.threads import current_frames
 
 PAUSE = 0.005
 """Seconds between two looks."""
@@ -243,7 +243,7 @@ class ConsumerThread:
 
     def stands(self) -> str:
         """Where it is in its code just now."""
-        frame = where_all_stand().get(self._thread.ident or 0)
+        frame = current_frames().get(self._thread.ident or 0)
         return "" if frame is None else "".join(traceback.format_stack(frame)[-3:])
 
     def __str__(self) -> str:

@@ -12,13 +12,13 @@ import pytest
 from ..clock import Clock, ManualClock, SystemClock
 from ..common.advice import tell
 from ..model.profile import DEFAULT, get_profile
-from .broker import TestBroker
 from .faults.trigger import describe_unused
+from .kit_broker import TestBroker
 from .lint import describe
 from .matching import a_list
 from .patches.program_time import move_program
-from .questions import Questions, TestVHost
 from .snapshots import Snapshot
+from .vhost import Questions, TestVHost
 
 if TYPE_CHECKING:
     from minibroker_client import Connection
@@ -123,14 +123,14 @@ def judge(request: pytest.FixtureRequest, asked: Questions, has_passed: bool) ->
     A test that has failed already is left alone: its failure explains what it left behind.
     """
     broker, _ = asked._place()
-    unused = broker.faults.take_silent()
+    unused = broker.faults.take_unused()
     if not has_passed:
         return
     wrong = [_lint(request, asked)]
     if broker.strict:
         wrong.append(describe_unused(unused))
     else:
-        broker.tell_of(unused)
+        broker.report_unused(unused)
     if any(wrong):
         pytest.fail("\n".join(each for each in wrong if each), pytrace=False)
 

@@ -15,10 +15,10 @@ if TYPE_CHECKING:
     from minibroker_client import Connection
 
     from ..clock import ManualClock
-    from .broker import TestBroker
     from .consumers import Consumers
-    from .questions import TestVHost
+    from .kit_broker import TestBroker
     from .real import RealBroker, RealClock
+    from .vhost import TestVHost
 
 REAL = "--minibroker-real"
 FIXTURES = ("broker", "broker_vhost")

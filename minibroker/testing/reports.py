@@ -13,13 +13,13 @@ from ..model.naming import exchange_name
 from ..model.queues import BaseQueue, Queue
 from ..model.vhost import VHost
 from .matching import ANYTHING
-from .seen import PublishedMessage
-from .settling import in_flight
 from .texts import LATEST, counted, latest_published, listed, requeued_text, section, shown_time
+from .waiting.settling import in_flight
 from .watching import Recorder, Step, Trail
+from .watching.messages import PublishedMessage
 
 if TYPE_CHECKING:
-    from .broker import TestBroker
+    from .kit_broker import TestBroker
 
 MOST = 200
 """Lines that are shown of one message, from both ends."""

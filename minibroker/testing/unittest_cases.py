@@ -9,8 +9,8 @@ from typing import Any, ClassVar
 from minibroker_client import Connection
 
 from ..clock import ManualClock
-from .broker import TestBroker
 from .consumers import Consumers
+from .kit_broker import TestBroker
 
 
 class BrokerTestCase(unittest.TestCase):

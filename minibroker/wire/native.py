@@ -18,7 +18,7 @@ from typing import Any
 import msgpack
 
 from ..errors import AMQPError, CommandInvalid, FrameInvalid, SyntaxInvalid
-from .amqp.properties import refuse
+from .amqp.property_list import refuse
 from .amqp.spec import BY_ID, LAYOUTS, MethodRecord
 from .amqp.table import decode_table, encode_table, short
 from .fields import FarTimestamp

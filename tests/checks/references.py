@@ -13,15 +13,15 @@ from pathlib import Path
 from typing import Any
 
 from api_pages import Api, Contents, attribute_texts, cell
+from minibroker.cli.rabbitmq_conf import SAME
 from minibroker.model.arguments import KINDS
 from minibroker.model.arguments.table import CONSUMER_ARGUMENTS, QUEUE_ARGUMENTS, Argument
 from minibroker.model.policy import KEYS_WITHOUT_EFFECT
-from minibroker.server.configuration import SAME
 from minibroker.server.settings import CENTURIES, LISTEN, OPTIONS, USER, Option
 from minibroker_client.bridge import BridgeLink
-from minibroker_client.options import ALL, KOMBUS
-from minibroker_client.options import OPTIONS as OPTIONS_OF_TRANSPORTS
-from minibroker_client.options import Option as TransportOption
+from minibroker_client.settings.options import ALL, KOMBUS
+from minibroker_client.settings.options import OPTIONS as OPTIONS_OF_TRANSPORTS
+from minibroker_client.settings.options import Option as TransportOption
 from testing_tables import testing_tables
 
 __all__ = ["pages", "problems"]
@@ -97,7 +97,7 @@ are taken and have no effect, as there is one node: {keys}.
 
 def transport_options() -> str:
     """The options of connections."""
-    head = _head("Transport options", "`client/minibroker_client/options.py`")
+    head = _head("Transport options", "`client/minibroker_client/settings/options.py`")
     read, unread = (
         _table("option|of|what it does", map(_transport_option, OPTIONS_OF_TRANSPORTS)),
         _table("option|of|why", map(_transport_option, KOMBUS)),
@@ -202,34 +202,33 @@ INTERNAL = {
     "new_socket next_deadline refresh rehearsal run_due since where",
     "minibroker.broker.contents.Contents": "peek_held",
     "minibroker.broker.local.LocalConnection": "address channel_type congest congested ended_by "
-    "error exclusive finish impersonates is_local keeper leave_to_parent listed opened "
-    "relieve room send served since take_back wake wake_client withdraw",
+    "error exclusive finish impersonates is_local keeper leave_to_parent listed opened relieve "
+    "room send served since take_back wake wake_client withdraw",
     "minibroker.clock.ManualClock": "advancing attach before catch_up detach drive followers "
     "pauses",
     "minibroker.kombu.transport.Transport": "*",
-    "minibroker.management.hosting.HostedApp": "closing forked",
-    "minibroker.model.channel.Channel": "access_changed answer begin_commit "
-    "begin_transaction carry_out "
-    "choose_path confirms delivered drop_reply_queue dropped end ensure_open finish gets give_back "
-    "had_consumers handed_out is_in_memory last_queue last_tag leave may_go_on may_take plain "
-    "prefetch publish_all published publishes put put_back queue_name reply resume returned settle "
-    "transaction unacked watches",
+    "minibroker.management.hosted_app.HostedApp": "closing forked",
+    "minibroker.model.channel.Channel": "access_changed answer begin_commit begin_transaction "
+    "carry_out choose_path confirms delivered drop_reply_queue dropped end ensure_open finish "
+    "gets give_back had_consumers handed_out is_in_memory last_queue last_tag leave may_go_on "
+    "may_take plain prefetch publish_all published publishes put put_back queue_name reply resume "
+    "returned settle transaction unacked watches",
     "minibroker.model.message.Message": "copies deaths position share spilled ttl",
     "minibroker.model.queues.entry.Entry": "deliveries expires seq",
     "minibroker.server.hosting.HostedServer": "ask management tell",
     "minibroker.server.listener.Server": "buffer close_soon forked gone hang_up listen_again mark "
     "woken",
-    "minibroker.testing.broker.TestBroker": "check_stock excuses hosted killed log_is_open tell_of",
-    "minibroker.testing.faults.faults.Faults": "check_reordering died forget hit note opened "
-    "refuses take_silent",
-    "minibroker.wire.properties.Properties": "checked encoded inspect is_plain packed sections",
-    "minibroker_client.aio.channel.Channel": "alone attach call ended given_back interrupted leave "
-    "missed on_cancelled open_again opened shell start watched",
-    "minibroker_client.aio.connection.Connection": "accept apart available channels check_loop "
-    "dispatch hand_over has_room is_full loop lost new_id open restore shell tell "
-    "weigh",
-    "minibroker_client.aio.message.IncomingMessage": "left",
-    "minibroker_client.aio.queue.QueueIterator": "abandon lost",
+    "minibroker.testing.faults.faults.Faults": "died forget hit note opened refuses take_unused",
+    "minibroker.testing.kit_broker.TestBroker": "check_stock excuses hosted killed log_is_open "
+    "report_unused",
+    "minibroker.wire.properties.Properties": "checked encoded inspect is_plain packed reused "
+    "sections",
+    "minibroker_client.aio.async_channel.Channel": "attach call ended interrupted leave missed "
+    "new_backlog open opened pause paused resume shell start tell_iterators",
+    "minibroker_client.aio.async_connection.Connection": "accept apart available channels "
+    "check_loop hand_over has_room is_full loop new_id open shell weigh",
+    "minibroker_client.aio.async_message.IncomingMessage": "left",
+    "minibroker_client.aio.async_queue.QueueIterator": "abandon lost",
     "minibroker_client.bridge.health.Health": "copy now_in went_wrong",
     "minibroker_client.bridge.link.BridgeLink": "goes_back retry_policy source_connection "
     "target_connection tokens",
@@ -237,10 +236,10 @@ INTERNAL = {
     "current ended given_back go_on hears_returns leave leave_all missed on_cancelled pool "
     "prefetch publish_record raw returned returning send send_confirmed send_windowed "
     "tell_returned topology transactional unanswered",
-    "minibroker_client.connection.Connection": "base call_by_policy channels close_buffer closings "
-    "confirm_window consumes_from declared_entities forked go_on_with_next_event link lock "
-    "notice_loss open_channels pool reconnect_once recovers retrying scheme time_left topology "
-    "transport_of",
+    "minibroker_client.connection.Connection": "base call_by_policy channels close_buffer "
+    "closings confirm_window consumes_from declared_entities forked go_on_with_next_event link "
+    "lock notice_loss open_channels pool reconnect_once recovers retrying scheme time_left "
+    "topology transport_of",
     "minibroker_client.serialization.serializers.SerializerRegistry": "changes reader",
 }
 """Members of documented classes that only this project calls: nothing is promised about them."""
@@ -265,7 +264,7 @@ API = {
     "docs/api/testing.md": Contents(
         "API of the test kit",
         ("minibroker.testing", "minibroker.testing.celery", "minibroker.recording"),
-        ("minibroker.testing.questions:Questions", "minibroker.testing.faults:Faults",
+        ("minibroker.testing.vhost:Questions", "minibroker.testing.faults:Faults",
          "minibroker.testing.faults:Fault"),
     ),
 }  # fmt: skip

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from minibroker.cli import logs
+from minibroker.cli import logging_setup
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -23,7 +23,7 @@ def restored() -> Iterator[None]:
 
 
 def test_a_line_of_text_has_time_level_and_message(capsys: pytest.CaptureFixture[str]) -> None:
-    logs.set_up("info", "text")
+    logging_setup.set_up("info", "text")
     logging.getLogger("minibroker.server").info("somebody %s", "came")
     logging.getLogger("minibroker.server").debug("unimportant")
     (line,) = capsys.readouterr().err.splitlines()
@@ -32,7 +32,7 @@ def test_a_line_of_text_has_time_level_and_message(capsys: pytest.CaptureFixture
 
 
 def test_a_line_of_json_has_the_fields_of_the_event(capsys: pytest.CaptureFixture[str]) -> None:
-    logs.set_up("warning", "json")
+    logging_setup.set_up("warning", "json")
     logger = logging.getLogger("minibroker.server")
     logger.warning("refused", extra={"fields": {"event": "login refused", "user": "änn"}})
     try:

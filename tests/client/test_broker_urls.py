@@ -10,7 +10,7 @@ import pytest
 
 from minibroker_client import Connection, aio, parse_url
 from minibroker_client.bridge import BridgeLink
-from minibroker_client.parameters import Parameters
+from minibroker_client.settings.parameters import Parameters
 from minibroker_client.transport.dialling import tls_context
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from minibroker_client import Connection, aio, parse_url
 from minibroker_client.exceptions import OperationalError
-from minibroker_client.paths import path_of_url
+from minibroker_client.settings.paths import path_of_url
 
 
 @pytest.fixture(autouse=True)

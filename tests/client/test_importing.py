@@ -17,7 +17,7 @@ ENTRIES = [
     "minibroker", "minibroker.broker", "minibroker.errors", "minibroker_client",
     "minibroker_client.aio", "minibroker_client.bridge", "minibroker_client.remote.redis",
     "minibroker_client.exceptions", "minibroker_client.message", "minibroker_client.pools",
-    "minibroker_client.protocol.amqp", "minibroker_client.protocol.native",
+    "minibroker_client.protocol.amqp_client", "minibroker_client.protocol.native_client",
     "minibroker_client.remote", "minibroker_client.serialization", "minibroker_client.simple",
     "minibroker_client.transport.amqp", "minibroker_client.transport.file",
     "minibroker_client.transport.memory", "minibroker_client.transport.native",
@@ -97,8 +97,8 @@ def importlib_bootstrap() -> object:
 @pytest.mark.parametrize(
     "names",
     [
-        ("minibroker_client.protocol.amqp", "minibroker_client.protocol.native"),
-        ("minibroker_client.protocol.native", "minibroker_client.protocol.amqp"),
+        ("minibroker_client.protocol.amqp_client", "minibroker_client.protocol.native_client"),
+        ("minibroker_client.protocol.native_client", "minibroker_client.protocol.amqp_client"),
         ("minibroker_client", "minibroker_client.exceptions"),
     ],
 )

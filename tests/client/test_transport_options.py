@@ -10,7 +10,7 @@ import pytest
 from minibroker_client import Connection, aio
 from minibroker_client.bridge import BridgeLink
 from minibroker_client.exceptions import UsageWarning
-from minibroker_client.options import resolved
+from minibroker_client.settings.options import resolved
 from minibroker_client.transport import register
 
 

@@ -14,7 +14,7 @@ import pytest
 from minibroker import Broker
 from minibroker.errors import ConnectionForced
 from minibroker.kombu import use
-from minibroker.kombu.connection import Pipe
+from minibroker.kombu.kombu_connection import Pipe
 
 if TYPE_CHECKING:
     from minibroker.testing import TestBroker

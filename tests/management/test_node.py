@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from minibroker.server.configuration import read_configuration
+from minibroker.cli.rabbitmq_conf import read_configuration
 
 from .api_client import ApiClient
 

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker.server import ServerSettings
-from minibroker.server.connection import WINDOW
 from minibroker.server.listener import WRITE_BUFFER
+from minibroker.server.protocol import WINDOW
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.constants import PROTOCOL_HEADER
 from minibroker.wire.amqp.frames import method_frame

@@ -498,7 +498,7 @@ def test_collecting_imports_nothing_of_the_broker(tmp_path: Path) -> None:
     (tmp_path / "test_it.py").write_text("def test_it(): pass\n")
     command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "--collect-only", "-q"]
     done = subprocess.run(command, cwd=tmp_path, check=True, capture_output=True)
-    lazily = ["minibroker.common", "minibroker.common.lazily"]
+    lazily = ["minibroker.common", "minibroker.common.lazy_imports"]
     loaded = ["minibroker", *lazily, "minibroker.testing", "minibroker.testing.plugin"]
     assert str(loaded) in done.stdout.decode()
 

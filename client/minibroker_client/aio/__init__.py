@@ -21,15 +21,15 @@ from typing import Any, cast
 
 from minibroker.common.urls import split_urls
 
-from ..options import checked_options
-from ..parameters import Parameters, Password
+from ..settings.options import checked_options
+from ..settings.parameters import Parameters, Password
 from ..transport import get_transport
 from ..transport.base import EmbeddedBroker
-from .channel import Channel
-from .connection import Connection, PendingConnection
-from .message import IncomingMessage
-from .producer import Exchange, Producer
-from .queue import Queue, QueueIterator
+from .async_channel import Channel
+from .async_connection import Connection, PendingConnection
+from .async_message import IncomingMessage
+from .async_producer import Exchange, Producer
+from .async_queue import Queue, QueueIterator
 
 __all__ = [
     "Channel", "Connection", "Exchange", "IncomingMessage", "Producer", "Queue", "QueueIterator",

@@ -4,8 +4,8 @@ deleted. Store-and-forward between any two transports that confirm.
 
 from __future__ import annotations
 
-from .bridge import Bridge
 from .health import Health
 from .link import BridgeLink, LinkError, read_links
+from .runner import Bridge
 
 __all__ = ["Bridge", "BridgeLink", "Health", "LinkError", "read_links"]

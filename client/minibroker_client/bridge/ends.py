@@ -23,8 +23,8 @@ from ..exceptions import MiniBrokerClientError, PublisherBlocked
 from ..transport import is_end
 from ..transport.base import Connection as TransportConnection
 from ..transport.base import Delivery, Listener, Returned, TransportChannel
-from ..transport.properties import table_of
-from .connecting import declare
+from ..transport.property_records import table_of
+from .declaring import declare
 from .link import BridgeLink
 from .loops import refuse_own_queue
 from .transforms import OutgoingMessage

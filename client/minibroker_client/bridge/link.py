@@ -20,9 +20,9 @@ from minibroker.model.arguments.table import QUEUE_ARGUMENTS
 from minibroker.model.profile import get_profile
 
 from ..connection import Connection
-from ..options import KOMBUS, OPTIONS, family_of
 from ..resilience.retry import RetryPolicy
-from ..spelling import spelled
+from ..settings.options import KOMBUS, OPTIONS, family_of
+from ..settings.spelling import spelled
 from ..transport import get_end, is_end
 from ..transport.base import EmbeddedBroker
 from ..transport.dialling import TLS_OPTIONS

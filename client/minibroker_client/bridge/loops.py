@@ -13,7 +13,7 @@ from minibroker.wire.amqp.spec import QueueDeclare
 
 from ..connection import Connection
 from ..exceptions import ChannelException, NotAllowed, NotFound
-from ..options import family_of
+from ..settings.options import family_of
 from ..transport.base import Connection as TransportConnection
 from ..transport.base import Listener
 from .link import BridgeLink, LinkError

@@ -11,9 +11,9 @@ from urllib.parse import parse_qsl
 from minibroker.common.urls import is_url
 
 from ..connection import Connection
-from ..options import family_of
-from ..parameters import Parameters
-from ..paths import path_of
+from ..settings.options import family_of
+from ..settings.parameters import Parameters
+from ..settings.paths import path_of
 from ..transport import get_end
 
 THIS_HOST = frozenset({"", "localhost", "127.0.0.1", "::1", "0.0.0.0", "::"})

@@ -23,8 +23,8 @@ from minibroker.wire.properties import PSEUDO_QUEUE, Properties
 from .. import exceptions
 from ..transport.base import Address, Arguments, Fetched, Listener, TransportChannel, name_of
 from ..transport.memory import MemoryChannel, MemoryConnection, translated
-from .connection import AwaitedPublish, RemoteConnection
 from .driver import Features
+from .remote_connection import AwaitedPublish, RemoteConnection
 from .remote_queue import RemoteEntry
 from .remote_vhost import OtherConnection
 

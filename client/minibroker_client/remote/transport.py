@@ -18,10 +18,10 @@ from .. import exceptions
 from ..transport.base import Address, Capabilities
 from ..transport.dialling import tls_files
 from ..transport.memory import translated
-from .connection import RemoteConnection
 from .driver import Driver, DriverError, Features
 from .levels import with_levels
 from .remote_channel import RemoteLink
+from .remote_connection import RemoteConnection
 
 
 class RemoteTransport:

@@ -21,8 +21,8 @@ from minibroker.common.urls import is_url
 
 from ..channel import Channel
 from ..exceptions import MiniBrokerClientError, OperationalError, RecoverableConnectionError
-from ..options import checked_options
-from ..parameters import Parameters
+from ..settings.options import checked_options
+from ..settings.parameters import Parameters
 from ..transport import get_transport
 from ..transport.base import Capabilities, Transport
 from ..transport.base import Connection as TransportConnection

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from ..protocol.amqp import AMQPConnection
+from ..protocol.amqp_client import AMQPConnection
 from .base import Capabilities
-from .socketed import connect
+from .socket_connection import connect
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from ..protocol.common import ProtocolConnection
+    from ..protocol.core import ProtocolConnection
     from .base import Address
-    from .socketed import SocketConnection
+    from .socket_connection import SocketConnection
 
 T = TypeVar("T")
 PORT = 5672
@@ -34,7 +34,7 @@ class SocketTransport:
         self.capabilities = capabilities
 
     def connect(self, address: Address) -> SocketConnection:
-        """Connect, see `socketed.connect`.
+        """Connect, see `socket_connection.connect`.
 
         The transport options `login_method` (PLAIN, AMQPLAIN, EXTERNAL), `connection_name` and
         `client_properties` are what the broker is told. `credit`, for the native protocol, is how

@@ -13,9 +13,9 @@ from minibroker import Broker
 from minibroker.errors import LogError, LogLocked
 
 from .. import exceptions
-from ..paths import path_of, warn_of_shorter
+from ..settings.paths import path_of, warn_of_shorter
 from .memory import MemoryTransport, connect
-from .named import NamedBrokers
+from .shared_brokers import NamedBrokers
 
 if TYPE_CHECKING:
     from .base import Address

@@ -19,7 +19,7 @@ from ..exceptions import (
     RecoverableChannelError,
     RecoverableConnectionError,
 )
-from ..options import family_of
+from ..settings.options import family_of
 
 if TYPE_CHECKING:
     from typing import Self

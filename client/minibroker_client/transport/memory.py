@@ -34,9 +34,9 @@ from minibroker.model.queues.entry import Entry
 from .. import exceptions
 from .base import Address, Capabilities, Fetched, Listener, Returned, name_of
 from .confirms import Confirms
-from .named import NamedBrokers
-from .properties import local_record, record_of, table_of
+from .property_records import local_record, record_of, table_of
 from .released import Named
+from .shared_brokers import NamedBrokers
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from ..protocol.native import NativeConnection
+from ..protocol.native_client import NativeConnection
 from .amqp import SocketTransport
 from .amqp import transport as amqp
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from minibroker.wire.amqp import spec
 
 from .base import answer_to
-from .properties import table_of
+from .property_records import table_of
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from minibroker.common.lazily import asked_for
+from minibroker.common.lazy_imports import asked_for
 
 from .uuid import uuid  # now, for a module has the same name
 

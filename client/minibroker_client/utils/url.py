@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 from minibroker.common.urls import is_url, read_url, write_url
 
-from ..parameters import MASK, parse_ssl_cert_reqs, parse_url
+from ..settings.parameters import MASK, parse_ssl_cert_reqs, parse_url
 
 __all__ = [
     "as_url",

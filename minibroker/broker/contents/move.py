@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 
 from ...model.queues import BaseQueue, Stream
-from ...model.queues.looking import BEGINNING, Mark, SeenEntry, find, look
+from ...model.queues.browsing import BEGINNING, Mark, SeenEntry, find, look
 from ...model.vhost import VHost
 from .targets import NOT_MEANT, MoveTarget
 

@@ -15,7 +15,7 @@ from ...model.dead_letter import Origin, origin_of
 from ...model.exchanges import DelayedExchange
 from ...model.message import Message
 from ...model.queues import Stream
-from ...model.queues.looking import BEGINNING, READY, Mark, look
+from ...model.queues.browsing import BEGINNING, READY, Mark, look
 from ...model.vhost import VHost
 from ...wire.properties import Properties
 

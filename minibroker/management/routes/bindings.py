@@ -13,8 +13,8 @@ from starlette.responses import Response
 
 from ...model.exchanges import Binding, Exchange
 from ...wire.fields import Table
-from ..asked import not_found
 from ..lists import detailed, listed
+from ..refusals import not_found
 from ..request import ApiRequest, Resource
 from ..to_json import Fields, as_json
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from starlette.responses import Response
 
 from ...model.queues import KINDS
-from ..asked import Refused, bad_request
+from ..refusals import Refused, bad_request
 from ..request import ApiRequest, Resource
 
 PLUGIN_LISTS = (

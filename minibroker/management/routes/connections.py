@@ -9,11 +9,11 @@ from ...model.channel import Channel
 from ...model.connection import Connection
 from ...model.counts import channel_counts
 from ...model.queues.consumers import Consumer
-from ...server.connection import ServerConnection
+from ...server.protocol import ServerConnection
 from ...server.sasl import Peer
-from ..asked import not_authorised, not_found, or_not_found
 from ..lists import detailed, listed, paged
 from ..node import Node
+from ..refusals import not_authorised, not_found, or_not_found
 from ..request import ApiRequest, Resource
 from ..to_json import LEFT_OUT, Fields, Row, as_json
 

@@ -7,8 +7,8 @@ from email import message_from_bytes
 
 from starlette.responses import JSONResponse
 
-from ..asked import bad_request
 from ..definitions import export_definitions, import_definitions, read_definitions
+from ..refusals import bad_request
 from ..request import ApiRequest, Resource
 
 

@@ -14,7 +14,7 @@ from starlette.concurrency import run_in_threadpool
 from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
-from ..asked import bad_request
+from ..refusals import bad_request
 
 PERIOD = 0.5
 """Seconds between two looks, at least."""

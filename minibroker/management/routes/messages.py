@@ -21,8 +21,8 @@ from ...wire.amqp import encode_properties
 from ...wire.as_json import bytes_from_json, bytes_to_json
 from ...wire.lettered import Long
 from ...wire.properties import FIELDS, Properties
-from ..asked import Refused, bad_request
 from ..from_json import JsonObject, wrong_type
+from ..refusals import Refused, bad_request
 from ..request import DEFAULT_EXCHANGE, ApiRequest, Resource
 from ..to_json import Row, as_json
 

@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING
 from starlette.websockets import WebSocket, WebSocketDisconnect
 
 from ...errors import FrameInvalid, InternalError
-from ...server.events import log_event
+from ...server.event_log import log_event
 from ...server.mqtt import MQTTConnection
 from ...server.sasl import Peer
 from ...server.settings import ServerSettings
-from ..access import is_from_here
-from ..asked import bad_request
+from ..login import is_from_here
+from ..refusals import bad_request
 
 if TYPE_CHECKING:
     from ...broker.broker import Broker

@@ -12,8 +12,8 @@ from starlette.responses import Response
 from ...model.counts import add_up, vhost_counts
 from ...model.vhost import VHost
 from ...version import __version__
-from ..access import log_in
 from ..lists import detailed
+from ..login import log_in
 from ..node import Node
 from ..request import ApiRequest, Resource
 from ..stats.rates import message_totals

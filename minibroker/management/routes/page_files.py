@@ -13,7 +13,7 @@ from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
 from ...version import __version__
-from ..access import is_from_here
+from ..login import is_from_here
 from ..request import Resource
 
 if TYPE_CHECKING:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from ..asked import bad_request, not_found, or_not_found
 from ..lists import detailed, listed
+from ..refusals import bad_request, not_found, or_not_found
 from ..request import ApiRequest, Resource, put_response
 from ..to_json import Row, parameter_rows
 

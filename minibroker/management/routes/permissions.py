@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from ...model.users import User
-from ..asked import bad_request, not_found
 from ..lists import detailed, listed
+from ..refusals import bad_request, not_found
 from ..request import ApiRequest, Handler, Resource, put_response
 from ..to_json import VERBS, Row, permission_rows, topic_permission_rows
-from .users import users_of
+from .user_accounts import users_of
 
 
 def _rows(request: ApiRequest, rows_of: Callable[[list[User]], list[Row]]) -> list[Row]:

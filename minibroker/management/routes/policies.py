@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from functools import partial
 
-from ..asked import not_found, or_not_found
 from ..lists import detailed, listed
+from ..refusals import not_found, or_not_found
 from ..request import ApiRequest, Resource, put_response
 from ..to_json import Row, policy_rows
 

@@ -11,9 +11,9 @@ from ...model.counts import vhost_counts
 from ...model.parameters import PROTECTED
 from ...model.vhost import VHost
 from ...server.sasl import Peer
-from ..asked import Refused, bad_request
 from ..lists import detailed, paged
 from ..node import Node
+from ..refusals import Refused, bad_request
 from ..request import ApiRequest, Resource, put_response
 from ..stats.rates import message_totals
 from ..to_json import VHOST_LIMITS, Fields, Row, vhost_limits

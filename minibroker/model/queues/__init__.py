@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from .base import BaseQueue
+from .classic import Queue
 from .consumers import Consumer
 from .entry import Entry
 from .ledgers import Ledger, Watcher
-from .queue import Queue
 from .quorum import QuorumQueue
 from .stream import Stream
 

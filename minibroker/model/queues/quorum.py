@@ -16,9 +16,9 @@ from ..arguments.checks import MAX_EXPIRY
 from ..message import Message
 from ..timers import Timer
 from .base import BaseQueue
+from .classic import Queue
 from .consumers import Consumer
 from .entry import Entry, KeptEntry
-from .queue import Queue
 from .ready import Levels, Ready, TwoLevels
 
 DEFAULT_PREFETCH = 2000

@@ -13,7 +13,7 @@ from ...wire.amqp import decode_method, version_0_8
 from ...wire.amqp.constants import BODY, FRAME_END, HEADER, HEARTBEAT, METHOD
 from ...wire.amqp.reading import LATER, STOP, FrameReader, shown
 from ..channels import MethodConnection, PropertiesMemo
-from ..connection import CLOSED, CLOSING, GREETING
+from ..protocol import CLOSED, CLOSING, GREETING
 from .content import HEADER_SIZE, FramedChannel, decoded
 from .deliveries import Deliveries
 from .handshake import STEPS, greet

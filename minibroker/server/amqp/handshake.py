@@ -16,7 +16,7 @@ from ...version import __version__
 from ...wire.amqp import spec
 from ...wire.amqp.constants import LAST_CHANNEL, PROTOCOL_HEADER
 from ...wire.fields import Table
-from ..connection import OPEN, OPENING, STARTING, TUNING, State
+from ..protocol import OPEN, OPENING, STARTING, TUNING, State
 from ..sasl import LoginRefused, authenticate, mechanisms
 
 if TYPE_CHECKING:

@@ -18,7 +18,7 @@ from ...wire.amqp1 import records
 from ...wire.amqp1.frames import frame
 from ...wire.amqp1.records import Begin, Detach, Disposition, End, Flow, Record, Transfer
 from ...wire.amqp1.values import Described
-from ..connection import ServerConnection
+from ..protocol import ServerConnection
 from .conditions import INVALID_FIELD, NOT_ALLOWED, Refusal, error_record
 from .conversion import annotated
 

@@ -21,7 +21,7 @@ from ...wire.amqp import encoded_once
 from ...wire.fields import Table
 from ...wire.mqtt import MQTT5, Connect, Publish, Reason
 from ...wire.properties import PERSISTENT, Properties
-from ..connection import ServerConnection
+from ..protocol import ServerConnection
 from .conversion import CLIENT, RETAIN, key_of, matches, normalized, to_amqp, to_mqtt, topic_of
 from .retained import RetainedMessages, enqueue, expiry_of
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from ...errors import CommandInvalid, NotAllowed, SyntaxInvalid
 from ...version import __version__
 from ...wire.native import FRAME_MIN, HELLO, MAGIC, OPEN, frame
-from ..connection import STARTING
+from ..protocol import STARTING
 from ..sasl import LoginRefused, authenticate, mechanisms
 from .batches import shown
 

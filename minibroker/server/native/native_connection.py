@@ -31,8 +31,8 @@ from ...wire.native import (
     unpack_properties,
 )
 from ..channels import MethodConnection, PropertiesMemo
-from ..connection import CLOSED, CLOSING, GREETING, OPEN, WINDOW
 from ..outgoing import undeliverable
+from ..protocol import CLOSED, CLOSING, GREETING, OPEN, WINDOW
 from .batches import NativeChannel, shown
 from .deliveries import NativeDeliveries
 from .handshake import CAPABILITIES, greet, login

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from ...errors import AMQPError, SyntaxInvalid
 from ...wire.native import ACK, PUBLISH, frame, pack
-from ..connection import OPEN
+from ..protocol import OPEN
 
 if TYPE_CHECKING:
     from .batches import NativeChannel, Route

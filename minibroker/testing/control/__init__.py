@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from ..settling import NotSettled
+from ..waiting.settling import NotSettled
 from .broker_routes import BROKER, CLOCK, SNAPSHOTS
 from .endpoint import Endpoint
 from .fault_routes import FAULTS

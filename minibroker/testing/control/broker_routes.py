@@ -12,8 +12,8 @@ from ...clock import parse_duration
 from ...errors import AMQPError, NotFound, PublisherBlocked
 from ...wire.amqp import encode_properties
 from ...wire.properties import FIELDS, Properties
-from ..hearing import excused
 from ..snapshots import Snapshot
+from ..waiting.heartbeats import excused
 from . import views
 from .request import BODIES, HttpError, Request
 from .routing import Route

@@ -18,9 +18,9 @@ from ...model.users import GUEST, User
 from ...model.vhost import VHost
 from ...server import HostedServer, Server
 from ...server.hosting import PATIENCE
-from ..broker import TestBroker
-from ..questions import TestVHost
+from ..kit_broker import TestBroker
 from ..snapshots import Snapshot
+from ..vhost import TestVHost
 from .request import HttpError
 
 T = TypeVar("T")
@@ -148,7 +148,7 @@ class Target:
 
     def take_unused_faults(self) -> list[str]:
         """The faults that were asked for and never happened, each with what came nearest."""
-        return [each.text for each in self.broker.faults.take_silent()]
+        return [each.text for each in self.broker.faults.take_unused()]
 
     def reset(self) -> None:
         """Make the broker as it was at the start, but for its time: see `TestBroker.reset`."""

@@ -11,7 +11,7 @@ from ...model.queues import BaseQueue
 from ...model.queues.consumers import Consumer
 from ...model.vhost import VHost
 from ...wire.as_json import bytes_to_json, for_people
-from ..seen import DeadMessage, PublishedMessage, QueuedMessage
+from ..watching.messages import DeadMessage, PublishedMessage, QueuedMessage
 
 
 def of_value(value: object) -> object:

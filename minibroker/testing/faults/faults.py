@@ -17,17 +17,17 @@ from ...model.naming import name_of_connection
 from ...model.queues import BaseQueue
 from ...model.users import Users
 from ..matching import ANYTHING, matches
-from ..seen import original_of
 from ..texts import shown_time
+from ..watching.messages import original_of
 from .case import KINDS, Case, Kind
 from .delays import Block, LateConfirms
 from .fault import Fault, error_of
-from .sockets import ClientSockets
+from .faulty_socket import ClientSockets
 from .transport import Split
 from .trigger import Filters, Trigger, UnusedFault, checked_kind, is_of, why_unused
 
 if TYPE_CHECKING:
-    from ..broker import TestBroker
+    from ..kit_broker import TestBroker
 
 KEPT = 10_000
 """How much of what happened is remembered: a fault may happen at each publish, for days."""
@@ -273,7 +273,7 @@ class Faults:
         """
         return [each.text for each in self._unused()]
 
-    def take_silent(self) -> list[UnusedFault]:
+    def take_unused(self) -> list[UnusedFault]:
         """The same with where they were asked for; from now on they are not told of any more."""
         with self.guard:
             unused = self._unused()

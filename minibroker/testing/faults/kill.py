@@ -15,7 +15,7 @@ from ..snapshots import Snapshot, after_restart, apply, take
 from ..watching.recorder import set_back
 
 if TYPE_CHECKING:
-    from ..broker import TestBroker
+    from ..kit_broker import TestBroker
 
 OPTIONS = DurabilityOptions("never")
 """Of the log of a broker under test."""

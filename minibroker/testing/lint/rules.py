@@ -19,9 +19,9 @@ from ...model.naming import (
 )
 from ...model.queues import BaseQueue
 from ...model.vhost import VHost
-from ..seen import DeadMessage, PublishedMessage, original_of, ready_entries
 from ..texts import counted
 from ..watching import Recorder, SentError
+from ..watching.messages import DeadMessage, PublishedMessage, original_of, ready_entries
 from .rabbitmq_plugins import missing_plugin
 
 Findings = Iterator[tuple[str, str]]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from .broker import RealBroker
+from .real_broker import RealBroker
 from .server import RealServer
 from .skips import RealClock
 

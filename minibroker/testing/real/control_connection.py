@@ -28,8 +28,8 @@ from ...wire.amqp.spec import (
     QueueDelete,
     QueuePurge,
 )
-from ..seen import QueuedMessage
 from ..waiting.deadline import Deadline
+from ..watching.messages import QueuedMessage
 from .skips import skip
 
 

@@ -12,7 +12,7 @@ from datetime import datetime
 from typing import TypeAlias
 
 from ...model.message import Message
-from ..seen import DeadMessage
+from ..watching.messages import DeadMessage
 
 ADDED = ("x-death", "x-first-death-", "x-last-death-")
 """How the headers begin that dead-lettering adds."""

@@ -14,7 +14,7 @@ from minibroker_client import Connection
 from minibroker_client.exceptions import MiniBrokerClientError
 
 from ..fixtures import marked
-from .broker import RealBroker
+from .real_broker import RealBroker
 from .server import RealServer
 from .skips import OPTION, RealClock, skip
 

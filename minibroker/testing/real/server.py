@@ -19,7 +19,7 @@ from ...recording.proxy import Upstream
 from ...server.hosting import run_to_end
 from ..patches.pika_connections import wait_until_sent
 from .control_connection import ControlConnection
-from .proxy import GUEST, CreatedObjects, RealProxy
+from .real_proxy import GUEST, CreatedObjects, RealProxy
 from .traffic import Traffic
 
 T = TypeVar("T")

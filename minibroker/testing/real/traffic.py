@@ -25,8 +25,8 @@ from ...recording.events import (
     Transacted,
 )
 from ...wire.properties import PLAIN
-from ..seen import PublishedMessage, QueuedMessage
 from ..texts import samples
+from ..watching.messages import PublishedMessage, QueuedMessage
 from .control_connection import FetchedEntry
 from .dead_letters import Arrival
 from .skips import skip

@@ -20,7 +20,7 @@ from ...model.queues.ready import TwoLevels
 from ...model.settlement import Settlement, groups
 from ...model.timers import Timer
 from ...model.vhost import VHost
-from ..seen import ready_entries
+from ..watching.messages import ready_entries
 from .images import (
     BindingImage,
     Deadline,

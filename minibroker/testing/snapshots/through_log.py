@@ -15,7 +15,7 @@ from ...model.exchanges import DelayedExchange
 from ...model.message import Message, copied
 from ...model.queues import QuorumQueue
 from ...model.vhost import VHost
-from ..seen import ready_entries
+from ..watching.messages import ready_entries
 from .from_broker import take
 from .images import Deadline, HeldMessages, QueueImage, Row, Snapshot
 from .memory_files import MemoryFiles

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 
 from ...common.real_time import monotonic
-from ..threads import callers, where_all_stand
+from .threads import callers, current_frames
 
 PATIENCE = 5.0
 """Seconds that each wait may last where its call says nothing."""
@@ -71,7 +71,7 @@ def is_debugged() -> bool:
         return True
     return any(
         _package(frame.f_globals.get("__name__")) in DEBUGGERS
-        for thread in where_all_stand().values()
+        for thread in current_frames().values()
         for frame in callers(thread)
     )
 

@@ -1,6 +1,6 @@
 """What happens in a broker, as it happens: who published what, and what became of it."""
 
-from .errors import SentError, tells_errors
+from .client_errors import SentError, tells_errors
 from .recorder import Recorder
 from .trail import Step, Trail
 from .watcher import RecordingWatcher

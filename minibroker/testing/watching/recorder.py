@@ -11,8 +11,8 @@ from typing import TypeAlias
 from ...broker.broker import Broker
 from ...model.message import Message
 from ...model.queues import Entry
-from ..seen import DeadMessage, PublishedMessage, original_of, ready_entries
-from .errors import ErrorLog
+from .client_errors import ErrorLog
+from .messages import DeadMessage, PublishedMessage, original_of, ready_entries
 from .trail import Step, Trail
 
 LIMIT = 100_000

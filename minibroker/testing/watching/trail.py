@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from ...model.message import Message
-from ..seen import DeadMessage, PublishedMessage
 from ..texts import shown_time
+from .messages import DeadMessage, PublishedMessage
 
 MOST = 300
 """Steps of one message: a consumer that requeues without end makes two of them each time."""

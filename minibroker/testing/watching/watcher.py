@@ -23,7 +23,7 @@ from ...model.naming import (
 from ...model.queues import BaseQueue, Entry
 from ...model.routing import HELD
 from ...model.settlement import Settlement
-from ..seen import DeadMessage, PublishedMessage, original_of
+from .messages import DeadMessage, PublishedMessage, original_of
 from .recorder import Recorder, place_of
 from .trail import Trail
 

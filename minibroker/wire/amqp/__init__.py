@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ...common.lazily import asked_for
+from ...common.lazy_imports import asked_for
 
 if TYPE_CHECKING:
-    from .properties import decode_properties, encode_properties, encoded_once
+    from .property_list import decode_properties, encode_properties, encoded_once
     from .spec import decode_method, encode_method
     from .table import decode_table, encode_table
 
@@ -25,11 +25,11 @@ __getattr__ = asked_for(
     __name__,
     {
         "decode_method": "spec",
-        "decode_properties": "properties",
+        "decode_properties": "property_list",
         "decode_table": "table",
         "encode_method": "spec",
-        "encode_properties": "properties",
-        "encoded_once": "properties",
+        "encode_properties": "property_list",
+        "encoded_once": "property_list",
         "encode_table": "table",
     },
 )

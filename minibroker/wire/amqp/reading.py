@@ -14,7 +14,7 @@ from typing import TypeAlias
 from ...errors import FrameInvalid, UnexpectedFrame
 from ..properties import Properties
 from .constants import BODY, FRAME_END, FRAME_OVERHEAD, HEADER, HEARTBEAT, METHOD
-from .properties import decode_properties
+from .property_list import decode_properties
 from .spec import BasicDeliver, BasicGetOk, BasicPublish, BasicReturn, MethodRecord, decode_method
 
 STOP = "stop"

@@ -10,7 +10,7 @@ import pytest
 from minibroker_client import aio
 from minibroker_client.aio import Connection, Queue
 from minibroker_client.aio import backlog as module
-from minibroker_client.aio.queue import QueueIterator
+from minibroker_client.aio.async_queue import QueueIterator
 from minibroker_client.aio.shells.sockets import ReadingSwitch
 
 from .running import Run

@@ -10,12 +10,12 @@ import pytest
 
 from minibroker import Broker
 from minibroker_client import aio
-from minibroker_client.ahead import FEW
 from minibroker_client.exceptions import (
     ConnectionLost,
     NotFound,
     RecoverableConnectionError,
 )
+from minibroker_client.prefetching import FEW
 
 from ..resilience.proxy import Proxy
 from .running import within

@@ -10,7 +10,7 @@ import pytest
 from minibroker.wire.amqp.spec import ExchangeDeclare, QueueDeclare
 from minibroker_client import Connection
 from minibroker_client.bridge import Bridge, LinkError
-from minibroker_client.bridge.connecting import in_directories
+from minibroker_client.bridge.declaring import in_directories
 from minibroker_client.bridge.link import sides
 
 from .conftest import MakeLink, Side, until

@@ -77,7 +77,7 @@ def test_stopped_before_a_confirm_it_leaves_the_message(
     near: Side, link: MakeLink, proxy: Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("minibroker_client.bridge.forwarding.PATIENCE", 0.1)
-    monkeypatch.setattr("minibroker_client.transport.socketed.PATIENCE", 0.1)
+    monkeypatch.setattr("minibroker_client.transport.socket_connection.PATIENCE", 0.1)
     with running(link(target=proxy.url())) as forwarder:
         until(lambda: forwarder.health().state == "running")
         proxy.deaf = True

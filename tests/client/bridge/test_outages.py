@@ -62,7 +62,7 @@ def test_stops_while_the_target_does_not_confirm_are_no_failed_deliveries(
     near: Side, link: MakeLink, proxy: Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("minibroker_client.bridge.forwarding.PATIENCE", 0.01)
-    monkeypatch.setattr("minibroker_client.transport.socketed.PATIENCE", 0.01)
+    monkeypatch.setattr("minibroker_client.transport.socket_connection.PATIENCE", 0.01)
     near.raw.call(QueueDeclare("counted", durable=True, arguments=QUORUM))
     near.publish(*NUMBERS[:5], key="counted")
     made = link(queue="counted", queue_arguments=QUORUM, target=proxy.url(), routing_key="q")

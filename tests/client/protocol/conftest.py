@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from minibroker import Broker
-    from minibroker_client.protocol.common import ProtocolChannel
+    from minibroker_client.protocol.core import ProtocolChannel
 
 
 @pytest.fixture(params=PROTOCOLS)

@@ -10,14 +10,14 @@ from minibroker.server import ServerSettings
 from minibroker.server.amqp import AMQPConnection as ServerAMQP
 from minibroker.server.native import NativeConnection as ServerNative
 from minibroker.server.sasl import Peer
-from minibroker_client.protocol.amqp import AMQPConnection
-from minibroker_client.protocol.native import NativeConnection
+from minibroker_client.protocol.amqp_client import AMQPConnection
+from minibroker_client.protocol.native_client import NativeConnection
 from minibroker_client.transport.base import Address, Listener, Returned
 
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
-    from minibroker_client.protocol.common import ProtocolChannel, ProtocolConnection
+    from minibroker_client.protocol.core import ProtocolChannel, ProtocolConnection
     from minibroker_client.protocol.shell import Pending
 
 __all__ = ["PROTOCOLS", "Pair"]

@@ -27,7 +27,7 @@ from minibroker_client.transport.base import Listener, Returned
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from minibroker_client.protocol.common import ProtocolChannel
+    from minibroker_client.protocol.core import ProtocolChannel
 
     from .pair import Pair
 

@@ -15,7 +15,7 @@ from minibroker_client.remote import (
     Outgoing,
     QueueInfo,
     RemoteTransport,
-    connection,
+    remote_connection,
 )
 from minibroker_client.remote.driver import Put, Refused
 from minibroker_client.transport.base import Address, Listener
@@ -25,7 +25,7 @@ from ..transport.side import Side
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
-    from minibroker_client.remote.connection import RemoteConnection
+    from minibroker_client.remote.remote_connection import RemoteConnection
 
 __all__ = [
     "FEATURES",
@@ -268,7 +268,7 @@ class FakeSide(Side):
     def confirm(self) -> None:
         """Begin with confirms, in the middle of other work."""
         self.channel.call(ConfirmSelect())
-        self.remote._put_at = connection.time.monotonic()
+        self.remote._put_at = remote_connection.time.monotonic()
 
     def another(self) -> Any:
         """Another channel of the connection."""

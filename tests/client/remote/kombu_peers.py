@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker_client import exceptions
-from minibroker_client.parameters import Parameters
+from minibroker_client.settings.parameters import Parameters
 from minibroker_client.transport import get_transport
 
 from ...interop.needed import needed_module

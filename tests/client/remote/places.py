@@ -19,7 +19,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
-from minibroker_client.parameters import Parameters
+from minibroker_client.settings.parameters import Parameters
 from minibroker_client.transport import get_transport, register
 
 from ...external.servers import SERVERS, ExternalServer

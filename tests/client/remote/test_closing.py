@@ -13,7 +13,7 @@ import pytest
 
 from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker_client import Connection, exceptions
-from minibroker_client.remote import RemoteTransport, connection, transport
+from minibroker_client.remote import RemoteTransport, remote_connection, transport
 from minibroker_client.transport.base import Address
 
 from ..transport.side import Side
@@ -125,7 +125,7 @@ def test_what_a_library_says_to_being_closed_meanwhile_is_that_it_is_closed(
         raise AttributeError("'NoneType' object has no attribute 'recv'")
 
     side.consume()
-    monkeypatch.setattr(connection, "PATIENCE", 0.01)
+    monkeypatch.setattr(remote_connection, "PATIENCE", 0.01)
     monkeypatch.setattr(side.driver, "lease", closed_meanwhile)
     with pytest.raises(exceptions.RecoverableConnectionError, match="connection is closed"):
         side.connection.drain(0)

@@ -10,7 +10,7 @@ import pytest
 
 from minibroker.wire.amqp.spec import BasicQos, QueueDeclare, QueueDelete, QueuePurge
 from minibroker_client import exceptions
-from minibroker_client.remote.connection import POLL_FIRST, POLL_MOST, READ_AGAIN
+from minibroker_client.remote.remote_connection import POLL_FIRST, POLL_MOST, READ_AGAIN
 
 from .fake import FEATURES
 

@@ -10,8 +10,8 @@ import pytest
 
 from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker_client import exceptions
-from minibroker_client.parameters import Parameters
 from minibroker_client.remote.expiry import LONGEST, sweep
+from minibroker_client.settings.parameters import Parameters
 from minibroker_client.transport import get_transport
 
 from ..transport.side import Side

@@ -20,8 +20,8 @@ from minibroker.wire.amqp.spec import (
 )
 from minibroker.wire.properties import PLAIN
 from minibroker_client import exceptions
-from minibroker_client.remote.connection import READ_AGAIN
 from minibroker_client.remote.facts import key_of
+from minibroker_client.remote.remote_connection import READ_AGAIN
 
 from .fake import FEATURES
 

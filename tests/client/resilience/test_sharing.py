@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from minibroker.testing.threads import where_all_stand
+from minibroker.testing.waiting.threads import current_frames
 from minibroker_client import Connection, Queue
 from minibroker_client.exceptions import MessageReturned
 
@@ -179,7 +179,7 @@ def test_what_recovers_does_not_come_back_when_it_was_closed_from_here(
 
 def thread_waits(thread: threading.Thread) -> bool:
     """Whether it has come as far as to wait."""
-    frame = where_all_stand().get(thread.ident or 0)
+    frame = current_frames().get(thread.ident or 0)
     while frame is not None:
         if frame.f_code.co_name == "drain":
             return True

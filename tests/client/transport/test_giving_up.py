@@ -16,7 +16,7 @@ from minibroker.server.tls import server_context
 from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker_client import Connection
 from minibroker_client.exceptions import ConnectionLost, RecoverableConnectionError
-from minibroker_client.transport import socketed
+from minibroker_client.transport import socket_connection
 
 from ..resilience.proxy import Proxy
 
@@ -119,7 +119,7 @@ def test_closing_ends_in_time_though_the_broker_reads_nothing(
     proxy, connection = through
     raw = connection.channel().raw
     link: Any = connection.link
-    monkeypatch.setattr(socketed, "PATIENCE", 0.1)
+    monkeypatch.setattr(socket_connection, "PATIENCE", 0.1)
 
     def sends() -> None:
         with suppress(RecoverableConnectionError):

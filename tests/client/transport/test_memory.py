@@ -13,7 +13,7 @@ from minibroker.wire.amqp.spec import ConfirmSelect, QueueDeclare, QueuePurge
 from minibroker_client import exceptions
 from minibroker_client.transport.base import Address, Listener
 from minibroker_client.transport.memory import MemoryChannel, MemoryConnection, brokers, transport
-from minibroker_client.transport.named import NamedBrokers
+from minibroker_client.transport.shared_brokers import NamedBrokers
 
 if TYPE_CHECKING:
     from minibroker_client.transport.base import Returned

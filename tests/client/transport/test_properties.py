@@ -20,7 +20,7 @@ from minibroker import Broker
 from minibroker.common.advice import UsageWarning
 from minibroker.wire.fields import FarTimestamp
 from minibroker_client import Connection, Exchange, Queue
-from minibroker_client.transport.properties import (
+from minibroker_client.transport.property_records import (
     checked_record,
     local_record,
     record_of,

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from minibroker_client.protocol.common import ProtocolConnection
+from minibroker_client.protocol.core import ProtocolConnection
 from minibroker_client.transport.base import Address
-from minibroker_client.transport.socketed import Sending
+from minibroker_client.transport.socket_connection import Sending
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

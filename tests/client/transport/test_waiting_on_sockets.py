@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from minibroker_client.transport.wire import AGAIN, Wire, _Polled, _Select
+from minibroker_client.transport.nonblocking import AGAIN, Wire, _Polled, _Select
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -82,7 +82,7 @@ def test_either_way_to_wait_finds_the_same(waits: type[_Polled | _Select]) -> No
 def test_a_wait_for_ever_looks_up_now_and_then_for_a_ctrl_c_that_came_just_before(
     both: tuple[Wire, socket.socket], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("minibroker_client.transport.wire.LOOK", 0.001)
+    monkeypatch.setattr("minibroker_client.transport.nonblocking.LOOK", 0.001)
     wire, _ = both
     assert not wire.wait(None)
     assert not wire.wait(3600)

@@ -9,7 +9,7 @@ import pytest
 
 from minibroker.errors import ConnectionForced
 from minibroker.server import ServerSettings
-from minibroker.server.connection import BACKLOG, CLOSED, CLOSING
+from minibroker.server.protocol import BACKLOG, CLOSED, CLOSING
 from minibroker.wire.amqp import encode_method, spec
 from minibroker.wire.amqp.constants import BODY, HEADER
 from minibroker.wire.amqp.frames import header_frame, method_frame

@@ -8,7 +8,7 @@ import pytest
 
 from minibroker.errors import ConnectionForced, NotFound
 from minibroker.server import ServerSettings
-from minibroker.server.connection import CLOSED, CLOSING, OPEN
+from minibroker.server.protocol import CLOSED, CLOSING, OPEN
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.frames import method_frame
 

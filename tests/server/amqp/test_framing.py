@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from minibroker import Broker
-from minibroker.server.connection import CLOSING
+from minibroker.server.protocol import CLOSING
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.constants import BODY, HEADER, HEARTBEAT_FRAME, METHOD
 from minibroker.wire.amqp.frames import header_frame, method_frame

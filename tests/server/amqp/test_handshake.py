@@ -8,7 +8,7 @@ import pytest
 
 from minibroker.server import ServerSettings
 from minibroker.server.amqp.handshake import CAPABILITIES, server_properties
-from minibroker.server.connection import CLOSED, CLOSING
+from minibroker.server.protocol import CLOSED, CLOSING
 from minibroker.server.sasl import Peer
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.constants import PROTOCOL_HEADER

@@ -9,7 +9,7 @@ import pytest
 from minibroker import Properties
 from minibroker.errors import NotFound
 from minibroker.events import ChannelClosed, Confirmed
-from minibroker.server.connection import WINDOW
+from minibroker.server.protocol import WINDOW
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.frames import method_frame
 

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from minibroker.server import ServerSettings
 from minibroker.server.channels import REMEMBERED
-from minibroker.server.connection import BACKLOG, CLOSED, CLOSING
+from minibroker.server.protocol import BACKLOG, CLOSED, CLOSING
 from minibroker.wire.amqp import spec
 from minibroker.wire.native import METHOD, frame
 

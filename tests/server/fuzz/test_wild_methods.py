@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from minibroker import Properties
-from minibroker.server.connection import OPEN
+from minibroker.server.protocol import OPEN
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.frames import method_frame
 from minibroker.wire.amqp.spec import LAYOUTS

@@ -10,7 +10,7 @@ from faulty import FaultyFiles
 from minibroker import Broker, ManualClock
 from minibroker.server import ServerSettings
 from minibroker.server.amqp.publishing import REMEMBERED
-from minibroker.server.connection import BACKLOG, CLOSED, CLOSING, OPEN
+from minibroker.server.protocol import BACKLOG, CLOSED, CLOSING, OPEN
 from minibroker.wire.amqp import spec
 
 from ..pair import Client, Said

@@ -9,7 +9,7 @@ import pytest
 from minibroker.errors import ConnectionForced
 from minibroker.model.gate import DISK
 from minibroker.server import ServerSettings
-from minibroker.server.connection import BACKLOG, CLOSED, CLOSING
+from minibroker.server.protocol import BACKLOG, CLOSED, CLOSING
 from minibroker.wire.amqp import spec
 from minibroker.wire.native import (
     ACK,

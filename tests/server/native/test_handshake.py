@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker.server import ServerSettings
-from minibroker.server.connection import CLOSED, CLOSING, OPEN, STARTING
 from minibroker.server.native.handshake import CAPABILITIES
+from minibroker.server.protocol import CLOSED, CLOSING, OPEN, STARTING
 from minibroker.server.sasl import Peer
 from minibroker.wire.amqp import spec
 from minibroker.wire.native import LOGIN, MAGIC

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker import Broker
-from minibroker.model.queues.queue import AT_ONCE
+from minibroker.model.queues.classic import AT_ONCE
 from minibroker.model.timers import Timers
 
 from ...broker.restarts import PERSISTENT, Restarts, persistent

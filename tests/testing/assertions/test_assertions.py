@@ -9,7 +9,7 @@ import pytest
 from dirty_equals import IsPartialDict, IsPositive, IsStr
 
 from minibroker import Properties
-from minibroker.testing.broker import TestBroker
+from minibroker.testing.kit_broker import TestBroker
 
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel

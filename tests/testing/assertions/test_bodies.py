@@ -9,7 +9,7 @@ import msgpack
 import pytest
 
 from minibroker import PLAIN, Properties
-from minibroker.testing.seen import decoded
+from minibroker.testing.watching.messages import decoded
 
 
 def test_a_body_without_a_content_type_stays_bytes() -> None:

@@ -9,8 +9,8 @@ import pytest
 
 from minibroker import ManualClock, Properties
 from minibroker.testing import TestBroker
-from minibroker.testing.seen import DeadMessage, PublishedMessage, QueuedMessage
 from minibroker.testing.texts import shown
+from minibroker.testing.watching.messages import DeadMessage, PublishedMessage, QueuedMessage
 
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel

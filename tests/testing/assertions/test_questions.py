@@ -51,7 +51,7 @@ def test_what_a_fault_calls_may_ask_and_does_not_wait(monkeypatch: pytest.Monkey
         with pika.BlockingConnection(pika.URLParameters(broker.url)) as connection:
             channel = connection.channel()
             channel.confirm_delivery()
-            monkeypatch.setattr("minibroker.testing.settling.wait_until_read", pytest.fail)
+            monkeypatch.setattr("minibroker.testing.waiting.settling.wait_until_read", pytest.fail)
             for _ in range(2):
                 channel.basic_publish("", "nowhere", b"1")
             monkeypatch.undo()

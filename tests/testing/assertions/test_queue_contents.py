@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from minibroker import Properties
-from minibroker.testing.broker import TestBroker
-from minibroker.testing.seen import original_of, ready_entries
+from minibroker.testing.kit_broker import TestBroker
+from minibroker.testing.watching.messages import original_of, ready_entries
 
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel

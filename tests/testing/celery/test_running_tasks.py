@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker.testing.celery import follow_clock
-from minibroker.testing.settling import NotSettled
 from minibroker.testing.waiting import deadline
+from minibroker.testing.waiting.settling import NotSettled
 
 if TYPE_CHECKING:
     from .conftest import Application

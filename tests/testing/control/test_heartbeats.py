@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 import pika
 import pytest
 
-from minibroker.testing.hearing import excused, keep_beating
+from minibroker.testing.waiting.heartbeats import excused, keep_beating
 from minibroker.wire.amqp import spec
 
 from ...cli.served import Client

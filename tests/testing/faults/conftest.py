@@ -28,7 +28,7 @@ def broker(clock: ManualClock) -> Iterator[TestBroker]:
     """A broker of its own."""
     with TestBroker(clock=clock) as made:
         yield made
-        made.faults.take_silent()  # many tests only look at a fault
+        made.faults.take_unused()  # many tests only look at a fault
 
 
 @pytest.fixture

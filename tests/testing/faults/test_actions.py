@@ -14,8 +14,8 @@ from minibroker.model.queues import Queue
 from minibroker.testing import TestBroker
 from minibroker.testing.faults import Case, Fault, Faults
 from minibroker.testing.faults.case import Action
-from minibroker.testing.faults.channel import reordered
 from minibroker.testing.faults.fault import error_of
+from minibroker.testing.faults.faulty_channel import reordered
 
 from .outboxes import bodies, confirms, deliveries, drained
 

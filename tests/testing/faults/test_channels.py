@@ -11,7 +11,7 @@ from minibroker.errors import ConnectionForced, PreconditionFailed
 from minibroker.model.channel import Channel
 from minibroker.testing import TestBroker
 from minibroker.testing.faults import Faults
-from minibroker.testing.faults.channel import FaultyChannel, FaultyOutbox
+from minibroker.testing.faults.faulty_channel import FaultyChannel, FaultyOutbox
 
 from .outboxes import bodies, confirms, drained
 

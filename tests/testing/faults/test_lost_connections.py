@@ -14,7 +14,7 @@ import pytest
 from minibroker.server import Server
 from minibroker.testing import TestBroker
 from minibroker.testing.faults import Case, Faults
-from minibroker.testing.faults.sockets import FaultySocket
+from minibroker.testing.faults.faulty_socket import FaultySocket
 from minibroker.testing.faults.transport import FaultyTransport
 from minibroker_client import Connection as Client
 from minibroker_client.exceptions import ConnectionLost

@@ -106,7 +106,7 @@ def test_taking_a_fault_back_does_not_make_it_happen(broker):
     broker.faults.on("publish").nack()
     broker.faults.clear()
     assert "never happened" in only(broker)
-    broker.faults.take_silent()
+    broker.faults.take_unused()
 
 
 @pytest.mark.parametrize("end", ["close", "reset"])

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from minibroker import Broker
-from minibroker.testing.broker import TestBroker
+from minibroker.testing.kit_broker import TestBroker
 from minibroker.testing.real import RealBroker, RealServer
 from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker_client import Connection

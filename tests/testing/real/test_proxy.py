@@ -10,7 +10,7 @@ import pytest
 from minibroker import Broker
 from minibroker.recording import ProxySettings
 from minibroker.recording.events import Event, Published
-from minibroker.testing.real.proxy import Declaration, Login, RealProxy
+from minibroker.testing.real.real_proxy import Declaration, Login, RealProxy
 from minibroker.wire.amqp import decode_method, encode_table, spec
 from minibroker.wire.amqp.constants import PROTOCOL_HEADER
 from minibroker.wire.amqp.frames import method_frame

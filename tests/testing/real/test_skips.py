@@ -9,12 +9,12 @@ import pytest
 from minibroker import Properties
 from minibroker.model.message import Message
 from minibroker.recording.events import Published
-from minibroker.testing.broker import TestBroker
+from minibroker.testing.kit_broker import TestBroker
 from minibroker.testing.real import RealClock
 from minibroker.testing.real.control_connection import FetchedEntry
 from minibroker.testing.real.skips import REASONS, skip
 from minibroker.testing.real.traffic import SentMessage
-from minibroker.testing.seen import QueuedMessage
+from minibroker.testing.watching.messages import QueuedMessage
 
 
 def test_the_reason_names_what_was_asked_for_and_the_option() -> None:

@@ -18,8 +18,7 @@ import pytest
 from minibroker import ManualClock
 from minibroker.common.advice import UsageWarning
 from minibroker.testing import TestBroker
-from minibroker.testing.waiting import clock as clock_waits
-from minibroker.testing.waiting import deadline
+from minibroker.testing.waiting import clock_waits, deadline
 
 
 def back(queue: str) -> dict[str, str]:
@@ -305,7 +304,7 @@ def test_consumers_of_several_brokers_on_one_clock_work_in_order_of_time() -> No
 @pytest.fixture
 def waits(monkeypatch: pytest.MonkeyPatch) -> list[object]:
     """Fails when the clock waits for somebody who sleeps."""
-    monkeypatch.setattr("minibroker.testing.settling.Settler.wait_for_change", pytest.fail)
+    monkeypatch.setattr("minibroker.testing.waiting.settling.Settler.wait_for_change", pytest.fail)
 
 
 @pytest.mark.usefixtures("waits")

@@ -24,7 +24,7 @@ from minibroker.common import turns
 from minibroker.testing import TestBroker
 from minibroker.testing.control import Endpoint
 from minibroker.testing.patches import addresses, pika_connections
-from minibroker.testing.threads import where_all_stand
+from minibroker.testing.waiting.threads import current_frames
 
 KIT = str(Path(minibroker.testing.__file__).parent)
 LONG = 20.0
@@ -79,7 +79,7 @@ def close_loops() -> None:
     pika_connections.close_loops()
 
 
-@pytest.mark.parametrize("call", [look_up, lead_elsewhere, close_loops, where_all_stand])
+@pytest.mark.parametrize("call", [look_up, lead_elsewhere, close_loops, current_frames])
 def test_nobody_waits_for_a_thread_that_stands_still_in_the_kit(call) -> None:
     lead_elsewhere()
     for line in count():
@@ -92,8 +92,8 @@ def test_nobody_waits_for_a_thread_that_stands_still_in_the_kit(call) -> None:
 
 def test_the_collector_works_again_however_many_look_at_the_threads() -> None:
     for line in range(8):
-        with standing(where_all_stand, line):
-            second = standing(where_all_stand, 4)
+        with standing(current_frames, line):
+            second = standing(current_frames, 4)
             second.__enter__()
         second.__exit__(None, None, None)
         assert gc.isenabled()
@@ -108,7 +108,7 @@ def test_an_endpoint_that_is_closed_before_its_thread_has_begun_ends(monkeypatch
 
 
 def test_who_holds_the_brokers_lock_waits_for_its_server_no_longer_than_told(monkeypatch) -> None:
-    monkeypatch.setattr("minibroker.testing.waiting.sockets.ANSWER", 0.01)
+    monkeypatch.setattr("minibroker.testing.waiting.unread_bytes.ANSWER", 0.01)
     monkeypatch.setattr("minibroker.testing.faults.kill.ANSWER", 0.01)
     with TestBroker() as broker:
         server = broker.server
@@ -154,6 +154,6 @@ def test_nothing_is_collected_while_python_lists_its_threads(monkeypatch, collec
     seen = []
     frames = sys._current_frames
     monkeypatch.setattr(sys, "_current_frames", lambda: (seen.append(gc.isenabled()), frames())[1])
-    assert threading.get_ident() in where_all_stand()
+    assert threading.get_ident() in current_frames()
     assert seen == [False]
     assert gc.isenabled() == collecting

@@ -11,7 +11,7 @@ import pytest
 
 from minibroker.server import Server
 from minibroker.testing import TestBroker
-from minibroker.testing.waiting.sockets import has_unread, wait_until_read
+from minibroker.testing.waiting.unread_bytes import has_unread, wait_until_read
 
 
 def test_what_was_sent_without_an_answer_is_there_afterwards(broker: TestBroker) -> None:

@@ -11,7 +11,7 @@ from minibroker.events import Returned
 from minibroker.model.channel import Channel
 from minibroker.model.queues import Entry
 from minibroker.testing import TestBroker
-from minibroker.testing.faults.channel import FaultyChannel, FaultyOutbox
+from minibroker.testing.faults.faulty_channel import FaultyChannel, FaultyOutbox
 from minibroker.testing.watching import Recorder
 from minibroker.wire.properties import Properties
 

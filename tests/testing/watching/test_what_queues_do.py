@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker import ManualClock, Properties
-from minibroker.testing.seen import DeadMessage
 from minibroker.testing.watching import Recorder, Trail
+from minibroker.testing.watching.messages import DeadMessage
 
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel

@@ -16,10 +16,10 @@ from ... import exceptions
 from ...protocol.shell import Pending
 from ...transport.base import Address, Listener
 from ...transport.dialling import explained, server_name, shown, tls_context
-from ...transport.wire import readable
+from ...transport.nonblocking import readable
 
 if TYPE_CHECKING:
-    from ...protocol.common import ProtocolConnection
+    from ...protocol.core import ProtocolConnection
 
 SILENT = 2
 """Intervals of heartbeats without a byte after which the broker is taken for gone."""
@@ -148,7 +148,7 @@ class SocketShell(asyncio.BufferedProtocol):
         on_event: Callable[[], None],
         on_lost: Callable[[], None],
     ) -> SocketShell:
-        """Connect, log in, and open the virtual host. Raises as `transport.socketed.connect`."""
+        """Connect, log in, and open the virtual host. Raises as the blocking `connect`."""
         shell = cls(address, make)
         try:
             await shell._open(address, default_port, tls)

@@ -18,11 +18,11 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 
 from ...exceptions import MiniBrokerClientError, RecoverableConnectionError
-from ...remote.getting import BatchedGets
+from ...remote.batched_gets import BatchedGets
 from ...transport.base import Address, Listener, Transport
 
 if TYPE_CHECKING:
-    from ...remote.connection import RemoteConnection
+    from ...remote.remote_connection import RemoteConnection
 
 CALL, SEND, GET = "call", "send", "get"
 """Kinds of calls: made alone; sent together with its neighbours; `basic.get`, asked together."""

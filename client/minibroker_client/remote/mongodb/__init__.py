@@ -5,6 +5,6 @@
 
 from __future__ import annotations
 
-from .driver import FEATURES, MongoDriver, transport
+from .mongodb_driver import FEATURES, MongoDriver, transport
 
 __all__ = ["FEATURES", "MongoDriver", "transport"]

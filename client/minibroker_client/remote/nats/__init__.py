@@ -7,6 +7,6 @@ many requests at once, and `messages` is how a message looks there.
 
 from __future__ import annotations
 
-from .driver import FEATURES, NatsDriver, transport
+from .nats_driver import FEATURES, NatsDriver, transport
 
 __all__ = ["FEATURES", "NatsDriver", "transport"]

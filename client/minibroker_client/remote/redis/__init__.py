@@ -6,6 +6,6 @@ order are asked for. `scripts` are the steps that the server takes as one.
 
 from __future__ import annotations
 
-from .driver import FEATURES, RedisDriver, transport
+from .redis_driver import FEATURES, RedisDriver, transport
 
 __all__ = ["FEATURES", "RedisDriver", "transport"]

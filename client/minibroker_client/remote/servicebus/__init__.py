@@ -6,6 +6,6 @@
 
 from __future__ import annotations
 
-from .driver import FEATURES, ServiceBusDriver, transport
+from .servicebus_driver import FEATURES, ServiceBusDriver, transport
 
 __all__ = ["FEATURES", "ServiceBusDriver", "transport"]

@@ -5,6 +5,6 @@
 
 from __future__ import annotations
 
-from .driver import FEATURES, SQSDriver, transport
+from .sqs_driver import FEATURES, SQSDriver, transport
 
 __all__ = ["FEATURES", "SQSDriver", "transport"]

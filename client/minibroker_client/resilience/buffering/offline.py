@@ -16,7 +16,7 @@ from minibroker.wire.properties import Properties
 
 from ...exceptions import LeaseLost, RecoverableConnectionError
 from ...transport.base import TransportChannel, answer_to, name_of
-from ...transport.properties import checked_record
+from ...transport.property_records import checked_record
 
 _LATER = frozenset({
     spec.BasicQos, spec.ConfirmSelect, spec.ExchangeBind, spec.ExchangeDeclare, spec.ExchangeUnbind,

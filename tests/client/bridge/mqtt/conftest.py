@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker_client.bridge import BridgeLink
-from minibroker_client.parameters import Parameters
+from minibroker_client.settings.parameters import Parameters
 
 from ....external.servers import MosquittoServer
 from ....interop.needed import needed_module

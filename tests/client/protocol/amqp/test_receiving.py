@@ -14,12 +14,12 @@ from minibroker.wire.amqp import encode_properties, spec
 from minibroker.wire.amqp.frames import content_frames, method_frame
 from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker_client.exceptions import FrameInvalid, SyntaxInvalid
-from minibroker_client.protocol.amqp import REMEMBERED, Reader, decoded
+from minibroker_client.protocol.amqp_client import REMEMBERED, Reader, decoded
 
 from ..pair import Pair
 
 if TYPE_CHECKING:
-    from minibroker_client.protocol.common import ProtocolChannel
+    from minibroker_client.protocol.core import ProtocolChannel
 
 PLAIN = encode_properties(Properties())
 

@@ -22,12 +22,12 @@ from minibroker.wire.native import (
     pack_properties,
 )
 from minibroker_client.exceptions import AMQPError, SyntaxInvalid, UnexpectedFrame
-from minibroker_client.protocol.native import REMEMBERED, SHORT, Routes, decoded
+from minibroker_client.protocol.native_client import REMEMBERED, SHORT, Routes, decoded
 
 from ..pair import Pair
 
 if TYPE_CHECKING:
-    from minibroker_client.protocol.common import ProtocolChannel
+    from minibroker_client.protocol.core import ProtocolChannel
 
 ROUTE = ["e", "k", b"", False]
 

@@ -11,10 +11,10 @@ import pytest
 from pymongo.monitoring import CommandListener
 
 from minibroker_client import exceptions
-from minibroker_client.parameters import Parameters
 from minibroker_client.remote.driver import DriverError
 from minibroker_client.remote.facts import key_of
 from minibroker_client.remote.mongodb import MongoDriver, transport
+from minibroker_client.settings.parameters import Parameters
 from minibroker_client.transport import get_transport
 
 from ....interop.servers import free_ports

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from minibroker_client.parameters import Parameters
 from minibroker_client.remote.driver import DriverError
 from minibroker_client.remote.nats import NatsDriver
 from minibroker_client.remote.nats.wire import APIError
+from minibroker_client.settings.parameters import Parameters
 
 from ....external.servers import NatsServer
 from ..drivers import declare, outgoing

@@ -4,10 +4,10 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from minibroker_client.parameters import Parameters
 from minibroker_client.remote.driver import DriverError
 from minibroker_client.remote.nats import NatsDriver
 from minibroker_client.remote.nats.pulls import CONSUMER
+from minibroker_client.settings.parameters import Parameters
 
 from ....external.servers import NatsServer
 from ..drivers import declare, outgoing

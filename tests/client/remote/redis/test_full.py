@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker_client import Connection, exceptions
-from minibroker_client.parameters import Parameters
 from minibroker_client.remote.driver import QueueInfo
 from minibroker_client.remote.facts import key_of
 from minibroker_client.remote.redis import RedisDriver
+from minibroker_client.settings.parameters import Parameters
 
 from ....external.servers import RedisServer
 from ..drivers import bodies, outgoing, put

@@ -9,11 +9,11 @@ import pytest
 
 from minibroker.model.message import Message
 from minibroker.wire.properties import Properties
-from minibroker_client.parameters import Parameters
 from minibroker_client.remote.driver import Outgoing, QueueInfo
 from minibroker_client.remote.kombu import envelope_of
 from minibroker_client.remote.redis import RedisDriver
 from minibroker_client.remote.redis.kombu_lists import KombuNames, ListLayout
+from minibroker_client.settings.parameters import Parameters
 
 from ..drivers import bodies
 from ..places import server_of

@@ -250,7 +250,7 @@ def test_a_client_that_closes_leaves_no_consumer_in_the_group(opened: Opened) ->
 def test_the_consumers_of_killed_clients_are_forgotten_once_they_have_nothing(
     opened: Opened, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("minibroker_client.remote.redis.driver.FORGOTTEN", 0)
+    monkeypatch.setattr("minibroker_client.remote.redis.redis_driver.FORGOTTEN", 0)
     killed, works, latest = opened(), opened(), opened()
     for driver in (killed, works, latest):
         declare(driver)

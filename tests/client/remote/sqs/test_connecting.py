@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker_client import Connection
-from minibroker_client.parameters import Parameters
 from minibroker_client.remote.driver import DriverError
 from minibroker_client.remote.sqs import SQSDriver, transport
-from minibroker_client.remote.sqs.driver import LONGEST_LEASE
+from minibroker_client.remote.sqs.sqs_driver import LONGEST_LEASE
+from minibroker_client.settings.parameters import Parameters
 from minibroker_client.transport import get_transport
 
 from ....interop.servers import free_ports

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker_client.remote.sqs import SQSDriver
-from minibroker_client.remote.sqs.driver import AT_ONCE
 from minibroker_client.remote.sqs.messages import LONGEST_LEASE, MARGIN, Receipt, looks_before
+from minibroker_client.remote.sqs.sqs_driver import AT_ONCE
 
 from ..drivers import bodies, declare, lease, outgoing
 from .conftest import requests

@@ -10,8 +10,8 @@ from botocore.exceptions import ClientError
 
 from minibroker_client.remote.driver import DriverError, Refused
 from minibroker_client.remote.sqs import SQSDriver
-from minibroker_client.remote.sqs.driver import MOST_BYTES
 from minibroker_client.remote.sqs.messages import queue_name
+from minibroker_client.remote.sqs.sqs_driver import MOST_BYTES
 
 from ..drivers import bodies, declare, lease, outgoing
 from .conftest import requests

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from ..server import HostedServer, Server
-from .waiting.sockets import clients_of, is_half_open
+from ...server import HostedServer, Server
+from .unread_bytes import clients_of, is_half_open
 
 ANSWER = 5.0
 """Seconds that a server has to answer."""

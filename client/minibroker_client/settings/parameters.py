@@ -10,10 +10,10 @@ from urllib.parse import quote, urlencode
 from minibroker.common.advice import meant
 from minibroker.common.urls import has_own_query, is_url, read_url, write_url
 
+from ..transport import scheme_of
+from ..transport.base import Address, EmbeddedBroker
 from .options import resolved
 from .paths import file_url, path_of, path_of_url
-from .transport import scheme_of
-from .transport.base import Address, EmbeddedBroker
 
 Password = str | Callable[[], str] | None
 """A password, or a function that gives the current one each time a connection is made."""

@@ -12,9 +12,9 @@ from operator import attrgetter
 from typing import Literal, NamedTuple, TypeAlias
 
 from .base import BaseQueue
+from .classic import Queue
 from .entry import Entry
 from .paged import Page
-from .queue import Queue
 from .quorum import QuorumQueue
 from .ready import Run
 from .stream import Stream

@@ -18,10 +18,10 @@ from .. import exceptions
 from ..transport.base import Fetched, Returned, name_of
 from ..transport.confirms import Confirms
 from ..transport.dialling import shown
-from ..transport.properties import record_of, table_of
+from ..transport.property_records import record_of, table_of
 from ..transport.released import Named
 from .deliveries import Delivered, Inbox, Subscription
-from .fields import told
+from .method_fields import told
 from .shell import Pending, answered
 
 if TYPE_CHECKING:
@@ -374,7 +374,7 @@ class ProtocolConnection:
 
     It collects bytes until the shell takes them; several threads may put something there, under the
     guard. What belongs together is put there by lines without a call between them: a signal handler
-    that sends something, too, then finds all of it or nothing. See `socketed.Sending`.
+    that sends something, too, then finds all of it or nothing. See `socket_connection.Sending`.
     """
 
     encode: Callable[[int, MethodRecord], bytes]

@@ -10,8 +10,8 @@ import secrets
 
 from ...model.passwords import SALT_SIZE, hash_password
 from ...model.users import User
-from ..asked import bad_request, not_found
 from ..lists import detailed, listed, paged
+from ..refusals import bad_request, not_found
 from ..request import ApiRequest, Handler, Resource, put_response
 from ..to_json import user_row
 

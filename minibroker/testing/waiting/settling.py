@@ -14,20 +14,20 @@ from contextlib import contextmanager
 from itertools import filterfalse
 from typing import TYPE_CHECKING
 
-from ..clock import ManualClock
-from ..model.channel import Channel
-from ..model.connection import Connection
-from ..model.naming import name_of_channel, name_of_connection, name_of_consumer
-from ..model.queues import Entry
-from ..model.vhost import VHost
-from .seen import MessageView
-from .texts import LATEST, requeued_text, samples, section, shown_time
+from ...clock import ManualClock
+from ...model.channel import Channel
+from ...model.connection import Connection
+from ...model.naming import name_of_channel, name_of_connection, name_of_consumer
+from ...model.queues import Entry
+from ...model.vhost import VHost
+from ..texts import LATEST, requeued_text, samples, section, shown_time
+from ..watching.messages import MessageView
+from .deadline import Deadline
 from .threads import is_alone, wait_for_rest
-from .waiting.deadline import Deadline
-from .waiting.sockets import QUIET, outsiders, unread_by, wait_until_read
+from .unread_bytes import QUIET, outsiders, unread_by, wait_until_read
 
 if TYPE_CHECKING:
-    from .broker import TestBroker
+    from ..kit_broker import TestBroker
 
 LOOK = 0.02
 """Seconds until the next look, unless something changes before."""
@@ -75,7 +75,7 @@ class Settler:
             self._parked.remove(parked)
             self._extra.remove(extra)
 
-    def hear(self) -> bool:
+    def catch_up(self) -> bool:
         """Return when the broker has what clients were told to send; whether nobody is at work.
 
         Other threads may still be about to send it. One that is busy with something else is not
@@ -134,7 +134,7 @@ class Settler:
     ) -> None:
         """As `settle`, in a coroutine."""
         deadline = Deadline(timeout)
-        self.hear()
+        self.catch_up()
         while not self._is_settled(vhosts(), consumed):
             if not deadline.left:
                 self._give_up(vhosts(), deadline, consumed)

@@ -18,8 +18,8 @@ from ..model.method_table import call
 from ..model.queues.entry import Entry
 from ..wire.amqp import spec
 from . import conversions
-from .connection import Connection
 from .conversions import base, body_of, exceptions, ids_of, message_of, record_of, table_of
+from .kombu_connection import Connection
 
 T = TypeVar("T")
 logger = logging.getLogger(__name__)

@@ -14,13 +14,13 @@ from typing import Any, NoReturn, Self
 from minibroker_client.exceptions import ChannelException, NotFound, ResourceLocked
 
 from ..assertions import Assertions, QueueState, no_queue
-from ..broker import TestBroker
 from ..consumers import Consumers
+from ..kit_broker import TestBroker
 from ..patches.pika_connections import close_loops, track_connections
-from ..seen import DeadMessage, PublishedMessage, QueuedMessage
-from ..settling import blocked_loop_hint, not_settled
 from ..texts import latest_published, section
 from ..waiting.deadline import Deadline
+from ..waiting.settling import blocked_loop_hint, not_settled
+from ..watching.messages import DeadMessage, PublishedMessage, QueuedMessage
 from .dead_letters import given_up
 from .server import ClientProxy, RealServer
 from .skips import RealClock, skip

@@ -23,7 +23,7 @@ from urllib.parse import urlsplit
 from starlette.requests import HTTPConnection
 
 from ..server.sockets import is_loopback
-from .asked import Refused, bad_request, not_authorised
+from .refusals import Refused, bad_request, not_authorised
 
 if TYPE_CHECKING:
     from ..broker.broker import Broker

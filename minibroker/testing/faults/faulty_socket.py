@@ -14,7 +14,7 @@ from ...model.connection import Connection
 from ...model.host import Guard
 from ...model.naming import name_of_connection
 from ...server.listener import Server, _Socket
-from ..watching.errors import ErrorLog
+from ..watching.client_errors import ErrorLog
 from .case import TEXT
 from .transport import FaultyTransport, Split
 

@@ -20,7 +20,7 @@ from pathlib import Path
 from types import FrameType
 from typing import Any, TypeAlias
 
-from ..common.real_time import monotonic
+from ...common.real_time import monotonic
 
 TASKS = "/proc/self/task"
 SHORTEST, LONGEST = 0.00005, 0.001
@@ -55,7 +55,7 @@ _collector = threading.Lock()
 """Held by whoever has switched it off."""
 
 
-def where_all_stand() -> dict[int, FrameType]:
+def current_frames() -> dict[int, FrameType]:
     """The innermost call of each thread, by the thread's identity.
 
     Nothing is collected meanwhile: Python 3.11 holds a lock that the end of an object may need, and
@@ -147,7 +147,7 @@ def busy_places() -> set[Place]:
     """
     found = set()
     own = threading.get_ident()
-    for thread, frame in where_all_stand().items():
+    for thread, frame in current_frames().items():
         if thread == own:
             continue
         stack = list(callers(frame))

@@ -21,17 +21,17 @@ from .faults import Faults
 from .lint import Finding, lint
 from .matching import ANYTHING, a_list, matches
 from .reports import Journey, journeys, summary
-from .seen import (
+from .watching import Recorder, SentError
+from .watching.messages import (
     DeadMessage,
     PublishedMessage,
     QueuedMessage,
     original_of,
     ready_entries,
 )
-from .watching import Recorder, SentError
 
 if TYPE_CHECKING:
-    from .broker import TestBroker
+    from .kit_broker import TestBroker
 
 
 class Questions(Assertions):
@@ -52,7 +52,7 @@ class Questions(Assertions):
         """As `_scope`, after the servers have read what clients sent: a publish has no answer, so
         it may still lie in a socket when the test asks.
         """
-        self._place()[0].settler.hear()
+        self._place()[0].settler.catch_up()
         return self._scope()
 
     def _all_published(self) -> list[PublishedMessage]:
@@ -137,7 +137,7 @@ class Questions(Assertions):
         """
         __tracebackhide__ = True
         settler = self._place()[0].settler
-        settler.hear()
+        settler.catch_up()
         settler.settle(self._settling, timeout, drive, a_list("consumed", consumed))
 
     async def settle_async(
@@ -176,14 +176,14 @@ class Questions(Assertions):
         """
         __tracebackhide__ = True
         broker, name = self._place()
-        unused = broker.faults.take_silent()
+        unused = broker.faults.take_unused()
         broker.faults.clear()
         self._purge()
         self.settle(timeout)
         self._purge()  # what they have published meanwhile
         broker.faults.forget()
         broker.recorder.forget(name)
-        broker.tell_of(unused)
+        broker.report_unused(unused)
 
     def _purge(self) -> None:
         vhost, recorder = self._current()

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any, Self
 
 from minibroker.wire.amqp import spec
 
-from ..ahead import FEW
 from ..channel import Started
 from ..exceptions import (
     AMQPError,
@@ -25,7 +24,8 @@ from ..exceptions import (
     RecoverableConnectionError,
 )
 from ..message import returned_error
-from ..protocol.fields import content
+from ..prefetching import FEW
+from ..protocol.method_fields import content
 from ..resilience import recovery
 from ..resilience.recovery import nothing, resolve
 from ..resilience.retry import reconnect_intervals
@@ -38,16 +38,16 @@ from ..transport.base import (
     Returned,
     TransportChannel,
 )
-from ..transport.properties import table_of
+from ..transport.property_records import table_of
+from .async_message import IncomingMessage, SettledIncomingMessage
+from .async_producer import Exchange
+from .async_queue import Queue, QueueIterator
 from .backlog import Backlog, ConsumerCallback
-from .message import IncomingMessage, SettledIncomingMessage
-from .producer import Exchange
-from .queue import Queue, QueueIterator
 from .returns import Returns
 from .shells import Shell
 
 if TYPE_CHECKING:
-    from .connection import Connection
+    from .async_connection import Connection
 
 logger = logging.getLogger(__name__)
 ERRORS = (AMQPError, OSError)

@@ -22,12 +22,12 @@ from .. import exceptions
 from ..protocol.deliveries import Delivered
 from .background import background
 from .dialling import dial, shown
-from .wire import AGAIN, Wire
+from .nonblocking import AGAIN, Wire
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from ..protocol.common import ProtocolConnection
+    from ..protocol.core import ProtocolConnection
     from ..protocol.shell import Pending
     from .base import Address, Listener
 

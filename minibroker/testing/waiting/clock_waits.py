@@ -15,13 +15,13 @@ from ...common.advice import line_of_caller, tell
 from ...common.real_time import monotonic
 from ...model.channel import Channel
 from ...model.queues import Entry
-from ..settling import blocked_loop_hint
-from ..threads import Place, busy_places, has_unstarted_task, wait_for_rest
 from .deadline import Deadline
-from .sockets import unread_by_clients
+from .settling import blocked_loop_hint
+from .threads import Place, busy_places, has_unstarted_task, wait_for_rest
+from .unread_bytes import unread_by_clients
 
 if TYPE_CHECKING:
-    from ..broker import TestBroker
+    from ..kit_broker import TestBroker
 
 BUSY = 0.25
 """Seconds in one `advance` for threads that are busy though nobody holds a delivery."""
@@ -66,7 +66,7 @@ class ClockWaits:
         """The clock is about to be moved: clients may have sent something, or be at work."""
         if self._settler.holds_lock():
             return
-        resting = self._settler.hear()
+        resting = self._settler.catch_up()
         self._told, self._busy = None, BUSY
         held = self._held()
         if not held:
@@ -146,7 +146,7 @@ class ClockWaits:
             return False
         before = self._broker.recorder.changes
         drive()
-        self._settler.hear()
+        self._settler.catch_up()
         return self._broker.recorder.changes != before
 
     def _leave(self, held: dict[Channel, Entry]) -> None:

@@ -42,10 +42,10 @@ from minibroker.wire.properties import Properties
 
 from .. import exceptions
 from ..transport.base import Returned
-from .common import ProtocolChannel, ProtocolConnection
+from .core import ProtocolChannel, ProtocolConnection
 from .deliveries import Delivered, Route
-from .fields import check_names, content
 from .login import client_properties, sasl_response
+from .method_fields import check_names, content
 
 if TYPE_CHECKING:
     from ..transport.base import Address, Listener

@@ -27,6 +27,7 @@ from minibroker.model.host import Guard, Host, ParentsGuard
 from minibroker.model.message import Message
 from minibroker.model.queues import Entry
 
+from .batched_gets import BatchedGets
 from .driver import (
     AckWriter,
     Driver,
@@ -40,7 +41,6 @@ from .driver import (
     wall_clock,
 )
 from .expiry import sweep
-from .getting import BatchedGets
 from .remote_queue import RemoteEntry, RemoteQueue
 from .remote_vhost import PROFILE, RemoteVHost
 from .renewer import MOMENT, LeaseRenewer

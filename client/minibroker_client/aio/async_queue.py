@@ -7,13 +7,13 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable
 from typing import TYPE_CHECKING, Any, Self, TypeAlias
 
-from ..ahead import acked_when_asked_for, counts_returns, patient, settled
+from ..prefetching import acked_when_asked_for, counts_returns, patient, settled
 from ..transport.base import Arguments, Declared
-from .message import IncomingMessage, SettledIncomingMessage
-from .producer import Exchange, name_of
+from .async_message import IncomingMessage, SettledIncomingMessage
+from .async_producer import Exchange, name_of
 
 if TYPE_CHECKING:
-    from .channel import Channel
+    from .async_channel import Channel
 
 Incoming: TypeAlias = IncomingMessage | SettledIncomingMessage
 

@@ -21,8 +21,8 @@ from ...model.queues.consumers import Consumer
 from ...model.queues.entry import Entry
 from ...model.settlement import Settlement
 from ...model.transaction import Destinations, Transaction
-from ..seen import original_of
 from ..watching import RecordingWatcher, tells_errors
+from ..watching.messages import original_of
 from .case import Case, ConfirmOutcome
 from .faults import Faults
 

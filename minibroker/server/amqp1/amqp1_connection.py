@@ -17,7 +17,7 @@ from ...wire.amqp1.frames import AMQP, SASL, SMALLEST_MAX, Frame
 from ...wire.amqp1.records import Close, End, Open, Record, Transfer, decoded, transfer_in
 from ...wire.amqp1.values import Array, Symbol
 from ..amqp.handshake import server_properties
-from ..connection import (
+from ..protocol import (
     CLOSED,
     CLOSING,
     GREETING,

@@ -13,7 +13,7 @@ from minibroker.wire.amqp.spec import ExchangeDeclare, MethodRecord, QueueBind, 
 from ..exceptions import NotFound
 from ..transport.base import Connection as TransportConnection
 from ..transport.base import Listener
-from ..transport.properties import table_of
+from ..transport.property_records import table_of
 from .link import SIDES, BridgeLink, sides
 
 

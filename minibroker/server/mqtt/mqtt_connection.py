@@ -13,11 +13,11 @@ from typing import Any
 from ...errors import AccessRefused, AMQPError, ConnectionForced, NotAllowed, PreconditionFailed
 from ...wire import mqtt
 from ...wire.mqtt import MQTT5, Connect, MQTTError, PropertyValues, Publish, Reader, Reason
-from ..connection import CLOSED, GREETING, OPEN, OPENING, ServerConnection
+from ..protocol import CLOSED, GREETING, OPEN, OPENING, ServerConnection
 from ..sasl import LoginRefused, authenticate
+from .clients import shared_by
 from .conversion import is_valid_filter
 from .session import LONGEST_SESSION, QUEUES, Session, Subscription
-from .shared import shared_by
 
 VERSIONS = {3: "MQTT 3-1-0", 4: "MQTT 3-1-1", MQTT5: "MQTT 5-0"}
 """What is spoken, and how RabbitMQ shows it."""

@@ -28,10 +28,10 @@ from minibroker.wire.properties import PLAIN, Properties
 
 from .. import exceptions
 from ..transport.base import Returned
-from .common import MOST_CHANNELS, ProtocolChannel, ProtocolConnection
+from .core import MOST_CHANNELS, ProtocolChannel, ProtocolConnection
 from .deliveries import Delivered, Route, Subscription
-from .fields import check_names, content
 from .login import client_properties, sasl_response
+from .method_fields import check_names, content
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

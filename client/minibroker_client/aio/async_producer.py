@@ -11,7 +11,7 @@ from ..producer import Producer as BlockingProducer
 from ..transport.base import Arguments
 
 if TYPE_CHECKING:
-    from .channel import Channel
+    from .async_channel import Channel
 
 
 class Producer:

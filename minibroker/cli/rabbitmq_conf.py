@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from ..common.userfiles import read_text
-from .settings import OptionError
+from ..server.settings import OptionError
 
 SAME = {
     "channel_max": "channel-max",

@@ -12,14 +12,14 @@ from itertools import count
 from typing import Any, Self
 
 from ..exceptions import ConnectionLost
-from ..parameters import MASK, Parameters
 from ..resilience.recovery import restore
 from ..resilience.retry import reconnect_intervals
 from ..resilience.topology import Topology
 from ..serialization import prepare_accept_content
+from ..settings.parameters import MASK, Parameters
+from .async_channel import LOST, Channel
+from .async_producer import Producer
 from .backlog import Backlog
-from .channel import LOST, Channel
-from .producer import Producer
 from .shells import Shell, open_shell
 from .undo import UndoTasks
 

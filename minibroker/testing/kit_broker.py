@@ -26,20 +26,20 @@ from ..server.settings import ServerSettings
 from ..storage.segments import FileSystem
 from .faults import Faults
 from .faults.case import TEXT
-from .faults.channel import FaultyChannel, FaultyOutbox
 from .faults.faults import RefusingUsers
+from .faults.faulty_channel import FaultyChannel, FaultyOutbox
+from .faults.faulty_socket import FaultySocket
 from .faults.kill import kill, let_go_of_ports, restart
-from .faults.sockets import FaultySocket
 from .faults.trigger import UnusedFault, describe_unused
-from .hearing import hear_all, keep_beating
 from .lint.rabbitmq_plugins import missing_plugin
 from .matching import a_list
 from .patches.addresses import redirected
 from .patches.pika_connections import close_loops, track_connections
-from .questions import Questions, TestVHost
-from .settling import Settler
 from .snapshots import Snapshot, apply, take
-from .waiting.clock import ClockWaits
+from .vhost import Questions, TestVHost
+from .waiting.clock_waits import ClockWaits
+from .waiting.heartbeats import hear_all, keep_beating
+from .waiting.settling import Settler
 from .watching import Recorder, RecordingWatcher
 from .watching.recorder import set_back
 
@@ -274,7 +274,7 @@ class TestBroker(Broker, Questions):
 
         What is unacked is in it as if its connection had been lost.
         """
-        self.settler.hear()
+        self.settler.catch_up()
         return take(self)
 
     def restore(self, snapshot: Snapshot) -> None:
@@ -341,7 +341,7 @@ class TestBroker(Broker, Questions):
         """
         if self.killed:
             self.restart()
-        unused = self.faults.take_silent()
+        unused = self.faults.take_unused()
         with self._lock, self.recorder.aside():
             self.faults.clear()
             self.faults.forget()
@@ -351,7 +351,7 @@ class TestBroker(Broker, Questions):
                 if vhost != "/":
                     self.delete_vhost(vhost)
             self.recorder.clear()
-        self.tell_of(unused)
+        self.report_unused(unused)
 
     def _clear(self, vhost: VHost) -> None:
         gone = ConnectionForced("the broker was reset by its test")
@@ -377,11 +377,11 @@ class TestBroker(Broker, Questions):
             server.close(PATIENCE)
         close_loops(PATIENCE)
         let_go_of_ports(self)
-        unused = self.faults.take_silent()
+        unused = self.faults.take_unused()
         super().close()
-        self.tell_of(unused)
+        self.report_unused(unused)
 
-    def tell_of(self, unused: list[UnusedFault]) -> None:
+    def report_unused(self, unused: list[UnusedFault]) -> None:
         """Warn of faults that never happened. Raises AssertionError for them where it is strict."""
         __tracebackhide__ = True
         if unused and self.strict:
@@ -396,5 +396,5 @@ class TestBroker(Broker, Questions):
         traceback: TracebackType | None,
     ) -> None:
         if kind is not None:
-            self.faults.take_silent()  # it did not get that far
+            self.faults.take_unused()  # it did not get that far
         super().__exit__(kind, error, traceback)

@@ -6,12 +6,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from ..model.message import Message
-from ..model.naming import exchange_name
-from ..model.queues import BaseQueue, Entry, Queue
-from ..model.queues.stream import Stream
-from ..wire.properties import Properties
-from .texts import requeued_text, shown
+from ...model.message import Message
+from ...model.naming import exchange_name
+from ...model.queues import BaseQueue, Entry, Queue
+from ...model.queues.stream import Stream
+from ...wire.properties import Properties
+from ..texts import requeued_text, shown
 
 UNSAFE = {"application/x-python-serialize"}
 """Decoding these runs code that the sender chose: their bodies stay bytes."""
