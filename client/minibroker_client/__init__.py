@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from minibroker.common.lazy_imports import asked_for
+from minibroker.common.lazy_imports import lazy_getattr
 from minibroker.version import __version__
 
 if TYPE_CHECKING:
@@ -54,7 +54,7 @@ __all__ = [
     "version_info_t",
 ]
 
-__getattr__ = asked_for(
+__getattr__ = lazy_getattr(
     __name__,
     {
         "Broadcast": "common",

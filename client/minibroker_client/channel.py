@@ -24,7 +24,7 @@ from .exceptions import (
 )
 from .message import Message, ReceivedMessage, SettledMessage, returned_error
 from .queue_arguments import to_rabbitmq_queue_arguments
-from .resilience.recovery import left, nothing, reopened, rolled_back, run
+from .resilience.recovery import give_back_again, nothing, reopen_channel, run, stop_consumer
 from .transport.base import Listener
 from .transport.property_records import table_of
 
@@ -45,7 +45,7 @@ _BOUND = ("ack", "nack", "reject")
 """What a channel takes from the transport's as it is."""
 
 
-class Started(NamedTuple):
+class StartedConsumer(NamedTuple):
     """A consumer that was started, to be started again on a new connection."""
 
     queue: str
@@ -100,7 +100,7 @@ class Channel:
         self.transactional = False
         self.prefetch: spec.BasicQos | None = None
         """The last `qos`."""
-        self.consumers: dict[str, Started] = {}
+        self.consumers: dict[str, StartedConsumer] = {}
         """Those that were started, by their tags."""
         self.busy = False
         """Whether a consumer has a message in its callbacks."""
@@ -186,7 +186,7 @@ class Channel:
                 # A closed channel says why, once, or else that it is closed.
                 old.call(spec.BasicRecover(requeue=True))
             self.unanswered += old.unconfirmed
-            run(reopened(self, self.connection.link))
+            run(reopen_channel(self, self.connection.link))
 
     def Producer(self, *args: Any, **kwargs: Any) -> Producer:  # noqa: N802 -- Kombu's name
         """A `Producer` on this channel; arguments as there."""
@@ -457,7 +457,7 @@ class Channel:
     def tx_rollback(self) -> None:
         """Forget what was held since the last commit (`tx.rollback`)."""
         self.raw.call(spec.TxRollback())
-        run(rolled_back(self.raw, self.given_back))
+        run(give_back_again(self.raw, self.given_back))
 
     def qos(self, prefetch_count: int, global_: bool = False, prefetch_size: int = 0) -> None:
         """Limit unacked deliveries, per consumer started later or for the channel; 0: no limit."""
@@ -487,7 +487,9 @@ class Channel:
         tag = self.raw.consume(
             queue, callback, tag=tag, no_ack=no_ack, exclusive=exclusive, arguments=arguments
         )
-        self.consumers[tag] = Started(queue, callback, no_ack, exclusive, arguments, self.prefetch)
+        self.consumers[tag] = StartedConsumer(
+            queue, callback, no_ack, exclusive, arguments, self.prefetch
+        )
         if on_cancel is not None:
             self.cancel_callbacks[tag] = on_cancel
         return tag
@@ -511,13 +513,15 @@ class Channel:
 
         So is what `held` returns then: deliveries that its callback has kept for later. With
         `hand_over` the callback gets what came, as in any case what came without acks. See
-        `leaving.left` for errors.
+        `recovery.stop_consumer` for errors.
         """
         started = self.consumers.get(tag)
         callback, no_ack = (None, False) if started is None else (started.callback, started.no_ack)
         if not (hand_over or no_ack):
             callback = None
-        back = run(left(self.current, tag, callback, no_ack, held, partial(self._ended, tag)))
+        back = run(
+            stop_consumer(self.current, tag, callback, no_ack, held, partial(self._ended, tag))
+        )
         if self.transactional:
             self.given_back += back
 

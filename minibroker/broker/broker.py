@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Self, cast, get_args
 
 from ..clock import Clock, ManualClock, SystemClock
 from ..common.failures import Failures
-from ..common.forks import give_free, tell
+from ..common.forks import give_free, on_fork
 from ..common.turns import after_others, in_turns
 from ..errors import ConnectionForced, NotAllowed, PreconditionFailed
 from ..model.access import Access, Permissions, TopicPermissions
@@ -156,7 +156,7 @@ class Broker:
             self._open(data, options)
         self.contents = Contents(self.host, self._ensure_open, self._relieve)
         """What lies in the queues, to look at and to send on."""
-        tell(self)
+        on_fork(self)
 
     def _prepare(self) -> None:
         """Add to `host` what has to be there before the first virtual host: for the test kit."""
@@ -868,7 +868,7 @@ class Broker:
     def forked(self, parent: int) -> None:
         """In a forked child the broker is its parent's: all calls but `close` say so.
 
-        `close` does nothing there. See `forks.Inherited`.
+        `close` does nothing there. See `forks.ForkAware`.
         """
         give_free(self._lock)  # who is not told of the other guard does not wait for ever
         if self.closed:

@@ -61,7 +61,7 @@ def _time(said: str) -> int | None:
     return time if isinstance(time, int) else None
 
 
-class KitBroker:
+class BrokerUnderTest:
     """A broker for tests, as the options want it.
 
     Raises OptionError for a directory that no test made; otherwise as `TestBroker`.

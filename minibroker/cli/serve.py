@@ -30,7 +30,7 @@ from .options import collect, unread
 from .processes import SIGHUP, STOP_SIGNALS, Parent, ReadyFile, forget_signal, on_signal
 
 if TYPE_CHECKING:
-    from .kit import KitBroker
+    from .kit import BrokerUnderTest
 
 CLOSE_TIMEOUT = 2.5
 """Seconds that clients have to answer when the broker stops: all of it takes less than five."""
@@ -159,7 +159,7 @@ class BrokerProcess:
         self._listeners = Listeners(values)
         self._parent = Parent(values["parent-pid"]) if values["parent-pid"] else None
         self._ready = ReadyFile(values["ready-file"]) if values["ready-file"] else None
-        self._kit: KitBroker | None = None
+        self._kit: BrokerUnderTest | None = None
         """The broker, if it is one for tests."""
         self._stopping = asyncio.Event()
         self._reload_asked = False
@@ -191,9 +191,9 @@ class BrokerProcess:
         values = self._values
         if values["test"]:
             # The test kit costs 50 ms, and is imported only where it is wanted.
-            from .kit import KitBroker  # noqa: PLC0415 -- see above
+            from .kit import BrokerUnderTest  # noqa: PLC0415 -- see above
 
-            self._kit = KitBroker(values)
+            self._kit = BrokerUnderTest(values)
             return self._kit.broker
         return Broker(
             profile=profile_of(values),

@@ -66,7 +66,7 @@ def line_of_caller() -> tuple[str, int]:
     return frame.f_code.co_filename, frame.f_lineno
 
 
-def tell(text: str, line: tuple[str, int]) -> None:
+def warn_at(text: str, line: tuple[str, int]) -> None:
     """Warn at a file and line. It is a warning also where warnings are errors."""
     try:
         warnings.warn_explicit(text, UsageWarning, *line)

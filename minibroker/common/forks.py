@@ -12,7 +12,7 @@ from typing import Protocol
 from weakref import WeakSet
 
 
-class Inherited(Protocol):
+class ForkAware(Protocol):
     """What a forked child gets a copy of."""
 
     def forked(self, parent: int) -> None:
@@ -26,7 +26,7 @@ class _ForkListener:
     """Who is told, for as long as it lives."""
 
     def __init__(self) -> None:
-        self.all: WeakSet[Inherited] = WeakSet()
+        self.all: WeakSet[ForkAware] = WeakSet()
         self.process = os.getpid()
 
     def in_child(self) -> None:
@@ -45,7 +45,7 @@ class _ForkListener:
 _told = _ForkListener()
 
 
-def tell(inherited: Inherited) -> None:
+def on_fork(inherited: ForkAware) -> None:
     """Tell it of the next fork, in the child. It is not kept alive by that."""
     _told.all.add(inherited)
 

@@ -12,7 +12,7 @@ from importlib import import_module
 from typing import Any
 
 
-def asked_for(package: str, homes: Mapping[str, str]) -> Callable[[str], Any]:
+def lazy_getattr(package: str, homes: Mapping[str, str]) -> Callable[[str], Any]:
     """The `__getattr__` of a package: `homes` says which of its modules has a name.
 
     `module:name` is for one that has another name there. All modules of the package can be asked

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ..common.lazy_imports import asked_for
+from ..common.lazy_imports import lazy_getattr
 from . import shared_names as shared_names  # before processes are forked that have to see them
 from .registration import make_known
 
@@ -24,7 +24,7 @@ _HOMES = {"Transport": "transport", "broker": "brokers", "reset": "brokers", "us
 make_known()
 
 
-__getattr__ = asked_for(__name__, _HOMES)
+__getattr__ = lazy_getattr(__name__, _HOMES)
 
 
 def __dir__() -> list[str]:

@@ -20,7 +20,7 @@ class SharedNames:
     def __init__(self) -> None:
         self._own = _memory()
         self._inherited: dict[int, memoryview] = {}
-        forks.tell(self)
+        forks.on_fork(self)
 
     def add(self, name: str) -> None:
         """From now on there is a broker of this name."""
@@ -54,7 +54,7 @@ class SharedNames:
         """In a child: what was written is the parent's, and goes on to be."""
         self._inherited[parent] = self._own
         self._own = _memory()
-        forks.tell(self)
+        forks.on_fork(self)
 
 
 def why_not_here(parent: int) -> str:

@@ -16,7 +16,7 @@ from contextlib import suppress
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Self
 
-from ..common.forks import tell
+from ..common.forks import on_fork
 from ..common.real_time import new_event_loop
 from ..server.sockets import Listener, give_back_in_child, listening, url_of
 
@@ -77,7 +77,7 @@ class HostedApp:
         self._waker, self._woken = socket.socketpair()
         self._thread = threading.Thread(target=self._run, name="minibroker-http", daemon=True)
         self._thread.start()
-        tell(self)
+        on_fork(self)
 
     @property
     def url(self) -> str:
@@ -151,7 +151,7 @@ class HostedApp:
             self._thread.join()
 
     def forked(self, parent: int) -> None:
-        """In a forked child the sockets are the parent's. See `forks.Inherited`."""
+        """In a forked child the sockets are the parent's. See `forks.ForkAware`."""
         give_back_in_child(each.fileno() for each in self._sockets)
 
     def __enter__(self) -> Self:

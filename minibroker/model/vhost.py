@@ -34,7 +34,7 @@ from .routing import Router
 from .settlement import SettlementBacklog
 
 if TYPE_CHECKING:
-    from ..server.mqtt.clients import Shared
+    from ..server.mqtt.clients import VHostClients
     from ..storage.journal.journal import Journal
     from ..storage.journal.places import QueuePlace
 
@@ -84,7 +84,7 @@ class VHost:
         self.connections: set[Connection] = set()
         self._followers: dict[str, WeakSet[Follower]] = {}
         """By the name of the queue."""
-        self.mqtt: Shared | None = None
+        self.mqtt: VHostClients | None = None
         """What its clients of MQTT share, once there was one."""
         self.gone: Counter[str] = Counter()
         """What the queues, exchanges and channels did that are not there any more."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ..common.lazy_imports import asked_for
+from ..common.lazy_imports import lazy_getattr
 
 if TYPE_CHECKING:
     from .hosting import HostedServer, Serving
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 __all__ = ["HostedServer", "Server", "ServerSettings", "Serving"]
 
-__getattr__ = asked_for(
+__getattr__ = lazy_getattr(
     __name__,
     {
         "HostedServer": "hosting",

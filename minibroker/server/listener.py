@@ -14,7 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-from ..common.forks import tell
+from ..common.forks import on_fork
 from ..errors import ConnectionForced, InternalError
 from ..wire.amqp1.frames import GREETING, SASL_GREETING
 from ..wire.native import MAGIC
@@ -94,7 +94,7 @@ class Server:
         self._closing = False
         self.empty = asyncio.Event()
         self._closer: asyncio.Task[None] | None = None
-        tell(self)
+        on_fork(self)
 
     @property
     def url(self) -> str:
@@ -264,7 +264,7 @@ class Server:
         self._closer = self.loop.create_task(self.close())
 
     def forked(self, parent: int) -> None:
-        """In a forked child the sockets are the parent's. See `forks.Inherited`."""
+        """In a forked child the sockets are the parent's. See `forks.ForkAware`."""
         self._closing = True
         listening = [made for server in self._servers for made in server.sockets]
         clients = [each.transport.get_extra_info("socket") for each in self.connections]

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ..common.lazy_imports import asked_for
+from ..common.lazy_imports import lazy_getattr
 
 if TYPE_CHECKING:
     from .consumers import Consumers
@@ -42,4 +42,4 @@ _HOMES = {
 """Where each name is; imported when it is wanted, so that the plugin costs nothing unused."""
 
 
-__getattr__ = asked_for(__name__, _HOMES)
+__getattr__ = lazy_getattr(__name__, _HOMES)

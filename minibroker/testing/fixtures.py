@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 import pytest
 
 from ..clock import Clock, ManualClock, SystemClock
-from ..common.advice import tell
+from ..common.advice import warn_at
 from ..model.profile import DEFAULT, get_profile
 from .faults.trigger import describe_unused
 from .kit_broker import TestBroker
@@ -144,7 +144,7 @@ def _lint(request: pytest.FixtureRequest, asked: Questions) -> str:
     given = {} if marker is None else marker.kwargs
     if marker is not None and (marker.args or given.keys() - {"ignore", "also"}):
         text = "@pytest.mark.broker_lint has two settings: broker_lint(ignore=[...], also=[...])"
-        tell(text, (str(request.node.path), request.node.location[1] + 1))
+        warn_at(text, (str(request.node.path), request.node.location[1] + 1))
     findings = asked.lint(
         [*a_list("ignore", given.get("ignore", ())), *config.getini("minibroker_lint_ignore")],
         [*a_list("also", given.get("also", ())), *config.getini("minibroker_lint_also")],

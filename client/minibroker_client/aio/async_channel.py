@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 from minibroker.wire.amqp import spec
 
-from ..channel import Started
+from ..channel import StartedConsumer
 from ..exceptions import (
     AMQPError,
     ChannelException,
@@ -76,10 +76,10 @@ class Channel:
         self.on_return: Callable[[MessageReturned], object] | None = None
         """Told of a mandatory message that came back, instead of `publish` raising it."""
         self.iterators: set[QueueIterator] = set()
-        self.consumers: dict[str, Started] = {}
-        self.paused: dict[str, Started] = {}
+        self.consumers: dict[str, StartedConsumer] = {}
+        self.paused: dict[str, StartedConsumer] = {}
         """Consumers that are cancelled at the broker until their backlogs have room again."""
-        self._missing: dict[str, Started] = {}
+        self._missing: dict[str, StartedConsumer] = {}
         """Consumers whose queues were not there after a reconnect."""
         self._awaiting_queues: asyncio.Task[None] | None = None
         self._on_cancel: dict[str, Callable[[str], object]] = {}
@@ -192,7 +192,7 @@ class Channel:
 
     async def _reopen(self) -> None:
         self.connection.channels.add(self)
-        await recovery.reopened(self, self.connection.shell)
+        await recovery.reopen_channel(self, self.connection.shell)
         self.opened()
 
     def _comes_back(self, raw: TransportChannel, error: Exception) -> bool:
@@ -470,7 +470,7 @@ class Channel:
 
         async def undo(given: str) -> None:
             last = receive if no_ack else None
-            await recovery.left(
+            await recovery.stop_consumer(
                 self.raw, given, last, no_ack, lambda: [*backlog.take_unacked(), *unwanted]
             )
 
@@ -490,7 +490,9 @@ class Channel:
         except asyncio.CancelledError:
             wanted = no_ack
             raise
-        self.consumers[given] = Started(queue, receive, no_ack, exclusive, arguments, prefetch)
+        self.consumers[given] = StartedConsumer(
+            queue, receive, no_ack, exclusive, arguments, prefetch
+        )
         backlog.tag = given
         self.connection.weigh()
         if on_cancel is not None:
@@ -521,7 +523,9 @@ class Channel:
         callback, no_ack = (None, False) if started is None else (started.callback, started.no_ack)
         if not (hand_over or no_ack):
             callback = None
-        leaving = recovery.left(self.raw, tag, callback, no_ack, held, partial(self._forget, tag))
+        leaving = recovery.stop_consumer(
+            self.raw, tag, callback, no_ack, held, partial(self._forget, tag)
+        )
         back = await self.connection.undoing.finish(leaving)
         if self.transactional:
             self._given_back += back
@@ -630,7 +634,7 @@ class Channel:
     async def tx_rollback(self) -> None:
         """Forget what was held since the last commit."""
         await self.call(spec.TxRollback())
-        await recovery.rolled_back(self.raw, self._given_back)
+        await recovery.give_back_again(self.raw, self._given_back)
 
     # -- consumers that get nothing for a while
 
@@ -643,7 +647,9 @@ class Channel:
             return False
         self.paused[tag] = self.consumers.pop(tag)
         # Its callback gets what is on its way.
-        self.connection.undoing.undo(recovery.left(self.raw, tag, started.callback, started.no_ack))
+        self.connection.undoing.undo(
+            recovery.stop_consumer(self.raw, tag, started.callback, started.no_ack)
+        )
         return True
 
     def resume(self, tag: str) -> None:

@@ -29,7 +29,7 @@ from minibroker.wire.properties import PLAIN, Properties
 from .. import exceptions
 from ..transport.base import Returned
 from .core import MOST_CHANNELS, ProtocolChannel, ProtocolConnection
-from .deliveries import Delivered, Route, Subscription
+from .deliveries import Route, SocketDelivery, Subscription
 from .login import client_properties, sasl_response
 from .method_fields import check_names, content
 
@@ -258,7 +258,9 @@ class Reader:
             if stop >= end:
                 break
             channel.last_tag = tag
-            append(Delivered(tag + base, bool(redelivered & 1), route, data[start:stop], consumer))
+            append(
+                SocketDelivery(tag + base, bool(redelivered & 1), route, data[start:stop], consumer)
+            )
             at = stop + 1
         return at
 
@@ -299,7 +301,7 @@ class Reader:
         self._last = consumer, route
         channel.last_tag = tag
         self._connection.inbox.append(
-            Delivered(tag + channel.base, bool(redelivered & 1), route, body, consumer)
+            SocketDelivery(tag + channel.base, bool(redelivered & 1), route, body, consumer)
         )
         return after
 
@@ -335,7 +337,7 @@ class Reader:
     def _complete(self, channel: AMQPChannel, method: Any, header: bytes, body: bytes) -> None:
         route = Route(method.exchange, method.routing_key, header, decoded)
         if isinstance(method, spec.BasicReturn):
-            returned = Returned(Delivered(0, False, route, body), method.reply_code,
+            returned = Returned(SocketDelivery(0, False, route, body), method.reply_code,
                                 method.reply_text)  # fmt: skip
             self._connection.returned(channel.number, returned)
             return
@@ -344,7 +346,7 @@ class Reader:
         if isinstance(method, spec.BasicDeliver):
             consumer = channel.consumers.get(method.consumer_tag)
         tag = method.delivery_tag + channel.base
-        delivered = Delivered(tag, method.redelivered, route, body, consumer)
+        delivered = SocketDelivery(tag, method.redelivered, route, body, consumer)
         if isinstance(method, spec.BasicGetOk):
             if channel.waiting:
                 channel.waiting.popleft().succeed((delivered, method.message_count))

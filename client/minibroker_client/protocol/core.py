@@ -19,10 +19,10 @@ from ..transport.base import Fetched, Returned, name_of
 from ..transport.confirms import Confirms
 from ..transport.dialling import shown
 from ..transport.property_records import record_of, table_of
-from ..transport.released import Named
-from .deliveries import Delivered, Inbox, Subscription
+from ..transport.released import ReleasedMethods
+from .deliveries import Inbox, SocketDelivery, Subscription
 from .method_fields import told
-from .shell import Pending, answered
+from .shell import PendingAnswer, answered
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping, Sequence
@@ -37,7 +37,7 @@ logger = logging.getLogger(__name__)
 MOST_CHANNELS = 0xFFFF
 
 
-class ProtocolChannel(Named):
+class ProtocolChannel(ReleasedMethods):
     """What both protocols share of a channel."""
 
     encode: Callable[[Properties], bytes]
@@ -57,7 +57,7 @@ class ProtocolChannel(Named):
         """Whether it was open when its connection ended."""
         self.error: Exception | None = None
         """Why the broker closed it, until somebody was told."""
-        self.waiting: deque[Pending] = deque()
+        self.waiting: deque[PendingAnswer] = deque()
         """The answers that are to come, in order."""
         self.consumers: dict[str, Subscription] = {}
         self.confirms = Confirms()
@@ -103,11 +103,11 @@ class ProtocolChannel(Named):
 
     def request(
         self, method: spec.MethodRecord, convert: Callable[[Any], Any] | None = None
-    ) -> Pending:
+    ) -> PendingAnswer:
         """Send a method that is answered."""
         self.ensure_open()
         method = told(method)
-        pending = Pending(name_of(method), convert)
+        pending = PendingAnswer(name_of(method), convert)
         self.connection.send(self.number, method, pending, self.waiting)
         return pending
 
@@ -172,15 +172,15 @@ class ProtocolChannel(Named):
             confirms.abandon()
         return self.connection.shell.perform(pending, timeout)
 
-    def _answer(self, is_there: Callable[[], bool], result: Callable[[], Any]) -> Pending:
+    def _answer(self, is_there: Callable[[], bool], result: Callable[[], Any]) -> PendingAnswer:
         def value(_: None) -> Any:
             if not is_there():
                 self.ensure_open()  # raises
             return result()
 
-        return Pending("basic.publish", value)
+        return PendingAnswer("basic.publish", value)
 
-    def _look(self, pending: Pending) -> None:
+    def _look(self, pending: PendingAnswer) -> None:
         """The answer is there, or there will be none."""
         try:
             pending.succeed(None)
@@ -208,7 +208,7 @@ class ProtocolChannel(Named):
         method = spec.BasicConsume(queue, tag, False, no_ack, exclusive, False, table_of(arguments))
         return self._claim(self.request(method, started), self._not_wanted)
 
-    def _claim(self, pending: Pending, undo: Callable[[Any], None]) -> Any:
+    def _claim(self, pending: PendingAnswer, undo: Callable[[Any], None]) -> Any:
         """Wait for an answer that hands something over. Whoever is interrupted does not get it:
         then `undo` does, when it comes. Sends nothing by itself.
         """
@@ -259,13 +259,13 @@ class ProtocolChannel(Named):
         pending = self.request(spec.BasicCancel(tag), lambda _: self._cancelled(tag))
         return self._claim(pending, self._not_taken)
 
-    def _not_taken(self, came: list[Delivered]) -> None:
+    def _not_taken(self, came: list[SocketDelivery]) -> None:
         """What came for a cancelled consumer has no owner: who drains gets what cannot go back."""
         self._return([each.tag for each in came if each.consumer and not each.consumer.no_ack])
         forgotten = [each for each in came if each.consumer and each.consumer.no_ack]
         self.connection.inbox.extendleft(reversed(forgotten))
 
-    def _cancelled(self, tag: str) -> list[Delivered]:
+    def _cancelled(self, tag: str) -> list[SocketDelivery]:
         consumer = self.consumers.get(tag)
         self.unsubscribed(tag)
         return [] if consumer is None else self.connection.take_back([consumer])
@@ -364,7 +364,7 @@ def _fetched(answer: object) -> Fetched | None:
     """What a subclass makes of `basic.get-ok` passes; `basic.get-empty` is None."""
     if isinstance(answer, tuple) and len(answer) == 2:
         delivery, count = answer
-        assert isinstance(delivery, Delivered)
+        assert isinstance(delivery, SocketDelivery)
         return Fetched(delivery, count)
     return None
 
@@ -374,7 +374,7 @@ class ProtocolConnection:
 
     It collects bytes until the shell takes them; several threads may put something there, under the
     guard. What belongs together is put there by lines without a call between them: a signal handler
-    that sends something, too, then finds all of it or nothing. See `socket_connection.Sending`.
+    that sends something, too, then finds all of it or nothing. See `socket_connection.Sender`.
     """
 
     encode: Callable[[int, MethodRecord], bytes]
@@ -398,9 +398,9 @@ class ProtocolConnection:
         self.inbox = Inbox()
         self.urgent: deque[Callable[[], None]] = deque()
         """Events that do not wait for the deliveries before them: returns, blocking."""
-        self.opened = Pending("connection.open")
+        self.opened = PendingAnswer("connection.open")
         """Done when the handshake is."""
-        self.waiting: deque[Pending] = deque()
+        self.waiting: deque[PendingAnswer] = deque()
         """Answers for the connection itself."""
         self.closed = False
         self.error: Exception | None = None
@@ -413,7 +413,7 @@ class ProtocolConnection:
         """Publishes without confirms since the broker was last heard."""
         self.cancelled = 0
         """How many consumers were ended from here."""
-        self._unblocking: list[Pending] = []
+        self._unblocking: list[PendingAnswer] = []
         self.heartbeat = 0.0
         """Seconds, as agreed upon; 0 for none."""
         self.channel_max = MOST_CHANNELS
@@ -438,14 +438,17 @@ class ProtocolConnection:
         self,
         number: int,
         method: MethodRecord,
-        pending: Pending | None = None,
-        waiting: deque[Pending] | None = None,
+        pending: PendingAnswer | None = None,
+        waiting: deque[PendingAnswer] | None = None,
     ) -> None:
         """Put a method into `out`, and its answer into those that are waited for."""
         self.put(self.encode(number, method), pending, waiting)
 
     def put(
-        self, data: bytes, pending: Pending | None = None, waiting: deque[Pending] | None = None
+        self,
+        data: bytes,
+        pending: PendingAnswer | None = None,
+        waiting: deque[PendingAnswer] | None = None,
     ) -> None:
         """The same for a frame."""
         size = len(data)
@@ -535,9 +538,9 @@ class ProtocolConnection:
         if on_unblocked is not None:
             self.urgent.append(on_unblocked)
 
-    def unblocking(self) -> Pending:
+    def unblocking(self) -> PendingAnswer:
         """What is done when the broker takes messages again."""
-        pending = Pending("basic.publish")
+        pending = PendingAnswer("basic.publish")
         if self.blocked is None:
             pending.succeed(None)
         else:
@@ -560,7 +563,7 @@ class ProtocolConnection:
     def passed_over(self, size: int) -> None:
         """So many bytes of deliveries are not for the application any more. Sends nothing yet."""
 
-    def take_back(self, consumers: Collection[Subscription]) -> list[Delivered]:
+    def take_back(self, consumers: Collection[Subscription]) -> list[SocketDelivery]:
         """What came for some consumers and was not handed out, in order: the caller has it now."""
         taken = self.inbox.take(consumers)
         self.passed_over(sum(len(each.body) for each in taken))
@@ -597,14 +600,14 @@ class ProtocolConnection:
 
     # -- the end
 
-    def close(self) -> Pending:
+    def close(self) -> PendingAnswer:
         """connection.close; what is done when it is answered. Who is blocked hears it at once."""
         unblocking, self._unblocking = self._unblocking, []
         for each in unblocking:
             each.fail(
                 exceptions.RecoverableConnectionError("the connection is closed", each.method)
             )
-        pending = Pending("connection.close", lambda _: self.end(None, arrived=True))
+        pending = PendingAnswer("connection.close", lambda _: self.end(None, arrived=True))
         self.send(0, spec.ConnectionClose(200, "closed by the client"), pending, self.waiting)
         return pending
 

@@ -48,14 +48,14 @@ class Subscription:
     __slots__ = ("callback", "no_ack", "tag")
 
     def __init__(
-        self, tag: str, callback: Callable[[Delivered], None], no_ack: bool = False
+        self, tag: str, callback: Callable[[SocketDelivery], None], no_ack: bool = False
     ) -> None:
         self.tag = tag
         self.callback = callback
         self.no_ack = no_ack
 
 
-class Delivered:
+class SocketDelivery:
     """A delivery, see `transport.base.Delivery`; and its own `Carried`."""
 
     __slots__ = ("body", "consumer", "redelivered", "route", "tag")
@@ -75,7 +75,7 @@ class Delivered:
         self.consumer = consumer
 
     @property
-    def message(self) -> Delivered:
+    def message(self) -> SocketDelivery:
         """What was published: itself."""
         return self
 
@@ -95,26 +95,26 @@ class Delivered:
         return self.route.properties
 
 
-class Inbox(deque["Delivered | Callable[[], None]"]):
+class Inbox(deque["SocketDelivery | Callable[[], None]"]):
     """What came and was not dealt with: deliveries, and events as something to call, in order."""
 
     __slots__ = ()
 
-    def take(self, consumers: Collection[Subscription]) -> list[Delivered]:
+    def take(self, consumers: Collection[Subscription]) -> list[SocketDelivery]:
         """Take the deliveries of some consumers out, in order."""
         if not consumers:
             return []
-        taken: list[Delivered] = []
-        kept: list[Delivered | Callable[[], None]] = []
+        taken: list[SocketDelivery] = []
+        kept: list[SocketDelivery | Callable[[], None]] = []
         for item in self._emptied():
-            if isinstance(item, Delivered) and item.consumer in consumers:
+            if isinstance(item, SocketDelivery) and item.consumer in consumers:
                 taken.append(item)
             else:
                 kept.append(item)
         self.extend(kept)
         return taken
 
-    def _emptied(self) -> list[Delivered | Callable[[], None]]:
+    def _emptied(self) -> list[SocketDelivery | Callable[[], None]]:
         """All there is, taken out one by one: another thread may take some at the same time."""
         items = []
         with suppress(IndexError):
@@ -127,6 +127,8 @@ class Inbox(deque["Delivered | Callable[[], None]"]):
         kept = [
             item
             for item in self._emptied()
-            if isinstance(item, Delivered) and item.consumer is not None and item.consumer.no_ack
+            if isinstance(item, SocketDelivery)
+            and item.consumer is not None
+            and item.consumer.no_ack
         ]
         self.extend(kept)

@@ -43,7 +43,7 @@ from minibroker.wire.properties import Properties
 from .. import exceptions
 from ..transport.base import Returned
 from .core import ProtocolChannel, ProtocolConnection
-from .deliveries import Delivered, Route
+from .deliveries import Route, SocketDelivery
 from .login import client_properties, sasl_response
 from .method_fields import check_names, content
 
@@ -80,7 +80,7 @@ _pack_short = struct.Struct(">BB").pack
 _pack_long = struct.Struct(">BH").pack
 
 
-class Large:
+class LargeDelivery:
     """A message whose body comes in parts."""
 
     __slots__ = ("body", "complete")
@@ -126,7 +126,7 @@ class NativeChannel(ProtocolChannel):
 
     def __init__(self, connection: NativeConnection, number: int, listener: Listener) -> None:
         super().__init__(connection, number, listener)
-        self.large: Large | None = None
+        self.large: LargeDelivery | None = None
         self._place: Place = ("", "", None, False, [], b"")
         """That of the last publish, of whichever thread: it is read and replaced as a whole."""
         self._ack = frame([ACK, number, [LONG, LONG]])[:-18]
@@ -336,7 +336,7 @@ class NativeConnection(ProtocolConnection):
         if left < DIRECT or self.closed:
             return None
         channel: Any = self.channels.get(number)
-        large: Large | None = None if channel is None else channel.large
+        large: LargeDelivery | None = None if channel is None else channel.large
         if large is None or left > large.body.waiting:
             return None
         return large.body.room(left)
@@ -346,7 +346,7 @@ class NativeConnection(ProtocolConnection):
         number, _ = self._reader.part
         self._reader.passed(size)
         channel: Any = self.channels[number]
-        large: Large = channel.large
+        large: LargeDelivery = channel.large
         large.body.waiting -= size
         if not large.body.waiting:
             channel.large = None
@@ -427,7 +427,7 @@ def _deliver(connection: NativeConnection, payload: list[Any]) -> None:
     for item in payload[4]:
         if item.__class__ is bytes and route is not None:
             if consumer is not None:
-                append(Delivered(tag, redelivered, route, item, consumer))
+                append(SocketDelivery(tag, redelivered, route, item, consumer))
             tag += 1
         elif item.__class__ is list:
             route = connection.routes.of(item)
@@ -435,15 +435,15 @@ def _deliver(connection: NativeConnection, payload: list[Any]) -> None:
         elif route is None:
             raise ValueError("a body before its route")
         else:
-            first = Delivered(tag, redelivered, route, b"", consumer)
-            channel.large = Large(item, _completing(connection, first))
+            first = SocketDelivery(tag, redelivered, route, b"", consumer)
+            channel.large = LargeDelivery(item, _completing(connection, first))
             tag += 1
     channel.last_tag = tag - 1 - channel.base
     if consumer is None:  # it ended here, before the broker knew
         connection.passed_over(sum(len(item) for item in payload[4] if type(item) is bytes))
 
 
-def _completing(connection: NativeConnection, delivered: Delivered) -> Callable[[bytes], None]:
+def _completing(connection: NativeConnection, delivered: SocketDelivery) -> Callable[[bytes], None]:
     def complete(body: bytes) -> None:
         delivered.body = body
         if delivered.consumer is not None:
@@ -457,7 +457,7 @@ def _return(connection: NativeConnection, payload: list[Any]) -> None:
     route = connection.routes.of(item)
 
     def complete(body: bytes) -> None:
-        returned = Returned(Delivered(0, False, route, body), code, text)
+        returned = Returned(SocketDelivery(0, False, route, body), code, text)
         connection.returned(number, returned)
 
     _whole(connection, payload, body, complete)
@@ -469,7 +469,7 @@ def _got(connection: NativeConnection, payload: list[Any]) -> None:
         return
     _, _, tag, left, item, body = payload
     channel.last_tag = tag
-    delivered = Delivered(tag + channel.base, item[3], connection.routes.of(item), b"")
+    delivered = SocketDelivery(tag + channel.base, item[3], connection.routes.of(item), b"")
 
     def complete(body: bytes) -> None:
         delivered.body = body
@@ -487,7 +487,7 @@ def _whole(
     if isinstance(body, bytes):
         complete(body)
     elif (channel := _channel(connection, payload)) is not None:
-        channel.large = Large(body, complete)
+        channel.large = LargeDelivery(body, complete)
 
 
 def _part(connection: NativeConnection, payload: list[Any]) -> None:

@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
 
-class Pending:
+class PendingAnswer:
     """One answer: `done` once there is a value or an error."""
 
     __slots__ = ("callback", "convert", "done", "error", "method", "value")
@@ -49,9 +49,9 @@ class Pending:
         return self.value
 
 
-def answered(method: str, value: object = None) -> Pending:
+def answered(method: str, value: object = None) -> PendingAnswer:
     """What stands for an answer where nothing has to be asked."""
-    pending = Pending(method)
+    pending = PendingAnswer(method)
     pending.succeed(value)
     return pending
 
@@ -67,7 +67,7 @@ class Shell(Protocol):
         """
         ...
 
-    def perform(self, pending: Pending, timeout: float | None = None) -> Any:
+    def perform(self, pending: PendingAnswer, timeout: float | None = None) -> Any:
         """Wait for an answer: it, or what gives it when it is awaited. `timeout` is in seconds.
 
         Raises the error of the answer, and TimeoutError.

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from minibroker.common.lazy_imports import asked_for
+from minibroker.common.lazy_imports import lazy_getattr
 
 if TYPE_CHECKING:
     from .driver import (
@@ -38,6 +38,6 @@ __all__ = [
     "RemoteTransport",
 ]
 
-__getattr__ = asked_for(
+__getattr__ = lazy_getattr(
     __name__, {**dict.fromkeys(__all__, "driver"), "RemoteTransport": "transport"}
 )

@@ -12,7 +12,7 @@ from minibroker.model.connection import Connection
 from minibroker.model.message import Message
 from minibroker.model.queues import BaseQueue, Entry, Ledger
 from minibroker.model.queues.consumers import Consumer, Consumers
-from minibroker.model.queues.entry import KeptEntry
+from minibroker.model.queues.entry import MarkedEntry
 from minibroker.model.vhost import VHost
 from minibroker.wire.lettered import Long
 
@@ -51,7 +51,7 @@ class SystemConnection(Ledger, Protocol):
         """Lease one message for a `get`, if there is one."""
 
 
-class RemoteEntry(KeptEntry):
+class RemoteEntry(MarkedEntry):
     """A message that is leased."""
 
     __slots__ = ("behind", "deadline", "lease", "lost")

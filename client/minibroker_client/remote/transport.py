@@ -75,7 +75,7 @@ class RemoteTransport:
             driver.close()
             raise
         _open.add(connection)
-        forks.tell(connection)
+        forks.on_fork(connection)
         return RemoteLink(connection, address)
 
 

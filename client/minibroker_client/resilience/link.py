@@ -125,7 +125,7 @@ class Link:
         self.lock = threading.RLock()
         """Held while connecting: several threads may find at once that it is needed."""
         self._scope = _RetryScope()
-        forks.tell(self)
+        forks.on_fork(self)
         self._transport: Transport = self.transport_of(parameters.transport)
         self._link: TransportConnection | None = None
         self._drain: Callable[[float | None], None] = self._connect_and_drain
@@ -508,7 +508,7 @@ class Link:
         """In a forked child a thread that is not there may hold the lock, and what is kept is the
         parent's to send.
         """
-        forks.tell(self)  # of the child's own forks
+        forks.on_fork(self)  # of the child's own forks
         self.lock = threading.RLock()
         if self.buffer is not None:
             self.buffer.forked()

@@ -55,7 +55,7 @@ def nothing() -> tuple[()]:
     return ()
 
 
-async def left(
+async def stop_consumer(
     raw: Any,
     tag: str,
     callback: Callable[[Delivery], object] | None,
@@ -114,7 +114,7 @@ async def give_back(raw: Any, deliveries: Sequence[Delivery]) -> None:
             raise
 
 
-async def rolled_back(raw: Any, tags: list[int]) -> None:
+async def give_back_again(raw: Any, tags: list[int]) -> None:
     """A rollback has also undone giving these deliveries back: give them back again."""
     if tags:
         await resolve(raw.give_back(tags))
@@ -134,7 +134,7 @@ async def restore(topology: Topology, transport: Any, channels: Sequence[Any] = 
     if topology.exchanges or topology.queues or topology.bindings:
         await _declare_again(topology, transport, channels)
     for channel in channels:
-        await reopened(channel, transport)
+        await reopen_channel(channel, transport)
 
 
 async def _declare_again(topology: Topology, transport: Any, channels: Sequence[Any]) -> None:
@@ -170,7 +170,7 @@ def _rename_queue(consumers: dict[str, Any], old: str, new: str) -> None:
             consumers[tag] = started._replace(queue=new)
 
 
-async def reopened(channel: Any, transport: Any) -> None:
+async def reopen_channel(channel: Any, transport: Any) -> None:
     """Reopen a channel with its modes, and its consumers each with the prefetch that it had."""
     await resolve(channel.attach(transport))
     raw = channel.raw
@@ -183,7 +183,7 @@ async def reopened(channel: Any, transport: Any) -> None:
         if tag not in channel.consumers:  # it was stopped meanwhile
             continue
         if not await restart_consumer(channel, tag, prefetch):
-            await reopened(channel, transport)  # that error closed it
+            await reopen_channel(channel, transport)  # that error closed it
             return
         prefetch = started.prefetch
     await change_prefetch(raw, prefetch, channel.prefetch)
@@ -214,5 +214,5 @@ async def restart_consumer(channel: Any, tag: str, prefetch: spec.BasicQos | Non
         channel.missed(tag)
         return False
     if tag not in channel.consumers:  # it was stopped meanwhile
-        await left(raw, tag, started.callback if started.no_ack else None, started.no_ack)
+        await stop_consumer(raw, tag, started.callback if started.no_ack else None, started.no_ack)
     return True

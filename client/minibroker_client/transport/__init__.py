@@ -117,7 +117,7 @@ def _imported(scheme: str, module: str) -> Transport:
         return transport
     # Not at the top: most programs use none but ours.
     released: Any = import_module(f"{__name__}.released")
-    adapted: Transport = released.Adapted(transport)
+    adapted: Transport = released.ReleasedTransport(transport)
     return adapted
 
 

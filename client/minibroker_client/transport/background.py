@@ -26,7 +26,7 @@ CALM = 0.25
 """Seconds without anything to do after which it sleeps until it is woken."""
 
 
-class Attended(Protocol):
+class AttendedConnection(Protocol):
     """A connection that is looked after."""
 
     def attend(self, now: float) -> bool:
@@ -55,10 +55,10 @@ class Background:
         """Released to wake it: the lock of an Event could be held by whom a signal handler has
         interrupted."""
         self._thread: threading.Thread | None = None
-        self._attended: weakref.WeakSet[Attended] = weakref.WeakSet()
+        self._attended: weakref.WeakSet[AttendedConnection] = weakref.WeakSet()
         self._children_leave = False
 
-    def add(self, connection: Attended) -> None:
+    def add(self, connection: AttendedConnection) -> None:
         """Look after a connection from now on, as long as it lives."""
         with self._lock:
             self._attended.add(connection)
@@ -71,7 +71,7 @@ class Background:
         self._leave_with_children()
         self.wake()
 
-    def remove(self, connection: Attended) -> None:
+    def remove(self, connection: AttendedConnection) -> None:
         """Do not look after it any more."""
         with self._lock:
             self._attended.discard(connection)

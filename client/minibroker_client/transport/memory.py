@@ -35,7 +35,7 @@ from .. import exceptions
 from .base import Address, Capabilities, Fetched, Listener, Returned, name_of
 from .confirms import Confirms
 from .property_records import local_record, record_of, table_of
-from .released import Named
+from .released import ReleasedMethods
 from .shared_brokers import NamedBrokers
 
 if TYPE_CHECKING:
@@ -268,7 +268,7 @@ class MemoryConnection:
                 raise exceptions.OperationalError(str(error)) from error
 
 
-class MemoryChannel(Named):
+class MemoryChannel(ReleasedMethods):
     """A `TransportChannel` on a channel of a broker in this process."""
 
     def __init__(self, connection: MemoryConnection, inner: Channel, listener: Listener) -> None:

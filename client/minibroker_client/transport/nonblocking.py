@@ -67,7 +67,7 @@ class _Select:
         return True
 
 
-class _Polled:
+class _Poll:
     """Waits for one socket by `poll`, which knows no limit for the number of files."""
 
     def __init__(self, connected: socket.socket | int, *, writing: bool = False) -> None:
@@ -85,9 +85,9 @@ class _Polled:
         return bool(self._poll.poll(0))
 
 
-def _waiter(connected: socket.socket | int, *, writing: bool = False) -> _Polled | _Select:
+def _waiter(connected: socket.socket | int, *, writing: bool = False) -> _Poll | _Select:
     """What waits for a socket. Eventlet takes `poll` away when it patches the system's modules."""
-    return (_Polled if hasattr(select, "poll") else _Select)(connected, writing=writing)
+    return (_Poll if hasattr(select, "poll") else _Select)(connected, writing=writing)
 
 
 def readable(file: int) -> bool:
@@ -95,7 +95,7 @@ def readable(file: int) -> bool:
     return _waiter(file).look()
 
 
-class _Encrypted:
+class _TLSCalls:
     """The two calls of a TLS socket.
 
     OpenSSL lets a signal handler run before it says what became of a call. A handler that uses the
@@ -139,7 +139,7 @@ class Wire:
     def __init__(self, connected: socket.socket) -> None:
         connected.setblocking(False)
         self._socket = connected
-        direct = _Encrypted(connected) if isinstance(connected, ssl.SSLSocket) else connected
+        direct = _TLSCalls(connected) if isinstance(connected, ssl.SSLSocket) else connected
         self._recv = direct.recv
         self._recv_into = direct.recv_into
         self.write: Callable[[bytes | memoryview], int] = direct.send
@@ -155,7 +155,7 @@ class Wire:
         Raises OSError. What was read is in the list whatever a signal handler does.
         """
         with suppress(*AGAIN):
-            into.extend(map(self._recv, (READ_SIZE,)))  # one call: see `Sending`
+            into.extend(map(self._recv, (READ_SIZE,)))  # one call: see `Sender`
 
     def fill(self, place: memoryview, into: list[int]) -> None:
         """The same, but what came goes into `place`, and how many bytes it was into the list."""

@@ -1,7 +1,8 @@
 """The interface of transports as it was released first, with a name for each method of AMQP.
 
-A transport that was written for it goes on working: `Adapted` puts `call` on its channels. Our
-own channels have those names as well, by `Named`, for a transport that passes on to one of ours.
+A transport that was written for it goes on working: `ReleasedTransport` puts `call` on its
+channels. Our own channels have those names as well, by `ReleasedMethods`, for a transport that
+passes on to one of ours.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ _METHODS: dict[type, tuple[str, str, str]] = {
 _RECORDS = {name: (record, places.split()) for record, (name, places, _) in _METHODS.items()}
 
 
-class Adapted:
+class ReleasedTransport:
     """The transport of somebody else: its channels have `call`, if not by themselves."""
 
     def __init__(self, inner: Transport) -> None:
@@ -115,10 +116,10 @@ def _call_by_name(channel: Any, record: Any, places: list[str], *args: Any, **na
     return answer.message_count if record in {spec.QueueDelete, spec.QueuePurge} else None
 
 
-class Named:
+class ReleasedMethods:
     """A channel with `call`, which can be called by the released names, too."""
 
 
 # Not by `__getattr__`, which makes every other attribute of a channel slower (CPython 3.11).
 for _name, (_record, _places) in _RECORDS.items():
-    setattr(Named, _name, partialmethod(_call_by_name, _record, _places))
+    setattr(ReleasedMethods, _name, partialmethod(_call_by_name, _record, _places))

@@ -21,7 +21,7 @@ class Closable(Protocol):
 BrokerT = TypeVar("BrokerT", bound=Closable)
 
 
-class Shared(Generic[BrokerT]):
+class _SharedBroker(Generic[BrokerT]):
     """A broker, and how many use it."""
 
     __slots__ = ("broker", "users")
@@ -36,7 +36,7 @@ class NamedBrokers(Generic[BrokerT]):
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._shared: dict[str, Shared[BrokerT]] = {}
+        self._shared: dict[str, _SharedBroker[BrokerT]] = {}
         self.inherited: dict[str, BrokerT] = {}
         """In a forked child those that its parent had; nobody here is given one of them."""
         if hasattr(os, "register_at_fork"):  # not where there is no fork
@@ -47,11 +47,11 @@ class NamedBrokers(Generic[BrokerT]):
         with self._lock:
             shared = self._shared.get(name)
             if shared is None:
-                shared = self._shared[name] = Shared(make())
+                shared = self._shared[name] = _SharedBroker(make())
             shared.users += 1
             return shared.broker, partial(self._release, name, shared)
 
-    def _release(self, name: str, shared: Shared[BrokerT]) -> None:
+    def _release(self, name: str, shared: _SharedBroker[BrokerT]) -> None:
         """One user less; after the last one the broker is closed and the name free."""
         with self._lock:
             shared.users -= 1

@@ -5,7 +5,7 @@ the process goes on. Only in confirm mode with a `confirm_window`, and behind an
 publishes may go a moment later, together.
 
 Any number of threads may use it, and signal handlers: `guard` is around the bytes of both ways and
-what the protocol makes of them, `Turns` around waiting for them.
+what the protocol makes of them, `ReadingTurns` around waiting for them.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 from minibroker.common.real_time import monotonic
 
 from .. import exceptions
-from ..protocol.deliveries import Delivered
+from ..protocol.deliveries import SocketDelivery
 from .background import background
 from .dialling import dial, shown
 from .nonblocking import AGAIN, Wire
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from ..protocol.core import ProtocolConnection
-    from ..protocol.shell import Pending
+    from ..protocol.shell import PendingAnswer
     from .base import Address, Listener
 
 BATCH = 64 << 10
@@ -44,7 +44,7 @@ UNREAD = 0.05
 FOREVER = float("inf")
 
 
-class Turns:
+class ReadingTurns:
     """One thread at a time has its turn; the others wait until it has read something, or leaves.
 
     A signal handler has the turn of the thread that it interrupts.
@@ -84,7 +84,7 @@ class Turns:
             woken.acquire(timeout=max(0.0, seconds))
 
 
-class Sending:
+class Sender:
     """Sends what a protocol has put into its output. Under the guard of the connection.
 
     A signal handler runs within the thread that it interrupts; it may send on the same connection,
@@ -163,7 +163,7 @@ class SocketConnection:
         wire: Wire,
     ) -> None:
         self.guard = threading.RLock()
-        self._turns = Turns()
+        self._turns = ReadingTurns()
         self._telling = threading.RLock()
         """Held while somebody is told of an event, so that who waits for an answer comes after."""
         self._where = shown(address)
@@ -183,7 +183,7 @@ class SocketConnection:
         self._batches = on_disk or bool(address.options.get("confirm_window"))
         """Whether what is to be confirmed may go a moment later."""
         self.protocol = protocol(address, self)
-        self._sending = Sending(self.protocol, wire.write)
+        self._sending = Sender(self.protocol, wire.write)
         self._inbox = self.protocol.inbox
         self._urgent = self.protocol.urgent
         self._popleft = self.protocol.inbox.popleft
@@ -225,13 +225,13 @@ class SocketConnection:
             if found is None:
                 return
             item = found
-        if isinstance(item, Delivered):
+        if isinstance(item, SocketDelivery):
             self._handed_out(len(item.body))
             item.consumer.callback(item)  # type: ignore[union-attr]  # consume() gave it one
         else:
             item()
 
-    def _next(self, timeout: float | None) -> Delivered | Callable[[], None] | None:
+    def _next(self, timeout: float | None) -> SocketDelivery | Callable[[], None] | None:
         """What comes next; None when that was for `_tell`, or a consumer was cancelled."""
         end = FOREVER if timeout is None else monotonic() + timeout
         cancelled = self.protocol.cancelled
@@ -308,7 +308,7 @@ class SocketConnection:
 
     # -- what the protocol calls
 
-    def perform(self, pending: Pending, timeout: float | None = None) -> Any:
+    def perform(self, pending: PendingAnswer, timeout: float | None = None) -> Any:
         """Wait for an answer."""
         end = FOREVER if timeout is None else monotonic() + timeout
         self.written(end)
@@ -468,7 +468,7 @@ class SocketConnection:
     # -- what `Background` does
 
     def attend(self, now: float) -> bool:
-        """See `Attended`."""
+        """See `AttendedConnection`."""
         busy = not self._sending.idle
         if not self.guard.acquire(blocking=False):
             return busy
@@ -530,12 +530,12 @@ class SocketConnection:
         return self._heard + beat * SILENT if beat and self._failure is None else FOREVER
 
     def due(self) -> float:
-        """See `Attended`."""
+        """See `AttendedConnection`."""
         unread = monotonic() + UNREAD if self._unread() else FOREVER
         return min(self._beats_at(), self._silent_at(), unread)
 
     def leave(self) -> None:
-        """See `Attended`."""
+        """See `AttendedConnection`."""
         end = monotonic() + PATIENCE
         while not self._sending.idle and monotonic() < end:
             if self.guard.acquire(timeout=PATIENCE):
@@ -547,9 +547,9 @@ class SocketConnection:
             self._wire.wait(end - monotonic(), writing=True)
 
     def forked(self) -> None:
-        """See `Attended`."""
+        """See `AttendedConnection`."""
         self.guard = self.protocol.guard = threading.RLock()
-        self._turns, self._telling = Turns(), threading.RLock()
+        self._turns, self._telling = ReadingTurns(), threading.RLock()
         self._reading = False
         self._wire.abandon()
         self._sending.forget()

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from minibroker.common.lazy_imports import asked_for
+from minibroker.common.lazy_imports import lazy_getattr
 
 from .uuid import uuid  # now, for a module has the same name
 
@@ -38,7 +38,7 @@ __all__ = [
     "uuid",
 ]
 
-__getattr__ = asked_for(__name__, {
+__getattr__ = lazy_getattr(__name__, {
     "EqualityDict": "collections", "cached_property": "objects", "emergency_dump_state": "div",
     "fileno": "compat", "fxrange": "functional", "fxrangemax": "functional",
     "maybe_fileno": "compat", "maybe_list": "functional", "nested": "compat",

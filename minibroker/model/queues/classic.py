@@ -17,7 +17,7 @@ from ..timers import Timer
 from .base import BaseQueue
 from .consumers import ASKED, Consumer
 from .deferred import DeferredWork
-from .entry import Entry, KeptEntry, new
+from .entry import Entry, MarkedEntry, new
 from .paged import Page, PagedFifo, Piece
 from .ready import Fifo, Levels, Ready
 
@@ -172,19 +172,19 @@ class Queue(BaseQueue):
         if ttl is None:
             return Entry(self, message, seq)
         self.expiring = True
-        return KeptEntry(self, message, seq, self.vhost.now() + ttl)
+        return MarkedEntry(self, message, seq, self.vhost.now() + ttl)
 
     def requeue(self, entries: list[Entry], cause: str) -> None:
         """Return entries that were handed out to their original places."""
         self._put_back(
             [
-                KeptEntry(self, entry.message, entry.seq, entry.expires, redelivered=True)
+                MarkedEntry(self, entry.message, entry.seq, entry.expires, redelivered=True)
                 for entry in entries
             ],
             self.ready.put_back,
         )
 
-    def _put_back(self, entries: list[KeptEntry], put: Callable[[Entry], None]) -> None:
+    def _put_back(self, entries: list[MarkedEntry], put: Callable[[Entry], None]) -> None:
         for entry in entries:
             put(entry)
             if self.weighs:
@@ -474,7 +474,7 @@ class Queue(BaseQueue):
     def bring_forward(self, position: int, milliseconds: int) -> None:
         """Make the held entries before a position expire earlier; others are loaded that way."""
         for _, _, piece in self.ready.pieces():
-            if isinstance(piece, KeptEntry):
+            if isinstance(piece, MarkedEntry):
                 piece.bring_forward(position, milliseconds)
         self._arm()
 
@@ -482,7 +482,7 @@ class Queue(BaseQueue):
         """An entry that was not held as an object for a while, or comes from before a restart."""
         if expires is None:
             return Entry(self, message, seq)
-        return KeptEntry(self, message, seq, expires)
+        return MarkedEntry(self, message, seq, expires)
 
     def restore(
         self, levels: dict[int, list[Piece]], came_back: list[Entry], seq: int, expiring: bool

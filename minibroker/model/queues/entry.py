@@ -45,7 +45,7 @@ class Entry:
         return f"<{type(self).__name__} {self.seq} of queue {self.queue.name!r}: {self.message!r}>"
 
 
-class KeptEntry(Entry):
+class MarkedEntry(Entry):
     """An entry that expires, or was handed out before: what most entries never need to say."""
 
     __slots__ = ("deliveries", "expires", "redelivered")

@@ -18,7 +18,7 @@ from ..timers import Timer
 from .base import BaseQueue
 from .classic import Queue
 from .consumers import Consumer
-from .entry import Entry, KeptEntry
+from .entry import Entry, MarkedEntry
 from .ready import Levels, Ready, TwoLevels
 
 DEFAULT_PREFETCH = 2000
@@ -27,7 +27,7 @@ DEFAULT_PRIORITY = 4
 TOP_PRIORITY = 31
 
 
-class QuorumEntry(KeptEntry):
+class QuorumEntry(MarkedEntry):
     """An entry of a quorum queue, which knows its message without the headers of its delivery."""
 
     __slots__ = ("acquired", "published")
@@ -146,7 +146,7 @@ class QuorumQueue(Queue):
         counts = seen and (cause != "nack" or self.vhost.profile.nack_counts_delivery)
         limit = self.settings.delivery_limit
         to_the_tail = limit is None and cause not in {"lost", "unseen"}
-        back: list[KeptEntry] = []
+        back: list[MarkedEntry] = []
         given_up: list[Entry] = []
         for entry in entries:
             assert isinstance(entry, QuorumEntry)

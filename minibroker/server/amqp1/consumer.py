@@ -11,7 +11,7 @@ from ...wire.amqp.table import FAILURES
 from ...wire.amqp1.records import Attach, Flow
 from ...wire.amqp1.sections import read
 from .conditions import too_large
-from .conversion import Wrapping, wrapping
+from .conversion import DeliverySections, wrapping
 from .filters import Matches
 from .flow_control import OutgoingLink
 from .session import NUMBERS, Session
@@ -38,7 +38,7 @@ class ConsumerLink(OutgoingLink):
         self._sent: list[int] = []
         """Tags of what went settled, and the model does not know yet."""
         self._last: Entry | None = None
-        self._wrapping = Wrapping(b"", b"")
+        self._wrapping = DeliverySections(b"", b"")
 
     # -- how much the client wants
 

@@ -197,7 +197,7 @@ def _queue_of(address: str | None) -> str | None:
 # -- to AMQP 1.0
 
 
-class Wrapping(NamedTuple):
+class DeliverySections(NamedTuple):
     """What stands around the body of a delivery."""
 
     before: bytes
@@ -206,7 +206,7 @@ class Wrapping(NamedTuple):
     """Whether `before` has the body in it."""
 
 
-def wrapping(entry: Entry) -> Wrapping:
+def wrapping(entry: Entry) -> DeliverySections:
     """A delivery as a message of AMQP 1.0, without its body."""
     message = entry.message
     properties = message.properties
@@ -228,7 +228,7 @@ def wrapping(entry: Entry) -> Wrapping:
         annotations = sections.section(sections.ANNOTATIONS, notes | route)
     else:
         annotations = _only_route(message.exchange, message.routing_key)
-    return Wrapping(header + annotations + kept.before, kept.after, kept.holds_body)
+    return DeliverySections(header + annotations + kept.before, kept.after, kept.holds_body)
 
 
 @lru_cache(MEMO)

@@ -10,7 +10,7 @@ from .session import Session
 
 
 @dataclass(slots=True)
-class Shared:
+class VHostClients:
     """Client names and retained messages of one virtual host. Used under the broker's lock."""
 
     retained: RetainedMessages
@@ -18,8 +18,8 @@ class Shared:
     """Of the clients that are connected, by their identifiers."""
 
 
-def shared_by(vhost: VHost) -> Shared:
+def clients_of(vhost: VHost) -> VHostClients:
     """What the clients of a virtual host share; it is made for the first of them."""
     if vhost.mqtt is None:
-        vhost.mqtt = Shared(RetainedMessages(vhost))
+        vhost.mqtt = VHostClients(RetainedMessages(vhost))
     return vhost.mqtt

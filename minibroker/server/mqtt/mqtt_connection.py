@@ -15,7 +15,7 @@ from ...wire import mqtt
 from ...wire.mqtt import MQTT5, Connect, MQTTError, PropertyValues, Publish, Reader, Reason
 from ..protocol import CLOSED, GREETING, OPEN, OPENING, ServerConnection
 from ..sasl import LoginRefused, authenticate
-from .clients import shared_by
+from .clients import clients_of
 from .conversion import is_valid_filter
 from .session import LONGEST_SESSION, QUEUES, Session, Subscription
 
@@ -149,7 +149,7 @@ class MQTTConnection(ServerConnection):
             raise MQTTError(Reason.QOS_NOT_SUPPORTED, "a will of QoS 2")
         self.client_properties = {"client_id": client_id, "connection_name": client_id}
         self.attach(vhost, client_id)
-        shared = shared_by(self.broker.vhosts[vhost])
+        shared = clients_of(self.broker.vhosts[vhost])
         before = shared.sessions.get(client_id)
         if before is not None:
             if said.clean:
@@ -328,7 +328,7 @@ class MQTTConnection(ServerConnection):
         session, self.session = self.session, None
         if session is not None and self.model is not None:
             will, self._will = self._will, None
-            sessions = shared_by(self.model.vhost).sessions
+            sessions = clients_of(self.model.vhost).sessions
             if sessions.get(session.client_id) is session:
                 del sessions[session.client_id]
             with suppress(AMQPError):  # it may do nothing more, or the broker has closed it

@@ -22,7 +22,7 @@ shown = _repr.repr
 Route = tuple[str, str, "Properties", bool]
 
 
-class Large:
+class LargePublish:
     """A publish whose body comes in parts."""
 
     __slots__ = ("body", "route")
@@ -42,7 +42,7 @@ class NativeChannel(ServerChannel):
     __slots__ = ()
 
     connection: NativeConnection
-    content: Large | None
+    content: LargePublish | None
 
     @property
     def is_free(self) -> bool:
@@ -109,7 +109,7 @@ class NativeChannel(ServerChannel):
         if size > ABSOLUTE_MAX:
             raise FrameInvalid(f"content of {size} bytes is over {ABSOLUTE_MAX}")
         check_size(size, self.model.max_message_size)
-        self.content = Large(route, size)
+        self.content = LargePublish(route, size)
         if not size:
             self._complete(self.content)
 
@@ -143,7 +143,7 @@ class NativeChannel(ServerChannel):
         if not large.body.waiting:
             self._complete(large)
 
-    def _complete(self, large: Large) -> None:
+    def _complete(self, large: LargePublish) -> None:
         self.content = None
         exchange, routing_key, properties, mandatory = large.route
         try:

@@ -36,7 +36,7 @@ from ..protocol import CLOSED, CLOSING, GREETING, OPEN, WINDOW
 from .batches import NativeChannel, shown
 from .deliveries import NativeDeliveries
 from .handshake import CAPABILITIES, greet, login
-from .repeated import Repeated
+from .repeated import RepeatedFrames
 
 if TYPE_CHECKING:
     from ...model.channel import Channel
@@ -61,7 +61,7 @@ class NativeConnection(MethodConnection):
         self.frame_max = self.settings.native_frame_max
         self.reader = Reader(FRAME_MIN)
         self.properties = PropertiesMemo(unpack_properties)
-        self.repeated = Repeated(self)
+        self.repeated = RepeatedFrames(self)
         self._payloads: deque[list[Any]] = deque()
         """What came and was not handled: it has to wait."""
         self._greeting = b""

@@ -26,7 +26,7 @@ TAGS = struct.Struct(">BQBQ")
 """The two tags of an ack."""
 
 
-class Repeated:
+class RepeatedFrames:
     """What repeats on one connection. Not thread-safe."""
 
     __slots__ = (

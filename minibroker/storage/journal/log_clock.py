@@ -15,7 +15,7 @@ from typing import Any, Self
 
 from ...model.exchanges import DelayedExchange
 from ...model.host import Host
-from ...model.queues.entry import KeptEntry
+from ...model.queues.entry import MarkedEntry
 from . import facts, kinds
 from .facts import Fact
 from .opening import OpenedLog
@@ -260,7 +260,7 @@ def _bring_forward(host: Host, step: Step) -> None:
                 exchange.bring_forward(step.position, step.earlier)
         for entry in vhost.handed_out():
             # Whoever has it does not see when it would expire.
-            if isinstance(entry, KeptEntry):
+            if isinstance(entry, MarkedEntry):
                 entry.bring_forward(step.position, step.earlier)
         for queue in list(vhost.queues.values()):
             if queue.place is not None:

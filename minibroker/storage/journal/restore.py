@@ -19,7 +19,7 @@ from ...model.host import Host
 from ...model.message import Message
 from ...model.policy import Policy
 from ...model.queues import Entry, Queue, QuorumQueue, Stream
-from ...model.queues.entry import KeptEntry
+from ...model.queues.entry import MarkedEntry
 from ...model.queues.paged import PAGE, PAGE_BYTES, Page, Piece, first_number
 from ...model.queues.quorum import QuorumEntry
 from ...model.vhost import VHost
@@ -293,7 +293,7 @@ class _QueueFiller:
             entry = self.queue.revive(message, seq, expires)
             self.lost.append(entry)
         else:
-            entry = KeptEntry(self.queue, message, seq, expires, redelivered=True)
+            entry = MarkedEntry(self.queue, message, seq, expires, redelivered=True)
             self.came_back.append(entry)
         self._count(entry)
 

@@ -12,7 +12,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any, Self
 
-from ...common.forks import tell
+from ...common.forks import on_fork
 from ...errors import LogLocked
 
 try:
@@ -45,7 +45,7 @@ class DirectoryLock:
         path = Path(directory) / LOCK_FILE
         flags = os.O_RDWR | os.O_CREAT | getattr(os, "O_CLOEXEC", 0) | getattr(os, "O_BINARY", 0)
         self._descriptor: int | None = os.open(path, flags, 0o600)
-        tell(self)
+        on_fork(self)
         try:
             self._take(self._descriptor, Path(directory))
         except BaseException:
@@ -81,7 +81,7 @@ class DirectoryLock:
     def forked(self, parent: int) -> None:
         """In a forked child: the parent keeps it, and the child does not when the parent ends.
 
-        See `forks.Inherited`.
+        See `forks.ForkAware`.
         """
         if self._descriptor is not None:
             _parents.add(b"%d" % parent)

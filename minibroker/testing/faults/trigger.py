@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, fields
 from typing import TypeAlias
 
-from ...common.advice import nearest, tell
+from ...common.advice import nearest, warn_at
 from ...model.connection import Connection
 from ...model.naming import name_of_connection
 from ...model.vhost import VHost
@@ -156,7 +156,7 @@ class UnusedFault:
 
     def warn(self) -> None:
         """Warn at that line; what fails a test for this is `strict`."""
-        tell(self.text, self.line)
+        warn_at(self.text, self.line)
 
     def __str__(self) -> str:
         file, number = self.line

@@ -13,7 +13,7 @@ from ...errors import ConnectionForced
 from ...model.exchanges import Binding, DelayedExchange, Exchange
 from ...model.host import Host
 from ...model.queues import BaseQueue, Entry, Queue, QuorumQueue, Stream
-from ...model.queues.entry import KeptEntry
+from ...model.queues.entry import MarkedEntry
 from ...model.queues.offsets import StreamEntry
 from ...model.queues.paged import Piece
 from ...model.queues.quorum import QuorumEntry
@@ -177,7 +177,7 @@ class _BrokerBuilder:
         entries: list[Entry]
         if type(queue) is Queue:  # `isinstance` of an abstract class takes as long as an entry
             entries = [
-                KeptEntry(queue, message, seq, None if time is None else time + now, redelivered)
+                MarkedEntry(queue, message, seq, None if time is None else time + now, redelivered)
                 for message, seq, time, redelivered, _, _ in rows
             ]
         else:

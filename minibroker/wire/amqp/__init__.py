@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ...common.lazy_imports import asked_for
+from ...common.lazy_imports import lazy_getattr
 
 if TYPE_CHECKING:
     from .property_list import decode_properties, encode_properties, encoded_once
@@ -21,7 +21,7 @@ __all__ = [
     "encoded_once",
 ]
 
-__getattr__ = asked_for(
+__getattr__ = lazy_getattr(
     __name__,
     {
         "decode_method": "spec",

@@ -22,7 +22,7 @@ from minibroker_client.exceptions import (
     PublisherBlocked,
     RecoverableConnectionError,
 )
-from minibroker_client.protocol.shell import Pending
+from minibroker_client.protocol.shell import PendingAnswer
 from minibroker_client.resilience.recovery import resolve
 
 from ..resilience.proxy import Proxy, answering
@@ -209,13 +209,13 @@ def test_closing_ends_in_time_though_the_broker_reads_nothing_more(
     within(test)
 
 
-def answer(pending: Pending, timeout: float | None = None) -> Answer:
+def answer(pending: PendingAnswer, timeout: float | None = None) -> Answer:
     return Answer(pending, timeout, ReadingSwitch(lambda: 0.0))
 
 
 def test_an_answer_is_awaited_or_there_already() -> None:
     async def main() -> None:
-        pending = Pending("queue.declare")
+        pending = PendingAnswer("queue.declare")
         task = asyncio.ensure_future(resolve(answer(pending)))
         await asyncio.sleep(0)
         pending.succeed(5)
@@ -229,14 +229,14 @@ def test_an_answer_is_awaited_or_there_already() -> None:
 def test_an_answer_that_does_not_come_in_time() -> None:
     async def main() -> None:
         with pytest.raises(TimeoutError, match=r"queue.declare: no answer within 0.01 seconds"):
-            await answer(Pending("queue.declare"), 0.01)
+            await answer(PendingAnswer("queue.declare"), 0.01)
 
     asyncio.run(main())
 
 
 def test_who_stops_waiting_does_not_disturb_the_answer() -> None:
     async def main() -> None:
-        pending = Pending("queue.declare")
+        pending = PendingAnswer("queue.declare")
         task = asyncio.ensure_future(resolve(answer(pending)))
         await asyncio.sleep(0)
         task.cancel()

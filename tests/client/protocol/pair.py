@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
     from minibroker_client.protocol.core import ProtocolChannel, ProtocolConnection
-    from minibroker_client.protocol.shell import Pending
+    from minibroker_client.protocol.shell import PendingAnswer
 
 __all__ = ["PROTOCOLS", "Pair"]
 
@@ -63,7 +63,7 @@ class Pair:
 
     # -- the shell
 
-    def perform(self, pending: Pending, timeout: float | None = None) -> Any:
+    def perform(self, pending: PendingAnswer, timeout: float | None = None) -> Any:
         """Let both sides talk until the answer is there; TimeoutError when nobody says more."""
         while not pending.done:
             if not self.turn():

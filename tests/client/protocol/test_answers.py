@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from minibroker_client.protocol.shell import Pending
+from minibroker_client.protocol.shell import PendingAnswer
 
 
 def test_an_answer_is_converted_and_told() -> None:
-    told: list[Pending] = []
-    pending = Pending("queue.declare", lambda answer: answer + 1)
+    told: list[PendingAnswer] = []
+    pending = PendingAnswer("queue.declare", lambda answer: answer + 1)
     pending.callback = lambda: told.append(pending)
     assert not pending.done
     pending.succeed(1)
@@ -18,17 +18,17 @@ def test_an_answer_is_converted_and_told() -> None:
 
 
 def test_an_answer_without_a_conversion_is_itself() -> None:
-    pending = Pending("basic.qos")
+    pending = PendingAnswer("basic.qos")
     pending.succeed("ok")
     assert pending.result() == "ok"
 
 
 def test_an_error_is_raised_and_comes_too_late_after_an_answer() -> None:
-    pending = Pending("basic.get")
+    pending = PendingAnswer("basic.get")
     pending.fail(KeyError("x"))
     with pytest.raises(KeyError):
         pending.result()
-    done = Pending("basic.get")
+    done = PendingAnswer("basic.get")
     done.succeed(1)
     done.fail(KeyError("x"))
     assert done.result() == 1

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from minibroker import Broker, Properties
 from minibroker.wire.amqp.spec import BasicRecover, QueueDeclare, QueueDelete
 from minibroker_client.exceptions import LeaseLost, NotFound, PreconditionFailed
-from minibroker_client.protocol.deliveries import Delivered, Route, Subscription
+from minibroker_client.protocol.deliveries import Route, SocketDelivery, Subscription
 
 from .pair import PROTOCOLS, Pair
 
@@ -287,7 +287,7 @@ def test_properties_are_decoded_once_when_somebody_looks() -> None:
         return Properties(type="x")
 
     route = Route("e", "k", b"raw", decode)
-    delivered = Delivered(7, True, route, b"body", Subscription("t", print))
+    delivered = SocketDelivery(7, True, route, b"body", Subscription("t", print))
     assert decoded == []
     assert delivered.properties.type == "x"
     assert delivered.properties is route.properties
@@ -295,7 +295,7 @@ def test_properties_are_decoded_once_when_somebody_looks() -> None:
 
 
 def test_a_delivery_is_its_own_message() -> None:
-    delivered = Delivered(7, False, Route("e", "k", b"", lambda _: Properties()), b"body")
+    delivered = SocketDelivery(7, False, Route("e", "k", b"", lambda _: Properties()), b"body")
     assert delivered.message is delivered
     assert (delivered.exchange, delivered.routing_key, delivered.body) == ("e", "k", b"body")
     assert delivered.consumer is None

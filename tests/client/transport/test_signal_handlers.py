@@ -14,7 +14,7 @@ import pytest
 
 from minibroker_client.protocol.core import ProtocolConnection
 from minibroker_client.transport.base import Address
-from minibroker_client.transport.socket_connection import Sending
+from minibroker_client.transport.socket_connection import Sender
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -41,9 +41,9 @@ class Sink:
         return len(piece)
 
 
-def made(sink: Sink) -> tuple[ProtocolConnection, Sending]:
+def made(sink: Sink) -> tuple[ProtocolConnection, Sender]:
     output = ProtocolConnection(Address("amqp"), Shell())  # type: ignore[arg-type]  # nobody waits here
-    return output, Sending(output, sink.write)
+    return output, Sender(output, sink.write)
 
 
 def test_all_goes_in_order_in_as_many_pieces_as_it_takes() -> None:
@@ -96,7 +96,7 @@ class Interrupted(BaseException):
 
 
 class Pipe:
-    """What a socket is to `Sending`: one call of the system, which takes what there is room for."""
+    """What a socket is to `Sender`: one call of the system, which takes what there is room for."""
 
     def __init__(self) -> None:
         self._read, write = os.pipe()
@@ -115,7 +115,7 @@ class Pipe:
     def taken(self) -> bytes:
         return b"".join(self._taken)
 
-    def send_all(self, sending: Sending) -> None:
+    def send_all(self, sending: Sender) -> None:
         while not sending.push():
             self.empty()
 
@@ -138,11 +138,11 @@ def test_a_handler_may_send_or_raise_wherever_it_comes(
     for moment in range(1, 500):
         pipe = Pipe()
         output = ProtocolConnection(Address("amqp"), Shell())  # type: ignore[arg-type]  # nobody waits here
-        sending = Sending(output, pipe.write)
+        sending = Sender(output, pipe.write)
         seen = 0
 
         def handler(
-            output: ProtocolConnection = output, sending: Sending = sending, pipe: Pipe = pipe
+            output: ProtocolConnection = output, sending: Sender = sending, pipe: Pipe = pipe
         ) -> None:
             output.put(third)
             pipe.send_all(sending)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from minibroker_client.transport.nonblocking import AGAIN, Wire, _Polled, _Select
+from minibroker_client.transport.nonblocking import AGAIN, Wire, _Poll, _Select
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -67,8 +67,8 @@ def test_interrupting_ends_it_for_who_reads(both: tuple[Wire, socket.socket]) ->
     wire.interrupt()
 
 
-@pytest.mark.parametrize("waits", [_Polled, _Select])
-def test_either_way_to_wait_finds_the_same(waits: type[_Polled | _Select]) -> None:
+@pytest.mark.parametrize("waits", [_Poll, _Select])
+def test_either_way_to_wait_finds_the_same(waits: type[_Poll | _Select]) -> None:
     mine, other = socket.socketpair()
     with mine, other:
         reading, both = waits(mine), waits(mine, writing=True)

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from minibroker import PLAIN, Message, Properties
-from minibroker.model.queues.entry import Entry, KeptEntry
+from minibroker.model.queues.entry import Entry, MarkedEntry
 from minibroker.model.queues.ready import Fifo, Levels, TwoLevels
 
 if TYPE_CHECKING:
@@ -169,7 +169,7 @@ def test_an_entry_is_new_and_never_expires_unless_it_is_kept(broker: Broker) -> 
     queue = broker.vhosts["/"].queues["q"]
     plain = Entry(queue, MESSAGE, 7)
     assert (plain.redelivered, plain.expires, plain.deliveries) == (False, None, 0)
-    kept = KeptEntry(queue, MESSAGE, 7, expires=5, redelivered=True, deliveries=2)
+    kept = MarkedEntry(queue, MESSAGE, 7, expires=5, redelivered=True, deliveries=2)
     assert (kept.redelivered, kept.expires, kept.deliveries) == (True, 5, 2)
     assert kept.message is plain.message
     assert repr(plain) == ("<Entry 7 of queue 'q': <Message exchange='x' routing_key='k' 4 bytes>>")

@@ -12,7 +12,7 @@ import pytest
 from minibroker import Broker, ManualClock, Message, Properties
 from minibroker.events import Confirmed
 from minibroker.model.queues import Entry, Queue
-from minibroker.model.queues.entry import KeptEntry
+from minibroker.model.queues.entry import MarkedEntry
 
 from ...broker.restarts import PERSISTENT, Restarts, persistent
 
@@ -383,7 +383,7 @@ def test_what_came_back_goes_out_first_and_new_ones_go_on_counting(
     make: Callable[..., Queue],
 ) -> None:
     queue = make()
-    back = KeptEntry(queue, Message("", "q", Properties(), b"3"), 3, redelivered=True)
+    back = MarkedEntry(queue, Message("", "q", Properties(), b"3"), 3, redelivered=True)
     pieces: list[Piece] = [entry(queue, 4), entry(queue, 7)]
     queue.restore({0: pieces}, [back], 9, expiring=False)
     queue.push(Message("", "q", Properties(), b"new"))
@@ -415,7 +415,7 @@ def test_bodies_are_weighed_again_where_a_limit_on_them_applies(
 
 def test_an_expiry_is_watched_again(make: Callable[..., Queue], clock: ManualClock) -> None:
     queue = make()
-    due = KeptEntry(queue, Message("", "q", Properties(), b"x"), 1, clock.now() + 1000, True)
+    due = MarkedEntry(queue, Message("", "q", Properties(), b"x"), 1, clock.now() + 1000, True)
     queue.restore({}, [due], 1, expiring=False)
     queue._check()
     clock.advance("1s")
@@ -431,7 +431,7 @@ def test_a_queue_in_memory_takes_over_what_another_holds(
     queue = broker.vhosts["/"].queues["q"]
     assert isinstance(queue, Queue)
     message = Message("", "q", Properties(), b"back")
-    back = KeptEntry(queue, message, 2, clock.now() + 500, redelivered=True)
+    back = MarkedEntry(queue, message, 2, clock.now() + 500, redelivered=True)
     queue.refill({0: [entry(queue, 4)], 3: [entry(queue, 5, 3)]}, [back], 8)
     assert (queue.seq, queue.message_count, queue.ready_bytes) == (8, 3, 6)
     assert broker.next_deadline() is None

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from ... import exceptions
-from ...protocol.shell import Pending
+from ...protocol.shell import PendingAnswer
 from ...transport.base import Address, Listener
 from ...transport.dialling import explained, server_name, shown, tls_context
 from ...transport.nonblocking import readable
@@ -80,9 +80,9 @@ class ReadingSwitch:
 
 @dataclass(slots=True, eq=False)
 class Answer:
-    """Makes a `Pending` awaitable. A task that stops waiting changes nothing for the others."""
+    """Makes a `PendingAnswer` awaitable. A task that stops waiting does not disturb others."""
 
-    pending: Pending
+    pending: PendingAnswer
     timeout: float | None
     reading: ReadingSwitch
 
@@ -299,7 +299,7 @@ class SocketShell(asyncio.BufferedProtocol):
 
     # -- what the protocol calls
 
-    def perform(self, pending: Pending, timeout: float | None = None) -> Any:
+    def perform(self, pending: PendingAnswer, timeout: float | None = None) -> Any:
         """An answer, to be awaited."""
         self.push(confirmed=True)
         return Answer(pending, timeout, self._reading)

@@ -33,7 +33,7 @@ class KombuNames(NamedTuple):
     """`priority_steps`."""
 
     @classmethod
-    def asked_for(cls, options: Mapping[str, Any]) -> KombuNames | None:
+    def lazy_getattr(cls, options: Mapping[str, Any]) -> KombuNames | None:
         """Those of the transport options; None without `envelope="kombu"`."""
         if not is_asked_for(options):
             return None

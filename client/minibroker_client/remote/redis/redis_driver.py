@@ -67,7 +67,7 @@ class RedisDriver:
         self.redis = needed("redis", "redis")
         self.lease_seconds = float(address.options.get("lease", LEASE))
         self.prefix = str(address.options.get("prefix", PREFIX))
-        self.names = KombuNames.asked_for(address.options)
+        self.names = KombuNames.lazy_getattr(address.options)
         if self.names is not None:
             self.prefix = self.names.own(self.prefix)
             self.features = LIST_FEATURES

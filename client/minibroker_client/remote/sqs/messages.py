@@ -201,7 +201,7 @@ class KombuForm(NamedTuple):
     renews nothing: Kombu's option `visibility_timeout`."""
 
     @classmethod
-    def asked_for(cls, options: Mapping[str, Any]) -> KombuForm | None:
+    def lazy_getattr(cls, options: Mapping[str, Any]) -> KombuForm | None:
         """That of the transport options; None without `envelope="kombu"`."""
         if not is_asked_for(options):
             return None

@@ -85,7 +85,7 @@ class SQSDriver:
         self.lease_seconds = float(options.get("lease", 30))
         if not 1 <= self.lease_seconds <= LONGEST_LEASE:
             raise ValueError(f"lease is 1 to {LONGEST_LEASE} seconds, not {self.lease_seconds:g}")
-        self.kombu = KombuForm.asked_for(options)
+        self.kombu = KombuForm.lazy_getattr(options)
         self.prefix = prefix_of_names(address)
         predefined = options.get("predefined_queues") or {}
         self.places = {name: each["url"] for name, each in predefined.items() if "url" in each}

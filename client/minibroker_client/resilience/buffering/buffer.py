@@ -97,7 +97,7 @@ class Owner(Protocol):
 
 
 @dataclass(slots=True, eq=False)
-class Unconfirmed:
+class UnconfirmedPublishes:
     """What was sent on one channel and has no answer yet."""
 
     raw: TransportChannel
@@ -135,7 +135,7 @@ class Buffer:
 
     def _reset(self) -> None:
         self._store: MessageStore | None = None
-        self._in_flight: Unconfirmed | None = None
+        self._in_flight: UnconfirmedPublishes | None = None
         self._unsent: deque[int] = deque()
         """Keys of the messages that are sent next, as soon as the broker takes messages."""
         self._refusals = Refusals()
@@ -275,7 +275,7 @@ class Buffer:
             logger.warning("%d messages wait for a new connection: %s", len(self.store), error)
 
     def _transmit(
-        self, flight: Unconfirmed, key: int, kept: KeptMessage, timeout: float | None
+        self, flight: UnconfirmedPublishes, key: int, kept: KeptMessage, timeout: float | None
     ) -> None:
         raw = flight.raw
         values = self._aged(kept) if kept.since else kept.values
@@ -342,7 +342,7 @@ class Buffer:
 
     # -- answers
 
-    def _read_answers(self, flight: Unconfirmed) -> None:
+    def _read_answers(self, flight: UnconfirmedPublishes) -> None:
         """Read answers, if there are any, without waiting."""
         if not flight.raw.closed:
             # Nothing there, or lost: the next one to be sent finds that out.
@@ -356,7 +356,7 @@ class Buffer:
             if self._in_flight is not None:
                 self._settle(self._in_flight)
 
-    def _settle(self, flight: Unconfirmed) -> None:
+    def _settle(self, flight: UnconfirmedPublishes) -> None:
         for number, (key, changes) in list(flight.keys.items()):
             try:
                 ok = flight.raw.answer(number)  # other systems have to be asked, and may be gone
@@ -583,13 +583,13 @@ class Buffer:
             self._retry_closing([each for each in refused.values() if each.closes])
             return
 
-    def _new_flight(self) -> Unconfirmed:
+    def _new_flight(self) -> UnconfirmedPublishes:
         back: deque[Returned] = deque()
         raw = self._connection.link.channel(Listener(back.append, at_once=True))
         raw.call(ConfirmSelect())
         if self.store.lasting and self._connection.capabilities.asynchronous:
             background.add(self)
-        return Unconfirmed(raw, back)
+        return UnconfirmedPublishes(raw, back)
 
     # -- what `Background` does: a message leaves the outbox when it is confirmed, not with the next
     # call, for the process may end before that
@@ -651,7 +651,9 @@ class Buffer:
         flight = self._in_flight
         return len(self.store) > len(self._refusals) or (flight is not None and bool(flight.keys))
 
-    def _await_answers(self, flight: Unconfirmed, outstanding: int, left: float | None) -> None:
+    def _await_answers(
+        self, flight: UnconfirmedPublishes, outstanding: int, left: float | None
+    ) -> None:
         try:
             flight.raw.wait_for_answers(outstanding, left)
         except TimeoutError:

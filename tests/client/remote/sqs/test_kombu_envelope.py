@@ -110,10 +110,10 @@ def test_another_text_stays_what_it_is(text: str) -> None:
 
 
 def test_the_form_is_that_of_the_options() -> None:
-    assert KombuForm.asked_for({}) is None
-    assert KombuForm.asked_for({"envelope": "kombu"}) == KombuForm(True)
+    assert KombuForm.lazy_getattr({}) is None
+    assert KombuForm.lazy_getattr({"envelope": "kombu"}) == KombuForm(True)
     options = {"envelope": "kombu", "sqs_base64_encoding": False}
-    assert KombuForm.asked_for(options) == KombuForm(False)
-    assert KombuForm.asked_for({"envelope": "kombu", "visibility_timeout": 60}) == KombuForm(
+    assert KombuForm.lazy_getattr(options) == KombuForm(False)
+    assert KombuForm.lazy_getattr({"envelope": "kombu", "visibility_timeout": 60}) == KombuForm(
         True, 60
     )
