@@ -295,20 +295,11 @@ def changes(released: Released, today: inspect.Signature) -> Iterator[str]:
             yield f"{name} is {now.default!r} by default, not {was.default!r}"
 
 
-SETTINGS = "minibroker.server:ServerSettings"
-
-
-@pytest.mark.xfail(strict=True, reason="anonymous_user has taken the place of refusal_delay")
-def test_server_settings_take_the_calls_that_they_took(objects: Objects) -> None:
-    (released,) = [each for each in RELEASED if each.path == SETTINGS]
-    assert list(changes(released, inspect.signature(objects.find(SETTINGS)))) == []
-
-
 def test_each_function_takes_the_calls_that_it_took(objects: Objects) -> None:
     changed = {
         f"{released.path}: {change}"
         for released in RELEASED
-        if released.signature is not None and released.path != SETTINGS
+        if released.signature is not None
         for change in changes(released, inspect.signature(objects.find(released.path)))
     }
     assert not changed, "\n".join(sorted(changed))

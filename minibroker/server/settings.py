@@ -52,10 +52,10 @@ class ServerSettings:
     close_timeout: float = 30.0
     """Seconds that a client has to answer `connection.close`, or to close the socket after the
     answer to its own."""
-    anonymous_user: str = GUEST
-    """Who clients of AMQP 1.0 are that log in without a name; empty: they may not."""
     refusal_delay: float = 3.0
     """Seconds before a refused login is dropped that does not understand `connection.close`."""
+    anonymous_user: str = GUEST
+    """Who clients of AMQP 1.0 are that log in without a name; empty: they may not."""
 
     def __post_init__(self) -> None:
         for name, (least, most) in RANGES.items():
