@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from minibroker_client import Connection, Queue
+
 if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
@@ -128,8 +130,6 @@ def publish_through_restarts(
     url: str, restart: Callable[[], None], spool: Path | None, times: int
 ) -> list[bytes]:
     """Publish with a buffer while the broker is killed and started again; what was accepted."""
-    from minibroker_client import Connection, Queue  # noqa: PLC0415 -- used here alone
-
     options = {
         "buffer": {"directory": str(spool)} if spool else True, "interval_start": 0.05,
         "interval_step": 0.05, "interval_max": 0.2,
@@ -170,13 +170,17 @@ def test_a_broker_that_is_killed_in_mid_traffic_loses_nothing_that_was_accepted(
 def test_rabbitmq_that_is_started_again_loses_nothing_that_was_accepted(
     own_rabbitmq: AmqpServer,
 ) -> None:
+    # RabbitMQ 3.10 that is killed just after a durable queue was declared may come back without
+    # it, and so without the messages that it has confirmed. After an orderly stop it has the queue.
+    with Connection(own_rabbitmq.url) as connection:
+        connection.default_channel.declare_queue("kept", durable=True)
+    own_rabbitmq.stop()
+    own_rabbitmq.start()
     accepted = publish_through_restarts(own_rabbitmq.url, own_rabbitmq.restart, None, 1)
     check(own_rabbitmq.url, accepted)
 
 
 def check(url: str, accepted: list[bytes]) -> None:
-    from minibroker_client import Connection  # noqa: PLC0415 -- used here alone
-
     ids: dict[bytes, set[str]] = {}
     with Connection(url) as connection:
         channel = connection.default_channel
