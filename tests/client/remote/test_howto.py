@@ -59,7 +59,7 @@ def test_the_contract_suite_runs_on_a_transport_that_the_environment_names(modul
         "MINIBROKER_TEST_URL": f"sqlite:///{module}/contract.db",
     }
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider"]
-    chosen = ["tests/client/transport/test_base.py", "-k", "yours and confirmed"]
+    chosen = ["tests/client/transport/test_contract.py", "-k", "yours and confirmed"]
     done = subprocess.run(
         [*command, *chosen], cwd=ROOT, env={**os.environ, **named}, timeout=120,
         capture_output=True, text=True, check=False,
