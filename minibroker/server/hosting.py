@@ -146,12 +146,11 @@ class HostedServer:
         self._thread.start()
         if self._started.exception() is not None:
             self._thread.join()
-        self._server: Server | None = self._started.result()
+        self._server = self._started.result()
 
     @property
     def urls(self) -> list[str]:
         """All addresses that it listens on."""
-        assert self._server is not None
         return list(self._server.urls)
 
     @property
@@ -162,7 +161,6 @@ class HostedServer:
     @property
     def native_urls(self) -> list[str]:
         """All addresses, for clients of the native protocol."""
-        assert self._server is not None
         return list(self._server.native_urls)
 
     @property
@@ -173,7 +171,6 @@ class HostedServer:
     @property
     def mqtt_url(self) -> str | None:
         """Where clients of MQTT reach it, such as `mqtt://127.0.0.1:1883`; None without that."""
-        assert self._server is not None
         return next(iter(self._server.mqtt_urls), None)
 
     @property
@@ -190,7 +187,6 @@ class HostedServer:
         answer: Future[T] = Future()
 
         def ask() -> None:
-            assert self._server is not None
             try:
                 answer.set_result(question(self._server))
             except BaseException as error:  # noqa: BLE001 -- it is raised in the thread that asks
@@ -207,7 +203,6 @@ class HostedServer:
 
     def tell(self, function: Callable[[Server], object]) -> None:
         """Call a function with the server in its loop, soon, without waiting for that."""
-        assert self._server is not None
         self._loop.call_soon_threadsafe(function, self._server)
 
     def close(self, timeout: float = PATIENCE) -> None:

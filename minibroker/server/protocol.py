@@ -1,6 +1,6 @@
 """One client's connection, whichever protocol it speaks: its state, its output, its end.
 
-`methods` adds what clients ask by the methods of AMQP 0-9-1, a folder for each protocol its bytes.
+`channels` adds what clients ask by the methods of AMQP 0-9-1, a folder for each protocol its bytes.
 Whoever owns the socket calls `receive` with what came, `take` at the end of its turn for what is to
 be written, and `lost` when the socket is gone. Every call takes the broker's lock.
 
@@ -71,7 +71,7 @@ class Outlet(Protocol):
 
 
 class ServerConnection(ABC):
-    """See the module. Thread-safe as far as the broker's lock goes."""
+    """What all protocols share of a client. Thread-safe as far as the broker's lock goes."""
 
     protocol: str = "AMQP 0-9-1"
     """What administrators call what the client speaks."""

@@ -45,7 +45,7 @@ class AttendedConnection(Protocol):
 
 
 class Background:
-    """See the module. Thread-safe, and a signal handler may call it at any moment."""
+    """Looks after connections. Thread-safe, and a signal handler may call it at any moment."""
 
     def __init__(self) -> None:
         self.awake = False

@@ -36,7 +36,7 @@ HIGHEST = (1 << 64) - 1
 
 
 class AMQPConnection(MethodConnection):
-    """See the module. Thread-safe as far as the broker's lock goes."""
+    """A client that speaks AMQP 0-9-1. Thread-safe as far as the broker's lock goes."""
 
     def begin(self) -> None:
         """See the base."""

@@ -1,6 +1,6 @@
 """One client's connection in the native protocol: frames in, frames out.
 
-Methods, channels and errors are those of `server.connection`; here is what differs: the bytes,
+Methods, channels and errors are those of `server.channels`; here is what differs: the bytes,
 the handshake, batches, and credit. Source: docs/native-protocol.md.
 """
 
@@ -49,7 +49,7 @@ LONG = 64 << 10
 
 
 class NativeConnection(MethodConnection):
-    """See the module. Thread-safe as far as the broker's lock goes."""
+    """A client of the native protocol. Thread-safe as far as the broker's lock goes."""
 
     protocol: str = "MiniBroker"
 
