@@ -15,7 +15,7 @@ from ..errors import AMQPError, ChannelException, MiniBrokerError
 from ..events import Cancelled, ChannelClosed, Confirmed, Returned
 from ..model.channel import Channel as Inner
 from ..model.method_table import call
-from ..model.queues.entry import Entry
+from ..model.queues import Entry
 from ..wire.amqp import spec
 from . import conversions
 from .conversions import base, body_of, exceptions, ids_of, message_of, record_of, table_of

@@ -17,7 +17,7 @@ from ..errors import ConnectionForced, MiniBrokerError
 from ..events import Blocked, Cancelled, ChannelClosed, Confirmed, Returned, Unblocked
 from ..model.channel import Channel as Inner
 from ..model.connection import Event
-from ..model.queues.entry import Entry
+from ..model.queues import Entry
 from .conversions import already_closed, as_amqp_error, exceptions
 from .shared_names import why_not_here
 

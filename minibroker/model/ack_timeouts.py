@@ -10,8 +10,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
-from .queues import BaseQueue, Entry
-from .queues.consumers import Consumer
+from .queues import BaseQueue, Consumer, Entry
 from .timers import Timer, Timers
 
 CHECKS = 30

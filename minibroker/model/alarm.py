@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from .message import Message
 
 if TYPE_CHECKING:
-    from .queues.entry import Entry
+    from .queues import Entry
 
 ENTRY_BYTES = 400
 """What an entry counts besides its body: message, properties, place (measured by the bench)."""

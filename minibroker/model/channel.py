@@ -39,8 +39,7 @@ from .exchanges import ExchangeDeclaration
 from .limits import check_size
 from .message import Message, inspected
 from .profile import noted
-from .queues import BaseQueue, Entry
-from .queues.consumers import Consumer
+from .queues import BaseQueue, Consumer, Entry
 from .queues.entry import new
 from .queues.quorum import count_consumers
 from .queues.refusals import check_consumer, check_get, check_reject

@@ -18,8 +18,7 @@ from .access import UNRESTRICTED, Access
 from .channel import Channel
 from .host import Guard
 from .limits import check_channel_limits
-from .queues import BaseQueue, Consumer
-from .queues.entry import Entry
+from .queues import BaseQueue, Consumer, Entry
 
 if TYPE_CHECKING:
     from ..server.protocol import ServerConnection

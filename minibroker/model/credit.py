@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
 from .message import Message
-from .queues.consumers import Consumer
+from .queues import Consumer
 from .queues.quorum import QuorumQueue
 from .queues.stream import Stream
 from .settlement import Settlement

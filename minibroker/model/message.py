@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from ..errors import PreconditionFailed
 from ..wire.fields import Table, in_order, type_name
 from ..wire.properties import PERSISTENT, Properties
-from .arguments.checks import MAX_EXPIRY
+from .arguments import MAX_EXPIRY
 from .arguments.texts import erlang_string
 
 _HALF = 1 << 63

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from .channel import Channel
     from .connection import Connection
-    from .queues.consumers import Consumer
+    from .queues import Consumer
 
 
 def exchange_name(name: str) -> str:

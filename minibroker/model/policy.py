@@ -12,8 +12,7 @@ from dataclasses import dataclass, field, replace
 from typing import Literal, TypeAlias, get_args
 
 from ..wire.fields import FieldValue
-from .arguments import QueueKind, QueueSettings
-from .arguments.checks import parse_age
+from .arguments import QueueKind, QueueSettings, parse_age
 from .arguments.queue_settings import is_known, quorum_overflow
 from .arguments.settings import KINDS
 from .arguments.table import QUEUE_ARGUMENTS, InPolicies

@@ -11,8 +11,7 @@ from dataclasses import dataclass
 from operator import attrgetter
 from typing import TYPE_CHECKING, cast
 
-from .queues import Entry
-from .queues.consumers import Consumer
+from .queues import Consumer, Entry
 
 if TYPE_CHECKING:
     from .channel import Channel

@@ -9,7 +9,7 @@ import sys
 
 from sortedcontainers import SortedDict
 
-from .queues.consumers import Consumer
+from .queues import Consumer
 
 
 class SharedLimit:

@@ -17,8 +17,9 @@ from unittest.mock import patch
 
 from ..clock import ManualClock
 from ..model.queues import Entry
+from ..wire.amqp.table import EPOCH
 from .kit_broker import TestBroker
-from .patches.program_time import EPOCH, as_datetime
+from .patches.program_time import as_datetime
 from .texts import section
 from .waiting.deadline import Deadline
 from .waiting.settling import NotSettled

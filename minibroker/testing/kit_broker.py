@@ -34,11 +34,11 @@ from .faults.trigger import UnusedFault, describe_unused
 from .lint.rabbitmq_plugins import missing_plugin
 from .matching import a_list
 from .patches.addresses import redirected
-from .patches.pika_connections import close_loops, track_connections
 from .snapshots import Snapshot, apply, take
 from .vhost import Questions, TestVHost
 from .waiting.clock_waits import ClockWaits
 from .waiting.heartbeats import hear_all, keep_beating
+from .waiting.pika_connections import close_loops, track_connections
 from .waiting.settling import Settler
 from .watching import Recorder, RecordingWatcher
 from .watching.recorder import set_back

@@ -29,7 +29,7 @@ from minibroker.errors import (
 from minibroker.events import Blocked, Cancelled, ChannelClosed, Confirmed, Unblocked
 from minibroker.events import Returned as ReturnedEvent
 from minibroker.model import method_table as methods
-from minibroker.model.queues.entry import Entry
+from minibroker.model.queues import Entry
 
 from .. import exceptions
 from .base import Address, Capabilities, Fetched, Listener, Returned, name_of

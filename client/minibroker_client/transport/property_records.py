@@ -15,6 +15,7 @@ from typing import Any, TypeAlias
 from uuid import UUID
 
 from minibroker.wire.amqp import encode_properties
+from minibroker.wire.amqp.table import EPOCH
 from minibroker.wire.fields import FarTimestamp, copy_table, is_plain
 from minibroker.wire.properties import MAX_TEXT, Properties
 
@@ -22,7 +23,6 @@ Own: TypeAlias = tuple[Any, Any, Any, Any, str | None]
 """What one message alone has: headers, correlation id, message id, timestamp, expiration."""
 NESTED = 4
 """Tables within tables that `with_own` looks into."""
-EPOCH = datetime.fromtimestamp(0, UTC)
 _AS_THEY_ARE = frozenset({type(None), bool, bytes, datetime, float, int, str})
 
 

@@ -8,7 +8,7 @@ from typing import Any
 from ...model.channel import Channel
 from ...model.connection import Connection
 from ...model.counts import channel_counts
-from ...model.queues.consumers import Consumer
+from ...model.queues import Consumer
 from ...server.protocol import ServerConnection
 from ...server.sasl import Peer
 from ..lists import detailed, listed, paged

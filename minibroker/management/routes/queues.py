@@ -9,8 +9,7 @@ from operator import attrgetter
 
 from ...model.alarm import ENTRY_BYTES
 from ...model.counts import queue_counts
-from ...model.queues import BaseQueue, Queue
-from ...model.queues.consumers import Consumer
+from ...model.queues import BaseQueue, Consumer, Queue
 from ...model.queues.paged import Page
 from ..lists import detailed, listed, paged
 from ..node import Node

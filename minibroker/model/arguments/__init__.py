@@ -6,6 +6,7 @@ word for word where a client may look at them.
 
 from __future__ import annotations
 
+from .checks import MAX_EXPIRY, parse_age
 from .consumer import ConsumerSettings, parse_consumer
 from .equivalence import check_equivalent_exchange, check_equivalent_queue
 from .queue_settings import parse_name_prefix, parse_queue, restored_queue
@@ -13,12 +14,14 @@ from .settings import KINDS, QueueDeclaration, QueueKind, QueueSettings
 
 __all__ = [
     "KINDS",
+    "MAX_EXPIRY",
     "ConsumerSettings",
     "QueueDeclaration",
     "QueueKind",
     "QueueSettings",
     "check_equivalent_exchange",
     "check_equivalent_queue",
+    "parse_age",
     "parse_consumer",
     "parse_name_prefix",
     "parse_queue",

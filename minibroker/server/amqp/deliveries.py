@@ -17,8 +17,7 @@ from ..channels import REMEMBERED
 
 if TYPE_CHECKING:
     from ...model.message import Message
-    from ...model.queues.consumers import Consumer
-    from ...model.queues.entry import Entry
+    from ...model.queues import Consumer, Entry
     from ...wire.amqp.spec import MethodRecord
 
 DELIVER = b"\x00\x3c\x00\x3c"

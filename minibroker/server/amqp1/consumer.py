@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from ...model import credit
-from ...model.queues import Entry
-from ...model.queues.consumers import Consumer
+from ...model.queues import Consumer, Entry
 from ...wire.amqp.table import FAILURES
 from ...wire.amqp1.records import Attach, Flow
 from ...wire.amqp1.sections import read

@@ -16,8 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from ...model.message import Message
-    from ...model.queues.consumers import Consumer
-    from ...model.queues.entry import Entry
+    from ...model.queues import Consumer, Entry
     from ...wire.amqp.frames import Piece
     from ...wire.amqp.spec import MethodRecord
 

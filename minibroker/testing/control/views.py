@@ -7,8 +7,7 @@ from datetime import UTC, datetime
 from ...model.connection import Connection
 from ...model.exchanges import Exchange
 from ...model.message import Message
-from ...model.queues import BaseQueue
-from ...model.queues.consumers import Consumer
+from ...model.queues import BaseQueue, Consumer
 from ...model.vhost import VHost
 from ...wire.as_json import bytes_to_json, for_people
 from ..watching.messages import DeadMessage, PublishedMessage, QueuedMessage

@@ -16,9 +16,7 @@ from ...model.channel import Channel, DeclareOk, GetOk
 from ...model.connection import Connection, Event
 from ...model.exchanges import DelayedExchange
 from ...model.message import Message, copied
-from ...model.queues import BaseQueue, Queue
-from ...model.queues.consumers import Consumer
-from ...model.queues.entry import Entry
+from ...model.queues import BaseQueue, Consumer, Entry, Queue
 from ...model.settlement import Settlement
 from ...model.transaction import Destinations, Transaction
 from ..watching import RecordingWatcher, tells_errors

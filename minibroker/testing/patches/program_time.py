@@ -5,14 +5,14 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from importlib import import_module
 from importlib.util import find_spec
 from typing import Any
 
 from ...clock import ManualClock
+from ...wire.amqp.table import EPOCH
 
-EPOCH = datetime.fromtimestamp(0, UTC)
 TIMERS = ("monotonic", "monotonic_ns", "perf_counter", "perf_counter_ns")
 """What timeouts go by. freezegun stops that, too: a client would never give up, or at each leap."""
 

@@ -16,9 +16,9 @@ from minibroker_client.exceptions import ChannelException, NotFound, ResourceLoc
 from ..assertions import Assertions, QueueState, no_queue
 from ..consumers import Consumers
 from ..kit_broker import TestBroker
-from ..patches.pika_connections import close_loops, track_connections
 from ..texts import latest_published, section
 from ..waiting.deadline import Deadline
+from ..waiting.pika_connections import close_loops, track_connections
 from ..waiting.settling import blocked_loop_hint, not_settled
 from ..watching.messages import DeadMessage, PublishedMessage, QueuedMessage
 from .dead_letters import given_up

@@ -17,7 +17,7 @@ from ...recording import ProxySettings
 from ...recording.events import Event
 from ...recording.proxy import Upstream
 from ...server.hosting import run_to_end
-from ..patches.pika_connections import wait_until_sent
+from ..waiting.pika_connections import wait_until_sent
 from .control_connection import ControlConnection
 from .real_proxy import GUEST, CreatedObjects, RealProxy
 from .traffic import Traffic

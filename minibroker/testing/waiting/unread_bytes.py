@@ -17,7 +17,7 @@ from ...common.real_time import monotonic
 from ...model.connection import Connection
 from ...server import HostedServer, Server
 from ...server.listener import _Socket
-from ..patches.pika_connections import wait_until_sent
+from .pika_connections import wait_until_sent
 
 T = TypeVar("T")
 
@@ -37,8 +37,7 @@ ANSWER = 2.0
 def clients_of(servers: Iterable[HostedServer]) -> Iterator[_Socket]:
     """The sockets of the clients of these servers. By any thread."""
     for server in servers:
-        if server._server is not None:
-            yield from list(server._server.connections)
+        yield from list(server._server.connections)
 
 
 def is_half_open(client: _Socket) -> bool:

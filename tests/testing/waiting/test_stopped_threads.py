@@ -23,7 +23,8 @@ import minibroker.testing
 from minibroker.common import turns
 from minibroker.testing import TestBroker
 from minibroker.testing.control import Endpoint
-from minibroker.testing.patches import addresses, pika_connections
+from minibroker.testing.patches import addresses
+from minibroker.testing.waiting import pika_connections
 from minibroker.testing.waiting.threads import current_frames
 
 KIT = str(Path(minibroker.testing.__file__).parent)

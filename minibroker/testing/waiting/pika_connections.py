@@ -13,7 +13,7 @@ import threading
 from functools import wraps
 from typing import Any
 
-from ..waiting.deadline import Deadline
+from .deadline import Deadline
 
 MODULE = "pika.adapters.thread_safe_connection"
 TURNS = 2
