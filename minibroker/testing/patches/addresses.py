@@ -12,8 +12,10 @@ from contextlib import contextmanager
 from functools import wraps
 from importlib import import_module
 from importlib.util import find_spec
+from itertools import count
+from math import inf
 from typing import Any, TypeAlias
-from weakref import WeakSet
+from weakref import WeakKeyDictionary
 
 Place: TypeAlias = tuple[str, int]
 HERE = "127.0.0.1"
@@ -25,10 +27,12 @@ LOCAL = ("localhost", HERE, "::1")
 # these is changed in single steps of Python.
 _led: list[tuple[Place, int]] = []
 """Places that connections are led away from, each to a port; the last one counts."""
-_ended: set[Place] = set()
-"""Places that were led somewhere, and are no more."""
-_threads: WeakSet[threading.Thread] = WeakSet()
-"""Those that were begun while something was redirected, and those that they have begun."""
+_moments = count()
+_ended: dict[Place, int] = {}
+"""Places that were led somewhere, and the moment since which they are no more."""
+_threads: WeakKeyDictionary[threading.Thread, int] = WeakKeyDictionary()
+"""Those that were begun while something was redirected, and the moment of that; those that they
+have begun have the same. The system may give the port of an ended place to a later test."""
 
 
 @contextmanager
@@ -47,7 +51,7 @@ def redirected(host: str, port: int, target: int) -> Iterator[None]:
         yield
     finally:
         for each in led:
-            _ended.add(each[0])
+            _ended[each[0]] = next(_moments)
             _led.remove(each)
 
 
@@ -64,7 +68,7 @@ def _target(host: object, port: object) -> int | None:
     for there, target in _led[::-1]:
         if there == place:
             return target
-    if place in _ended and threading.current_thread() in _threads:
+    if _threads.get(threading.current_thread(), inf) < _ended.get(place, -1):
         raise ConnectionRefusedError(
             f"{host}:{port} was a broker of a test that has ended; a thread of that test still "
             "connects to it"
@@ -125,8 +129,9 @@ def _creating(real: Callable[..., Any]) -> Callable[..., Any]:
 def _noting(real: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(real)
     def start(self: threading.Thread) -> None:
-        if _led or threading.current_thread() in _threads:
-            _threads.add(self)
+        inherited = _threads.get(threading.current_thread())
+        if inherited is not None or _led:
+            _threads[self] = next(_moments) if inherited is None else inherited
         real(self)
 
     return start

@@ -139,6 +139,16 @@ def test_the_virtual_host_and_the_user_of_the_url_are_there() -> None:
         by_pika(broker.url)
 
 
+def test_a_thread_of_a_later_test_reaches_who_has_the_port_of_an_ended_one() -> None:
+    with TestBroker() as later:
+        url = later.url
+        with TestBroker() as ended, ended.instead_of(url):
+            pass
+        with later.instead_of("amqp://rabbitmq.invalid/"):
+            by_pika(url)  # it resolves the name in a thread
+        later.assert_queue("q", ready=0)
+
+
 def test_the_last_one_that_asks_for_an_address_has_it() -> None:
     url = "amqp://rabbitmq.invalid/"
     with TestBroker() as first, first.instead_of(url):
