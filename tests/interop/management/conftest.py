@@ -66,7 +66,7 @@ def until(answer, seconds: float = 30):
     """Ask until something is true: RabbitMQ's numbers come later than what they count."""
     end = time.monotonic() + seconds
     while time.monotonic() < end:
-        with suppress(KeyError, ConnectionRefusedError):
+        with suppress(LookupError, ConnectionRefusedError):
             if found := answer():
                 return found
         time.sleep(0.05)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
 import pika
@@ -82,26 +83,23 @@ def shape(value: Any) -> Any:
 @pytest.fixture
 def busy(real: Managed, ours: Managed) -> Iterator[None]:
     """On both a client that publishes and consumes."""
-    connections = []
-    for each in (real, ours):
-        place = pika.ConnectionParameters(
-            "127.0.0.1", each.server.port, client_properties={"connection_name": "busy"}
-        )
-        connection = pika.BlockingConnection(place)
-        channel = connection.channel()
-        channel.queue_declare("busy", exclusive=True)
-        channel.confirm_delivery()
-        channel.basic_qos(prefetch_count=5)
-        channel.basic_publish("", "busy", b"x")
-        channel.basic_consume("busy", lambda *_: None, consumer_tag="me")
-        connections.append(connection)
-        until(lambda each=each: each.ask.get("/queues/%2F/busy")["message_stats"]["deliver"])
-        until(lambda each=each: each.ask.get("/channels")[0]["message_stats"]["confirm"])
-        until(lambda each=each: each.ask.get("/connections")[0]["recv_oct"])
-        until(lambda each=each: each.ask.get("/consumers"))
-    yield
-    for connection in connections:
-        connection.close()
+    with ExitStack() as closing:
+        for each in (real, ours):
+            place = pika.ConnectionParameters(
+                "127.0.0.1", each.server.port, client_properties={"connection_name": "busy"}
+            )
+            connection = closing.enter_context(pika.BlockingConnection(place))
+            channel = connection.channel()
+            channel.queue_declare("busy", exclusive=True)
+            channel.confirm_delivery()
+            channel.basic_qos(prefetch_count=5)
+            channel.basic_publish("", "busy", b"x")
+            channel.basic_consume("busy", lambda *_: None, consumer_tag="me")
+            until(lambda each=each: each.ask.get("/queues/%2F/busy")["message_stats"]["deliver"])
+            until(lambda each=each: each.ask.get("/channels")[0]["message_stats"]["confirm"])
+            until(lambda each=each: each.ask.get("/connections")[0]["recv_oct"])
+            until(lambda each=each: each.ask.get("/consumers"))
+        yield
 
 
 SHOWN = ("/overview", "/queues/%2F", "/queues/%2F/busy", "/connections", "/channels", "/consumers",
