@@ -78,7 +78,8 @@ class Bucket:
         return last
 
     async def _follow(self, watcher: Any, read: asyncio.Event) -> None:
-        async for entry in watcher:
+        while True:  # not `async for`: in nats-py 2.13 that ends with the first None
+            entry = await watcher.updates(None)
             if entry is None:  # all that was there at the beginning
                 read.set()
                 continue

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Callable, Coroutine, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, TypeAlias, TypeVar
 
@@ -209,7 +210,8 @@ class Wire:
         """End it."""
         self.lose("the connection is closed")
         async with asyncio.timeout(PATIENCE / 2):
-            await self.client.close()
+            with suppress(AttributeError):  # nats-py 2.14 and older, where it never connected
+                await self.client.close()
 
 
 def status_of(message: Any) -> str:
