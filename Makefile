@@ -12,7 +12,7 @@ CODE := minibroker client examples tests bench .ci
 FORMATTED := $(CODE) docs/examples
 
 .DEFAULT_GOAL := help
-.PHONY: help run test integration test-all differential check lint types imports rules wheel-test bench bench-smoke coverage references semantics names format clean
+.PHONY: help run test integration test-all differential check lint types imports rules wheel-test oldest-test bench bench-smoke coverage references semantics names format clean
 
 help:  ## List the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 14
@@ -50,6 +50,9 @@ rules: $(VENV)/dev.stamp
 
 wheel-test: $(VENV)/dev.stamp
 	$(PY) .ci/wheel_test.py $(WHEEL_PYTHON)
+
+oldest-test: $(VENV)/dev.stamp  ## Run tests with the oldest versions of the libraries that pyproject.toml allows
+	$(PY) .ci/oldest_test.py
 
 bench: $(VENV)/bench.stamp  ## Run the benchmarks and print their tables
 	$(PY) -m pytest bench --benchmark-only -q -o faulthandler_timeout=300
