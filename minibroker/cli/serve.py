@@ -206,7 +206,7 @@ class BrokerProcess:
         """Listen, say so, and wait for the signal that ends it."""
         loop, kit = asyncio.get_running_loop(), self._kit
         tell_failures(loop, broker.host.failed)
-        server = Server(broker, server_settings_of(self._values))
+        server = Server(broker, server_settings_of(self._values), own_loop=True)
         await self._listeners.open(server)
         for number in STOP_SIGNALS:
             on_signal(loop, number, partial(self._signalled, number))

@@ -23,6 +23,7 @@ from .amqp1 import AMQP1Connection
 from .event_log import log_event
 from .mqtt import MQTTConnection
 from .native import NativeConnection
+from .pacing import Pacer
 from .sasl import Peer
 from .settings import ServerSettings
 from .sockets import (
@@ -67,11 +68,15 @@ Taken = TypeVar("Taken")
 class Server:
     """A broker's listeners and their connections, in one event loop. Not thread-safe.
 
-    Made in a coroutine or a callback of the loop.
+    Made in a coroutine or a callback of the loop. With `own_loop`, for a loop that has nothing else
+    to do, it stops the loop for 0.4 ms at a time while a publisher streams and no client waits.
     """
 
-    def __init__(self, broker: Broker, settings: ServerSettings | None = None) -> None:
+    def __init__(
+        self, broker: Broker, settings: ServerSettings | None = None, *, own_loop: bool = False
+    ) -> None:
         self.broker = broker
+        self._pacer = Pacer() if own_loop else None
         self.settings = settings or ServerSettings()
         self.urls: list[str] = []
         """Where clients reach it, the addresses that were asked for first come first."""
@@ -213,6 +218,8 @@ class Server:
                 what = f"an error of the broker: writing to {connection.name}"
                 host.failed(what, error)
                 connection.transport.abort()
+        if self._pacer is not None:
+            self._pacer.end_turn()
 
     # -- the end
 
@@ -367,6 +374,8 @@ class _Socket(asyncio.BufferedProtocol):
             if not self._known:
                 data = self._begin(data)
             self._handle(self.protocol.receive, data)
+        if self.server._pacer is not None:
+            self.server._pacer.note(nbytes, self.protocol.publishes, self.protocol.waits)
         self._reads += 1
         if self._reads >= READS or (self._slow and not self.protocol.reading):
             self._hold_reading()

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from enum import Enum
+from itertools import islice
 from typing import TYPE_CHECKING, Protocol
 
 from ..model.gate import QUIET
@@ -32,6 +33,8 @@ WINDOW = 1 << 18
 """Bytes of deliveries that are taken out of the queues before they are written."""
 EVENTS = 1000
 """What lies in the outbox before it is made into frames, though they cannot be written yet."""
+AT_HAND = 100
+"""Unacked deliveries with which a consumer is busy for longer than a pause of the server."""
 
 
 class State(Enum):
@@ -99,6 +102,10 @@ class ServerConnection(ABC):
         """Bytes of answers in it."""
         self.bulky = False
         """Whether `take` gave pieces that are better written one by one than joined."""
+        self.publishes = 0
+        """Single publishes among the last bytes that came, where the protocol counts them."""
+        self.waits = False
+        """Whether these bytes were answered, and the client may have nothing to do until then."""
         self.ending = False
         """Whether the socket is to be closed once everything is written."""
         self.aborted = False
@@ -180,9 +187,17 @@ class ServerConnection(ABC):
             if self.held is not None:
                 self.held += data
                 return
+            outbox = () if self.model is None else self.model.outbox
+            before, self.publishes = len(self.out) + len(outbox), 0
             self.consume(data)
-            if self.model is not None and len(self.model.outbox) > EVENTS:
+            self.waits = len(self.out) + len(outbox) != before and not self._has_work()
+            if len(outbox) > EVENTS:
                 self.drain()  # what a client does not take is counted only as frames
+
+    def _has_work(self) -> bool:
+        """Whether one of the client's first channels has many deliveries to settle."""
+        channels = () if self.model is None else islice(self.model.channels, 4)
+        return any(len(channel.unacked) >= AT_HAND for channel in channels)
 
     def attach(self, vhost: str, client_id: str | None = None) -> None:
         """Connect to a virtual host. Raises NotAllowed."""

@@ -73,6 +73,7 @@ class NativeChannel(ServerChannel):
             elif item.__class__ is list:
                 route = exchange, routing_key, properties, mandatory = self._route(item)
                 if len(items) == 2:
+                    self.connection.publishes += 1
                     self.connection.repeated.published(self, item, route)
             else:
                 self._begin(items, index, route)

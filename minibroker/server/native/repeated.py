@@ -87,7 +87,8 @@ class RepeatedFrames:
         """Publish as long as messages differ in their bodies alone; where that ends."""
         assert self._route is not None
         exchange, routing_key, properties, mandatory = self._route
-        gate, publish, head = self._connection.gate, channel.model.publish, self._head
+        connection, publish, head = self._connection, channel.model.publish, self._head
+        gate = connection.gate
         try:
             while not gate.on:
                 if not (head and data.startswith(head, at)):
@@ -98,11 +99,12 @@ class RepeatedFrames:
                 if stop > len(data):
                     break
                 body, at = data[at + len(head) : stop], stop
+                connection.publishes += 1
                 publish(exchange, routing_key, body, properties, mandatory)
         except AMQPError as error:
-            self._connection.refused(channel, error, 60, 40)
+            connection.refused(channel, error, 60, 40)
         except (TypeError, ValueError) as error:
-            self._connection.refused(channel, SyntaxInvalid(str(error)), 60, 40)
+            connection.refused(channel, SyntaxInvalid(str(error)), 60, 40)
         return at
 
     def _head_at(self, data: bytes, at: int) -> bytes:
