@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from enum import Enum
-from itertools import islice
 from typing import TYPE_CHECKING, Protocol
 
 from ..model.gate import QUIET
@@ -196,8 +195,10 @@ class ServerConnection(ABC):
 
     def _has_work(self) -> bool:
         """Whether one of the client's first channels has many deliveries to settle."""
-        channels = () if self.model is None else islice(self.model.channels, 4)
-        return any(len(channel.unacked) >= AT_HAND for channel in channels)
+        for channel in self.model.channels[:4] if self.model is not None else ():
+            if len(channel.unacked) >= AT_HAND:
+                return True
+        return False
 
     def attach(self, vhost: str, client_id: str | None = None) -> None:
         """Connect to a virtual host. Raises NotAllowed."""
