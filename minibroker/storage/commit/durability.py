@@ -61,7 +61,7 @@ class Durability:
             restore(storage.state, self.committer.journal)
             on_failure.pop_all()
         storage.state.places.clear()
-        self._writer, self._upkeep = self.committer.writer, self.committer.upkeep
+        self._writer, self.upkeep = self.committer.writer, self.committer.upkeep
         self._writer.hold_reserve()
         self._writer.tell_low()
         _open.add(self)
@@ -124,7 +124,7 @@ class Durability:
         """Everything to be copied, as it is at one moment: a checkpoint, and the open segments."""
         log = self._writer.log
         with self._writer.exclusively() as mine:
-            taken = self._upkeep.write_and_capture() if mine else None
+            taken = self.upkeep.write_and_capture() if mine else None
             if taken is None:
                 raise LogError(f"no snapshot while the log cannot be written: {self._writer.error}")
             log.roll()
@@ -167,7 +167,7 @@ class Durability:
             self._directory.release()
 
     def _finish(self) -> None:
-        writer, upkeep = self._writer, self._upkeep
+        writer, upkeep = self._writer, self.upkeep
         writer.write(sync=True)
         has_news = writer.log.end > upkeep.checkpoint or self.clock.has_news
         if not writer.failed and has_news:
