@@ -563,7 +563,7 @@ class RemoteConnection(Connection):
             if threading.get_ident() in self._leasing:
                 self.interrupt()
             return
-        if error is None and self._leasing and not self.closed:
+        if error is None and not self.closed:
             self._stop_leasing()
         try:
             with self.lock:
@@ -619,7 +619,7 @@ class RemoteConnection(Connection):
                         self.returned += late
 
     def _stop_leasing(self) -> None:
-        """Let the threads that wait for messages return, before anything is given back."""
+        """End all waits for messages, also abandoned ones, before anything is given back."""
         with self.lock:
             self._closing = True
             self.interrupt()

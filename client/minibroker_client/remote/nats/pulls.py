@@ -120,12 +120,19 @@ class Inbox:
 
         It is asked to look now. Else what is given back would be offered to them, and lose its
         place before other messages.
+
+        `drain` alone stops listening at the server's PONG, which may overtake a message. A consumer
+        sends its answers in order, so its refusal of a malformed pull comes after the last message.
+        Source: nats-server, server/consumer.go.
         """
         streams = {pull.stream for pull in self._pulls.values() if not pull.ended}
-        await self._wire.within(self._subscription.drain())  # until what was on its way is here
+        # nats-py has no public call that unsubscribes at the server and goes on listening.
+        await self._wire.within(self._wire.client._send_unsubscribe(self._subscription._id))
+        await self._wire.ask([(_pull_subject(stream), b"{", None) for stream in streams])
         for stream in streams:
             with suppress(APIError):  # the queue is gone
                 await self._wire.api(f"CONSUMER.INFO.{stream}.{CONSUMER}")
+        await self._wire.within(self._subscription.drain())
         for pull in self._pulls.values():
             pull.ended = True
         self._changed()
@@ -147,7 +154,7 @@ class Inbox:
             request: dict[str, Any] = {"batch": each.most, "no_wait": True}
             if wait > 0:  # with both, it waits only where nothing is there
                 request["expires"] = int(wait * 1e9)
-            subject = f"$JS.API.CONSUMER.MSG.NEXT.{each.stream}.{CONSUMER}"
+            subject = _pull_subject(each.stream)
             await self._wire.client.publish(subject, json.dumps(request).encode(), reply)
             pulls.append(pull)
         return pulls
@@ -297,6 +304,10 @@ class Puller:
         """Nak messages that nobody has got."""
         for each in messages:
             await self._wire.tell(each.message.reply, NAK)
+
+
+def _pull_subject(stream: str) -> str:
+    return f"$JS.API.CONSUMER.MSG.NEXT.{stream}.{CONSUMER}"
 
 
 def _is_awaited(pulls: Sequence[Pull], taken: list[PulledMessage], beside: bool) -> bool:

@@ -9,6 +9,7 @@ import pytest
 
 from minibroker_client.remote.driver import DriverError
 from minibroker_client.remote.nats.pulls import CONSUMER
+from minibroker_client.remote.remote_connection import RemoteConnection
 
 from ..drivers import bodies, declare, outgoing
 
@@ -224,3 +225,51 @@ def test_what_goes_back_when_a_pull_was_ended_keeps_its_order(
         b"2",
         b"3",
     ]
+
+
+def stays_on_its_way(driver: NatsDriver, body: bytes) -> threading.Event:
+    """Hold back a message until the next one, so that a PONG overtakes it, as a server's may."""
+    process, on_its_way, sent = driver._client._process_msg, [], threading.Event()
+
+    async def hold_back(*parts: Any) -> None:
+        if not sent.is_set() and parts[3] == body:
+            on_its_way.append(parts)
+            sent.set()
+            return
+        while on_its_way:
+            await process(*on_its_way.pop())
+        await process(*parts)
+
+    driver._client._process_msg = hold_back
+    return sent
+
+
+@pytest.mark.parametrize("queues", [["q"], ["q", "other"]])
+def test_a_message_on_its_way_when_a_pull_is_ended_is_not_left_lying(
+    driver: NatsDriver, opened: Opened, stranger: Stranger, queues: list[str]
+) -> None:
+    declare(driver, "other")
+    thread, got = begin(driver, [(queue, 1) for queue in queues], 60)
+    until_waiting(stranger, driver)
+    sent = stays_on_its_way(driver, b"1")
+    opened().put([outgoing(b"1")])
+    assert sent.wait(10)
+    late = driver.interrupt()
+    thread.join(10)
+    assert bodies([*got, *late]) == [b"1"]
+
+
+def test_a_message_on_its_way_when_its_connection_closes_goes_back_at_once(
+    driver: NatsDriver, opened: Opened, stranger: Stranger
+) -> None:
+    declare(driver, "other")
+    connection, publisher = RemoteConnection(driver, "/"), opened()
+    thread, _ = begin(driver, [("q", 1), ("other", 1)], 60)
+    until_waiting(stranger, driver)
+    publisher.put([outgoing(b"ends the wait", "other")])
+    thread.join(10)  # the pull of q stays open
+    sent = stays_on_its_way(driver, b"1")
+    publisher.put([outgoing(b"1")])
+    assert sent.wait(10)
+    connection.close()
+    assert bodies(publisher.lease([("q", 1)], 0)) == [b"1"]
