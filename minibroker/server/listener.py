@@ -18,6 +18,7 @@ from ..common.forks import on_fork
 from ..errors import ConnectionForced, InternalError
 from ..wire.amqp1.frames import GREETING, SASL_GREETING
 from ..wire.native import MAGIC
+from .accepting import Acceptor, new_shortage
 from .amqp import AMQPConnection
 from .amqp1 import AMQP1Connection
 from .event_log import log_event
@@ -27,9 +28,7 @@ from .pacing import Pacer
 from .sasl import Peer
 from .settings import ServerSettings
 from .sockets import (
-    Acceptor,
     Listener,
-    Shortage,
     give_back_in_child,
     is_loopback,
     listening,
@@ -90,7 +89,7 @@ class Server:
         """Into which nearly everything is read: each read is handled before the next one."""
         self._thread = threading.get_ident()
         self._servers: list[Acceptor | asyncio.Server] = []
-        self._shortage = Shortage(self.loop.time)
+        self._shortage = new_shortage(self.loop.time)
         self._places: list[tuple[Any, socket.AddressFamily, ssl.SSLContext | None, bool]] = []
         self._paths: list[str] = []
         self._listeners: list[Listener] = []

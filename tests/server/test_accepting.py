@@ -13,8 +13,8 @@ import pytest
 
 from minibroker.common import descriptors
 from minibroker.common.descriptors import TooManyFiles, ensure_some_are_left, explained
-from minibroker.server import sockets
-from minibroker.server.sockets import Acceptor, Shortage
+from minibroker.server import accepting
+from minibroker.server.accepting import Acceptor, new_shortage
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -54,7 +54,7 @@ async def until(condition: Callable[[], bool]) -> None:
 def test_without_files_it_says_so_once_and_goes_on_when_there_are_some(
     listening: Scarce, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(sockets, "RETRY", 0.001)
+    monkeypatch.setattr(accepting, "RETRY", 0.001)
     listening.left = ATTEMPTS
     protocols: list[asyncio.Protocol] = []
 
@@ -63,7 +63,7 @@ def test_without_files_it_says_so_once_and_goes_on_when_there_are_some(
         return protocols[-1]
 
     async def run() -> None:
-        acceptor = Acceptor(listening, connect, Shortage(asyncio.get_running_loop().time))
+        acceptor = Acceptor(listening, connect, new_shortage(asyncio.get_running_loop().time))
         clients = [socket.create_connection(listening.getsockname()) for _ in range(3)]
         await until(lambda: len(protocols) == len(clients))
         await until(lambda: len(caplog.records) > 1)
@@ -85,7 +85,7 @@ def test_it_waits_between_attempts(listening: Scarce) -> None:
     listening.left = 1000
 
     async def run() -> None:
-        acceptor = Acceptor(listening, asyncio.Protocol, Shortage(lambda: 0.0))
+        acceptor = Acceptor(listening, asyncio.Protocol, new_shortage(lambda: 0.0))
         with socket.create_connection(listening.getsockname()):
             await until(lambda: listening.asked > 0)
             for _ in range(100):
@@ -100,7 +100,7 @@ def test_a_shortage_that_comes_and_goes_is_told_once_a_minute(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     now = 1000.0
-    shortage = Shortage(lambda: now)
+    shortage = new_shortage(lambda: now)
     for _ in range(120):
         shortage.begin(TooManyFiles())
         shortage.begin(TooManyFiles())
@@ -145,7 +145,7 @@ def test_a_client_that_cannot_be_welcomed_is_hung_up_on_and_the_next_one_is_serv
         told.append(f"{what}: {error}")
 
     async def run() -> None:
-        acceptor = Acceptor(listening, connect, Shortage(lambda: 0.0), failed=failed)
+        acceptor = Acceptor(listening, connect, new_shortage(lambda: 0.0), failed=failed)
         with socket.create_connection(listening.getsockname()) as first:
             await until(lambda: bool(told))
             first.settimeout(10)
@@ -162,7 +162,7 @@ def test_a_client_that_cannot_be_welcomed_is_hung_up_on_and_the_next_one_is_serv
 def test_a_socket_that_cannot_be_watched_for_now_is_watched_later(
     listening: Scarce, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sockets, "RETRY", 0.001)
+    monkeypatch.setattr(accepting, "RETRY", 0.001)
     listening.left = 1
     protocols: list[asyncio.Protocol] = []
 
@@ -172,7 +172,7 @@ def test_a_socket_that_cannot_be_watched_for_now_is_watched_later(
 
     async def run() -> None:
         loop = asyncio.get_running_loop()
-        acceptor = Acceptor(listening, connect, Shortage(loop.time))
+        acceptor = Acceptor(listening, connect, new_shortage(loop.time))
         watch, failures = loop.add_reader, [OSError(errno.ENOSPC, "no more watches")] * 2
 
         def add_reader(descriptor: object, *args: object) -> None:

@@ -12,7 +12,7 @@ import pytest
 
 from minibroker import Broker
 from minibroker.server import HostedServer
-from minibroker.server.sockets import Acceptor
+from minibroker.server.accepting import Acceptor
 from minibroker.server.tls import ServerContext
 
 if TYPE_CHECKING:
