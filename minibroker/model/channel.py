@@ -486,7 +486,7 @@ class Channel:
             raise TypeError(f"body must be bytes, not {type(body).__name__}")
         if immediate:
             raise NotImplementedByBroker("immediate=true")
-        message = checked(self, exchange, routing_key, properties, bytes(body))
+        message = checked_message(self, exchange, routing_key, properties, bytes(body))
         if not self.publishes:
             self.publishes = True
             self.choose_path()
@@ -1246,7 +1246,7 @@ def _cannot_be_carried(channel: Channel, error: Exception) -> None:
     warn_user(f"{error}: only a broker in memory takes that, and no server or log")
 
 
-def checked(
+def checked_message(
     channel: Channel, exchange: str, routing_key: str, properties: Properties, body: bytes
 ) -> Message:
     """The message of a publish. Raises AMQPError where the channel may not publish it."""

@@ -113,7 +113,7 @@ class Commit(Work):
         part = published[self._at : self._at + most]
         self._at += len(part)
         self._make_room([message for message, _ in part])
-        with self.channel.vhost.host.together:
+        with self.channel.vhost.host.publish_batch:
             if not self.channel.publish_all(self._transaction, part):
                 self.error = PreconditionFailed("partial tx completion")
         return self._at < len(published)

@@ -114,7 +114,7 @@ class Host:
     `now`, by which everything falls due."""
     most: int = sys.maxsize
     """Entries that a queue looks at in one go; the rest is due at once, as a timer."""
-    together: PublishBatch = field(default_factory=PublishBatch)
+    publish_batch: PublishBatch = field(default_factory=PublishBatch)
     """Around what is published in one turn, or one transaction."""
     users: Users = field(default_factory=Users)
     limits: Limits = field(default_factory=Limits)

@@ -87,7 +87,7 @@ class ServerConnection(ABC):
         self.outlet = outlet
         host = broker.host
         self.guard, self.gate, self.now = host.guard, host.gate, host.now
-        self.together = host.together
+        self.publish_batch = host.publish_batch
         self.state: State = GREETING
         self.user = ""
         self.client_properties: Table = {}
@@ -181,7 +181,7 @@ class ServerConnection(ABC):
         if self.discarding:
             return
         self.heartbeats.heard = True
-        with self.guard, self.together:
+        with self.guard, self.publish_batch:
             self.notice()
             if self.held is not None:
                 self.held += data

@@ -12,9 +12,9 @@ from ..common.lazy_imports import lazy_getattr
 if TYPE_CHECKING:
     from .consumers import Consumers
     from .kit_broker import TestBroker
+    from .kit_vhost import TestVHost
     from .patches.program_time import move_program
     from .unittest_cases import AsyncBrokerTestCase, BrokerTestCase
-    from .vhost import TestVHost
     from .waiting.deadline import set_patience
     from .waiting.settling import NotSettled
 
@@ -35,7 +35,7 @@ _HOMES = {
     "Consumers": "consumers",
     "NotSettled": "waiting.settling",
     "TestBroker": "kit_broker",
-    "TestVHost": "vhost",
+    "TestVHost": "kit_vhost",
     "move_program": "patches.program_time",
     "set_patience": "waiting.deadline",
 }

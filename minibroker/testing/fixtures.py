@@ -14,11 +14,11 @@ from ..common.advice import warn_at
 from ..model.profile import DEFAULT, get_profile
 from .faults.trigger import describe_unused
 from .kit_broker import TestBroker
+from .kit_vhost import Questions, TestVHost
 from .lint import describe
 from .matching import a_list
 from .patches.program_time import move_program
 from .snapshots import Snapshot
-from .vhost import Questions, TestVHost
 
 if TYPE_CHECKING:
     from minibroker_client import Connection

@@ -31,11 +31,11 @@ from .faults.faulty_channel import FaultyChannel, FaultyOutbox
 from .faults.faulty_socket import FaultySocket
 from .faults.kill import kill, let_go_of_ports, restart
 from .faults.trigger import UnusedFault, describe_unused
+from .kit_vhost import Questions, TestVHost
 from .lint.rabbitmq_plugins import missing_plugin
 from .matching import a_list
 from .patches.addresses import redirected
 from .snapshots import Snapshot, apply, take
-from .vhost import Questions, TestVHost
 from .waiting.clock_waits import ClockWaits
 from .waiting.heartbeats import hear_all, keep_beating
 from .waiting.pika_connections import close_loops, track_connections

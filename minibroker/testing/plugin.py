@@ -17,8 +17,8 @@ if TYPE_CHECKING:
     from ..clock import ManualClock
     from .consumers import Consumers
     from .kit_broker import TestBroker
+    from .kit_vhost import TestVHost
     from .real import RealBroker, RealClock
-    from .vhost import TestVHost
 
 REAL = "--minibroker-real"
 FIXTURES = ("broker", "broker_vhost")

@@ -264,7 +264,7 @@ API = {
     "docs/api/testing.md": Contents(
         "API of the test kit",
         ("minibroker.testing", "minibroker.testing.celery", "minibroker.recording"),
-        ("minibroker.testing.vhost:Questions", "minibroker.testing.faults:Faults",
+        ("minibroker.testing.kit_vhost:Questions", "minibroker.testing.faults:Faults",
          "minibroker.testing.faults:Fault"),
     ),
 }  # fmt: skip

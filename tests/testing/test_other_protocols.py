@@ -26,7 +26,7 @@ from minibroker.wire.amqp1.records import (
     Source,
     Target,
     Transfer,
-    of,
+    record_of,
 )
 from minibroker.wire.amqp1.sections import DATA, section
 from minibroker.wire.mqtt import MQTT5, Reason
@@ -124,7 +124,7 @@ def test_a_publish_of_each_protocol_can_be_refused(
 ) -> None:
     broker.faults.on("publish").nack()
     amqp.publish(b"1")
-    assert isinstance(of(amqp.heard(Disposition).state), Rejected)
+    assert isinstance(record_of(amqp.heard(Disposition).state), Rejected)
     (answer,) = sensor.publish(TOPIC)
     assert answer.codes == bytes((Reason.IMPLEMENTATION_SPECIFIC,))
     assert not display.hear()
@@ -163,7 +163,7 @@ def test_a_connection_of_each_protocol_can_be_closed(
 ) -> None:
     broker.faults.on("publish").close_connection(320, "maintenance")
     amqp.publish(b"1")
-    error: Any = of(amqp.heard(Close).error)
+    error: Any = record_of(amqp.heard(Close).error)
     assert error.description == "Connection forced: maintenance"
     (said,) = sensor.publish(TOPIC)
     assert (said.kind, said.codes[0]) == (mqtt.DISCONNECT, Reason.SERVER_SHUTTING_DOWN)

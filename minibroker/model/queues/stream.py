@@ -93,7 +93,7 @@ class Stream(BaseQueue):
         if self.retained is not None:
             self.retained.entered(entry)
         self.offsets.append(entry)
-        turn = self.vhost.host.together.turn
+        turn = self.vhost.host.publish_batch.turn
         if not turn or turn != self.turn:
             self.chunk, self.turn = entry.seq, turn
         self.size += len(message.body)

@@ -12,7 +12,7 @@ from typing import Any
 
 from ...errors import AccessRefused, AMQPError, ConnectionForced
 from ...model.direct_reply import is_reply_address
-from ...wire.amqp1.records import Attach, Coordinator, Detach, Released, Source, Target, of
+from ...wire.amqp1.records import Attach, Coordinator, Detach, Released, Source, Target, record_of
 from ...wire.amqp1.values import Array, Symbol
 from ...wire.properties import PSEUDO_QUEUE
 from .addresses import MANAGEMENT, address_of, place_in, queue_in
@@ -91,7 +91,7 @@ def _link(session: Session, asked: Attach, answer: Attach) -> Link:
 def _end(value: object, kind: type[Source | Target]) -> Any:
     if value is None:
         return None
-    found = of(value)
+    found = record_of(value)
     if isinstance(found, kind | Coordinator):
         return found
     raise Refusal(INVALID_FIELD, f"{kind.__name__.lower()} may not be {found}")

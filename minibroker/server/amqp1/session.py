@@ -163,7 +163,7 @@ class Session:
         else:
             numbers = [each for each in self.unsettled if (each - first) % NUMBERS < count]
         tags = [self.unsettled.pop(each)[1] for each in numbers if each in self.unsettled]
-        outcome = records.of(said.state) if isinstance(said.state, Described) else None
+        outcome = records.record_of(said.state) if isinstance(said.state, Described) else None
         cause, requeue = _settlement(outcome)
         if isinstance(outcome, records.Modified) and outcome.message_annotations:
             self._annotate(tags, outcome.message_annotations)

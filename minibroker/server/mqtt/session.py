@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ...events import Cancelled, ChannelClosed, Confirmed, Returned
-from ...model.channel import Channel, checked
+from ...model.channel import Channel, checked_message
 from ...model.counts import count_size
 from ...model.message import Message
 from ...model.queues import Entry
@@ -243,9 +243,9 @@ class Session:
         """
         channel, delay = self._channel, min(message.properties.get("will_delay", 0), self.expiry)
         values = to_amqp(min(message.qos, 1), message.properties, message.retain)
-        checked_message = checked(channel, EXCHANGE, key_of(message.topic), values, message.body)
+        published = checked_message(channel, EXCHANGE, key_of(message.topic), values, message.body)
         if channel.journal is not None:
-            encoded_once(checked_message.properties)
+            encoded_once(published.properties)
         if delay:
             due = 1000 * delay
             topic, retained = (name.format(self.client_id) for name in WILL_QUEUES)
@@ -254,8 +254,8 @@ class Session:
             if message.retain:
                 self._delay(retained, "", self._retained.queue(), kept, message.body, due)
             return
-        queues = self._vhost.router.route(self._vhost.exchanges[EXCHANGE], checked_message)
-        channel.put(checked_message, queues, False)
+        queues = self._vhost.router.route(self._vhost.exchanges[EXCHANGE], published)
+        channel.put(published, queues, False)
         if message.retain:
             self._retained.keep(channel, message.topic, message.body, values)
 

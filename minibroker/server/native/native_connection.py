@@ -143,7 +143,7 @@ class NativeConnection(MethodConnection):
     def placed(self, size: int) -> None:
         """See the base."""
         self.heartbeats.heard = True
-        with self.guard, self.together:
+        with self.guard, self.publish_batch:
             self.notice()
             number, _ = self.reader.part
             self.reader.passed(size)

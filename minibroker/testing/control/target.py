@@ -19,8 +19,8 @@ from ...model.vhost import VHost
 from ...server import HostedServer, Server
 from ...server.hosting import PATIENCE
 from ..kit_broker import TestBroker
+from ..kit_vhost import TestVHost
 from ..snapshots import Snapshot
-from ..vhost import TestVHost
 from .request import HttpError
 
 T = TypeVar("T")

@@ -92,10 +92,10 @@ def _record(code: int, symbol: str) -> Callable[[type[Made]], type[Made]]:
 def decoded(data: bytes, at: int = 0) -> tuple[Record, int]:
     """The record at an offset, and the offset behind it. Raises SyntaxInvalid."""
     value, end = decode(data, at)
-    return of(value), end
+    return record_of(value), end
 
 
-def of(value: object) -> Record:
+def record_of(value: object) -> Record:
     """The record that a described list is. Raises SyntaxInvalid."""
     kind = RECORDS.get(value.descriptor) if isinstance(value, Described) else None
     if kind is None:

@@ -12,7 +12,7 @@ from typing import Any
 
 from ...errors import SyntaxInvalid
 from ..properties import FIELDS, Properties
-from .records import Header, MessageProperties, of
+from .records import Header, MessageProperties, record_of
 from .values import Described, decode, encode
 
 HEADER, DELIVERY_ANNOTATIONS, ANNOTATIONS, PROPERTIES, APPLICATION = range(0x70, 0x75)
@@ -194,7 +194,7 @@ def _code(section: object, start: int) -> int:
 
 def _take(made: Sections, code: int, value: Any) -> None:
     if code in {HEADER, PROPERTIES}:
-        record = of(Described(code, value))
+        record = record_of(Described(code, value))
         if isinstance(record, Header):
             made.header = record
         elif isinstance(record, MessageProperties):

@@ -22,7 +22,7 @@ from minibroker.wire.amqp1.records import (
     Target,
     Transfer,
     decoded,
-    of,
+    record_of,
 )
 from minibroker.wire.amqp1.sections import DATA, section
 
@@ -156,6 +156,6 @@ class Client:
 
 def condition(error: object) -> str | None:
     """The condition of an error."""
-    found = of(error)
+    found = record_of(error)
     assert isinstance(found, Error)
     return found.condition

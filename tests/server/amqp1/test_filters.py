@@ -11,7 +11,7 @@ from minibroker.wire.amqp1.records import (
     Flow,
     MessageProperties,
     Source,
-    of,
+    record_of,
 )
 from minibroker.wire.amqp1.sections import ANNOTATIONS, APPLICATION, section
 from minibroker.wire.amqp1.values import Described, Symbol
@@ -32,7 +32,7 @@ def expression(kind: str, value: object) -> Described:
 def attached(client: Client, queue: str, filters: dict[Any, Any], credit: int = 10) -> object:
     """The filters that the server says it has."""
     source = Source(f"/queues/{queue}", filter=filters)
-    answer = of(client.receiver(None, credit=credit, source=source).source)
+    answer = record_of(client.receiver(None, credit=credit, source=source).source)
     assert isinstance(answer, Source)
     return answer.filter
 

@@ -25,7 +25,7 @@ from minibroker.wire.amqp1.records import (
     Source,
     Target,
     Transfer,
-    of,
+    record_of,
 )
 from minibroker.wire.amqp1.sections import read
 from minibroker.wire.amqp1.values import Array, Described, Symbol
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 def outcome(client: Client) -> type[Record]:
     """What became of the last message."""
-    return type(of(client.heard(Disposition).state))
+    return type(record_of(client.heard(Disposition).state))
 
 
 # -- addresses
@@ -111,13 +111,13 @@ def test_a_message_that_says_nothing_usable_is_rejected(
     client.sender(None)
     said = MessageProperties(to=to).encoded()
     client.publish(b"1", before=said)
-    state = of(client.heard(Disposition).state)
+    state = record_of(client.heard(Disposition).state)
     assert isinstance(state, Rejected)
     assert condition(state.error) == expected
     client.publish(b"2", before=MessageProperties(to="/queues/q").encoded())
     assert outcome(client) is Accepted
     number = client.publish(b"3", before=said, settled=True)  # nobody waits for an answer
-    error = of(client.heard(Detach).error)
+    error = record_of(client.heard(Detach).error)
     assert isinstance(error, Error)
     assert (error.condition, error.info) == (expected, {"delivery-tag": b"%d" % number})
 
@@ -346,7 +346,7 @@ def test_a_stream_is_read_from_where_the_client_says(client: Client, channel: Ch
     for handle, (offset, count) in enumerate([("first", 4), (2, 2), ("next", 0)]):
         source = Source("/queues/s", filter={name: Described(name, offset)})
         answer = client.receiver(None, handle, source=source)
-        found = of(answer.source)
+        found = record_of(answer.source)
         assert isinstance(found, Source)
         assert found.filter == {name: Described(name, offset)}
         assert len(client.bodies()) == count
@@ -354,7 +354,7 @@ def test_a_stream_is_read_from_where_the_client_says(client: Client, channel: Ch
 
 def test_a_dynamic_source_is_a_queue_of_the_link(client: Client, channel: Channel) -> None:
     asked = Source(dynamic=True, capabilities="temporary-queue")
-    source = of(client.receiver(None, source=asked).source)
+    source = record_of(client.receiver(None, source=asked).source)
     assert isinstance(source, Source)
     client.sender(source.address)
     client.publish(b"1")
@@ -366,7 +366,7 @@ def test_a_dynamic_source_is_a_queue_of_the_link(client: Client, channel: Channe
 def test_a_dynamic_target_is_a_queue_of_the_link(client: Client, channel: Channel) -> None:
     wanted = Target(dynamic=True, capabilities=Array([Symbol("temporary-queue")]))
     client.ask(Attach("t", 0, role=False, source=Source(), target=wanted))
-    target = of(client.heard(Attach).target)
+    target = record_of(client.heard(Attach).target)
     assert isinstance(target, Target)
     client.receiver(target.address)
     client.publish(b"1")
@@ -383,7 +383,7 @@ def test_a_dynamic_end_says_what_it_is_to_be(client: Client) -> None:
 def test_a_reply_goes_straight_to_who_asked(client: Client, channel: Channel) -> None:
     capabilities = Array([Symbol("rabbitmq:volatile-queue")])
     asked = Source(dynamic=True, capabilities=capabilities)
-    source = of(client.receiver(None, source=asked, snd_settle_mode=1).source)
+    source = record_of(client.receiver(None, source=asked, snd_settle_mode=1).source)
     assert isinstance(source, Source)
     client.sender("/queues/q")
     client.publish(b"ask", before=MessageProperties(reply_to=source.address).encoded())

@@ -19,7 +19,7 @@ from minibroker.wire.amqp1.records import (
     End,
     Flow,
     Transfer,
-    of,
+    record_of,
 )
 
 from .talking import Client, condition
@@ -42,7 +42,7 @@ def test_a_publisher_waits_while_the_broker_is_short() -> None:
         assert not client.said
         channel.purge_queue("large")
         client.look()
-        assert type(of(client.heard(Disposition).state)) is Accepted
+        assert type(record_of(client.heard(Disposition).state)) is Accepted
         assert client.server.reading
 
 
@@ -84,7 +84,7 @@ def test_sessions_are_apart(client: Client, channel: Channel) -> None:
     client.heard(Begin)
     client.sender("/queues/q")
     client.publish(b"1")
-    assert type(of(client.heard(Disposition).state)) is Accepted
+    assert type(record_of(client.heard(Disposition).state)) is Accepted
 
 
 def test_frames_for_a_link_that_was_refused_are_passed_over(client: Client) -> None:
