@@ -67,7 +67,7 @@ class MethodConnection(ServerConnection):
     """What turns messages into frames."""
 
     def begin(self) -> None:
-        """See the base."""
+        """Start without channels, and with AMQP 0-9-1's encoding of methods."""
         self.capabilities: frozenset[str] = frozenset()
         """What the client says that it understands."""
         self.channels: dict[int, Any] = {}
@@ -203,26 +203,26 @@ class MethodConnection(ServerConnection):
             drain(self, self.model)
 
     def beat(self) -> None:
-        """See the base."""
+        """Send a heartbeat frame."""
         self.out.append(HEARTBEAT_FRAME)
 
     def say_blocked(self, words: str) -> bool:
-        """See the base."""
+        """Send `connection.blocked`, if the client says that it understands that."""
         if "connection.blocked" not in self.capabilities:
             return False
         self.send(0, spec.ConnectionBlocked(words))
         return True
 
     def say_unblocked(self) -> None:
-        """See the base."""
+        """Send `connection.unblocked`."""
         self.send(0, spec.ConnectionUnblocked())
 
     def say_closing(self, error: AMQPError, class_id: int, method_id: int) -> None:
-        """See the base."""
+        """Send `connection.close`."""
         self.send(0, spec.ConnectionClose(error.reply_code, error.reply_text, class_id, method_id))
 
     def close_model(self) -> None:
-        """See the base."""
+        """Leave the broker, and forget the channels."""
         super().close_model()
         self.channels.clear()
 

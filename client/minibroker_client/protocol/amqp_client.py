@@ -75,7 +75,7 @@ class AMQPChannel(ProtocolChannel):
         self._begun: dict[tuple[str, str, bool], bytes] = {}
 
     def encode(self, properties: Properties) -> bytes:
-        """See the base."""
+        """The properties as a content header has them; they keep these bytes."""
         data = properties.encoded
         if data is None:
             data = properties.encoded = encode_properties(properties)
@@ -162,12 +162,12 @@ class AMQPChannel(ProtocolChannel):
     # -- consumers
 
     def subscribed(self, consumer: Subscription) -> None:
-        """See the base."""
+        """A consumer has started: its deliveries are found by the bytes of its tag."""
         super().subscribed(consumer)
         self.by_key[consumer.tag.encode()] = consumer
 
     def unsubscribed(self, tag: str) -> None:
-        """See the base."""
+        """A consumer has ended."""
         super().unsubscribed(tag)
         self.by_key.pop(tag.encode(), None)
 
@@ -372,7 +372,7 @@ class AMQPConnection(ProtocolConnection):
         self.size = len(PROTOCOL_HEADER)
 
     def receive(self, data: bytes) -> None:
-        """See the base."""
+        """Handle the bytes that came from the broker."""
         if self.closed:
             return
         try:

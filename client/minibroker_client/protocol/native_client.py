@@ -133,7 +133,7 @@ class NativeChannel(ProtocolChannel):
         """An ack up to its two tags."""
 
     def encode(self, properties: Properties) -> bytes:
-        """See the base."""
+        """The properties in msgpack."""
         return pack_properties(properties)
 
     # -- publishing
@@ -283,7 +283,7 @@ class NativeConnection(ProtocolConnection):
                 self.batch, self.batch_size = [], 0
 
     def forget(self) -> None:
-        """See the base."""
+        """Drop what it keeps, also the publishes that were not sent."""
         super().forget()
         self.batch, self.batch_size = [], 0
 
@@ -296,7 +296,7 @@ class NativeConnection(ProtocolConnection):
                 self.shell.written()
 
     def passed_over(self, size: int) -> None:
-        """See the base."""
+        """So many bytes of deliveries are dealt with: at half of the credit, grant it again."""
         self._taken += size
         if self._taken * 2 >= self._credit:
             self._grant()
@@ -308,7 +308,7 @@ class NativeConnection(ProtocolConnection):
     # -- in
 
     def receive(self, data: bytes) -> None:
-        """See the base."""
+        """Handle the bytes that came from the broker."""
         if self.closed:
             return
         try:
@@ -331,7 +331,7 @@ class NativeConnection(ProtocolConnection):
             self.end(exceptions.SyntaxInvalid(f"a frame of another shape: {error}"))
 
     def place(self) -> memoryview | None:
-        """See the base."""
+        """Where the next bytes go, in the middle of a large body; None: they are for `receive`."""
         number, left = self._reader.part
         if left < DIRECT or self.closed:
             return None
@@ -342,7 +342,7 @@ class NativeConnection(ProtocolConnection):
         return large.body.room(left)
 
     def placed(self, size: int) -> None:
-        """See the base."""
+        """So many bytes came into that place."""
         number, _ = self._reader.part
         self._reader.passed(size)
         channel: Any = self.channels[number]

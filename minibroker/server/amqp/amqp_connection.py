@@ -39,7 +39,7 @@ class AMQPConnection(MethodConnection):
     """A client that speaks AMQP 0-9-1. Thread-safe as far as the broker's lock goes."""
 
     def begin(self) -> None:
-        """See the base."""
+        """Set up reading and writing, with the least `frame_max` until the client has chosen."""
         super().begin()
         least = self.broker.profile.frame_min
         self.deliveries = Deliveries(least)
@@ -155,7 +155,7 @@ class AMQPConnection(MethodConnection):
             self.refused(channel, error, *ids)
 
     def new_channel(self, number: int, model: Channel) -> FramedChannel:
-        """See the base."""
+        """A channel whose content comes in frames."""
         return FramedChannel(self, number, model)
 
     def clear(self) -> None:
@@ -165,7 +165,7 @@ class AMQPConnection(MethodConnection):
     # -- the handshake; see `handshake`
 
     def handshake_method(self, method: MethodRecord) -> bool:
-        """See the base."""
+        """Take the step of the handshake that a method stands for; whether it may come now."""
         step = STEPS.get((self.state, type(method)))
         if step is not None:
             step(self, method)

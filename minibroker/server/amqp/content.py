@@ -62,7 +62,7 @@ class FramedChannel(ServerChannel):
         """How a method begins on it, a header, and a body: the latter two behind another frame."""
 
     def method(self, method: MethodRecord, class_id: int, method_id: int) -> None:
-        """See the base."""
+        """Do what a method asks for; a publish waits for its content."""
         if type(method) is BasicPublish:
             self.content = Content(method)
         else:

@@ -54,7 +54,7 @@ class NativeConnection(MethodConnection):
     protocol: str = "MiniBroker"
 
     def begin(self) -> None:
-        """See the base."""
+        """Set up reading and writing, with the least `frame_max` until the client has chosen."""
         super().begin()
         self.deliveries = self.batches = NativeDeliveries(FRAME_MIN)
         self.capabilities = CAPABILITIES
@@ -69,7 +69,7 @@ class NativeConnection(MethodConnection):
     # -- in
 
     def consume(self, data: bytes) -> None:
-        """See the base."""
+        """Handle bytes, from where the last ones ended."""
         if self.state is GREETING:
             self._greeting += data
             if len(self._greeting) < len(MAGIC):
@@ -117,7 +117,7 @@ class NativeConnection(MethodConnection):
         self._payloads.appendleft(payload)
 
     def clear(self) -> None:
-        """See the base."""
+        """Drop the frames that were not handled."""
         self._payloads.clear()
 
     # -- what the base asks
@@ -127,11 +127,11 @@ class NativeConnection(MethodConnection):
         return False
 
     def new_channel(self, number: int, model: Channel) -> NativeChannel:
-        """See the base."""
+        """A channel whose messages come in batches."""
         return NativeChannel(self, number, model)
 
     def place(self) -> memoryview | None:
-        """See the base."""
+        """Where the next bytes go, in the middle of a large body; None: they are for `receive`."""
         number, left = self.reader.part
         if left < LONG or self.state is not OPEN or self.discarding:
             return None
@@ -141,7 +141,7 @@ class NativeConnection(MethodConnection):
         return None if channel is None else channel.place(left)
 
     def placed(self, size: int) -> None:
-        """See the base."""
+        """So many bytes came into that place."""
         self.heartbeats.heard = True
         with self.guard, self.publish_batch:
             self.notice()
@@ -156,13 +156,13 @@ class NativeConnection(MethodConnection):
                 self.refused(channel, error, 60, 40)
 
     def room(self) -> int:
-        """See the base."""
+        """Bytes of deliveries that the client has credit for, up to a window."""
         return min(WINDOW, self.batches.credit)
 
     # -- out
 
     def take(self) -> list[Piece]:
-        """See the base; large bodies are not copied."""
+        """What is to be written now; large bodies are not copied."""
         pieces = super().take()
         if self.batches.bulky:
             self.batches.bulky = False
@@ -171,26 +171,26 @@ class NativeConnection(MethodConnection):
         return pieces
 
     def send(self, number: int, method: MethodRecord) -> None:
-        """See the base."""
+        """A method for the client, behind the deliveries that were collected."""
         self.batches.finish(self.out)
         frame = method_frame(number, method)
         self.weight += len(frame)
         self.out.append(frame)
 
     def send_content(self, number: int, method: MethodRecord, message: Message) -> None:
-        """See the base."""
+        """A method with a message for the client, behind the deliveries that were collected."""
         self.batches.finish(self.out)
         super().send_content(number, method, message)
 
     def drain(self) -> None:
-        """See the base."""
+        """Turn deliveries that waited for credit, and what lies in the outbox, into frames."""
         if self.batches.held:
             self.batches.release(self.out, partial(undeliverable, self))
         super().drain()
         self.batches.finish(self.out)
 
     def beat(self) -> None:
-        """See the base."""
+        """Send a heartbeat frame."""
         self.out.append(HEARTBEAT_FRAME)
 
     def agreed(self, frame_max: int, heartbeat: int, credit: int | None) -> None:
