@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from ..protocol.amqp_client import AMQPConnection
-from .base import Capabilities
+from .base import OF_RABBITMQ, Capabilities
 from .socket_connection import connect
 
 if TYPE_CHECKING:
@@ -53,26 +53,4 @@ class SocketTransport:
         return (TLS_PORT if tls or address.ssl else PORT), tls
 
 
-transport = SocketTransport(
-    AMQPConnection,
-    "amqps",
-    Capabilities(
-        exchange_types=frozenset({"direct", "fanout", "topic", "headers"}),
-        confirms=True,
-        transactions=True,
-        returns=True,
-        exchange_bindings=True,
-        heartbeats=True,
-        asynchronous=True,
-        prefetch=True,
-        priority=True,
-        message_ttl=True,
-        dead_letter=True,
-        delivery_count=True,
-        fan_out=True,
-        fenced_ack=True,
-        wake_up=True,
-        length_limit=True,
-        virtual_hosts=True,
-    ),
-)
+transport = SocketTransport(AMQPConnection, "amqps", OF_RABBITMQ)

@@ -13,7 +13,7 @@ channels belong to one thread at a time.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeAlias
 
@@ -200,6 +200,34 @@ class Capabilities:
     """`x-max-length` and `x-overflow`."""
     virtual_hosts: bool = False
     """It knows which virtual hosts there are; without it, any name is a place of its own."""
+
+
+OF_RABBITMQ = Capabilities(
+    exchange_types=frozenset({"direct", "fanout", "topic", "headers"}),
+    confirms=True,
+    transactions=True,
+    returns=True,
+    exchange_bindings=True,
+    heartbeats=True,
+    asynchronous=True,
+    prefetch=True,
+    priority=True,
+    message_ttl=True,
+    dead_letter=True,
+    delivery_count=True,
+    fan_out=True,
+    fenced_ack=True,
+    wake_up=True,
+    length_limit=True,
+    virtual_hosts=True,
+)
+"""What a RabbitMQ without plugins can do."""
+OF_MINIBROKER = replace(
+    OF_RABBITMQ,
+    exchange_types=OF_RABBITMQ.exchange_types | {"x-consistent-hash", "x-delayed-message"},
+    delay=True,
+)
+"""What a MiniBroker on a socket can do."""
 
 
 class TransportChannel(Protocol):

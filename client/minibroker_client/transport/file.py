@@ -14,49 +14,42 @@ from minibroker.errors import LogError, LogLocked
 
 from .. import exceptions
 from ..settings.paths import path_of, warn_of_shorter
-from .memory import MemoryTransport, connect
-from .shared_brokers import NamedBrokers
+from .memory import LocalTransport
+from .shared_brokers import NamedBrokers, Release
 
 if TYPE_CHECKING:
     from .base import Address
-    from .memory import MemoryConnection
 
 directories: NamedBrokers[Broker] = NamedBrokers()
 """The brokers that are open, by their directories."""
 
 
-class FileTransport(MemoryTransport):
-    """Connects to the broker of a directory."""
+def _acquire(address: Address) -> tuple[Broker, Release]:
+    """The broker of the address' directory, which is made if it is not there.
 
-    def connect(self, address: Address) -> MemoryConnection:
-        """Connect to the broker of the address' directory, which is made if it is not there.
+    The transport options `fsync` ("always", "interval:100ms" or "never") and `compress`
+    ("lz4") count for the connection that opens it.
 
-        The transport options `fsync` ("always", "interval:100ms" or "never") and `compress`
-        ("lz4") count for the connection that opens it.
+    `OperationalError` when the directory cannot be opened: it is open in another process (which
+    is named), damaged, of a newer version, or not to be read or written. `ValueError` for an
+    invalid option.
+    """
+    if not address.hostname:
+        raise ValueError("file:// needs a directory, as in file:///var/lib/app/queue or file:queue")
+    directory = os.path.realpath(path_of(address.hostname))
+    warn_of_shorter(directory)
+    fsync = address.options.get("fsync", "always")
+    compress = address.options.get("compress")
 
-        `OperationalError` when the directory cannot be opened: it is open in another process (which
-        is named), damaged, of a newer version, or not to be read or written. `ValueError` for an
-        invalid option. Then as for `memory://`.
-        """
-        if not address.hostname:
-            raise ValueError(
-                "file:// needs a directory, as in file:///var/lib/app/queue or file:queue"
-            )
-        directory = os.path.realpath(path_of(address.hostname))
-        warn_of_shorter(directory)
-        fsync = address.options.get("fsync", "always")
-        compress = address.options.get("compress")
+    def opened() -> Broker:
+        return Broker(data=directory, fsync=fsync, compress=compress)
 
-        def opened() -> Broker:
-            return Broker(data=directory, fsync=fsync, compress=compress)
-
-        try:
-            broker, release = directories.acquire(directory, opened)
-        except LogLocked as error:
-            raise exceptions.OperationalError(f"{error}: {_way_in(directory, error)}") from error
-        except (LogError, OSError) as error:
-            raise exceptions.OperationalError(str(error)) from error
-        return connect(broker, address, release)
+    try:
+        return directories.acquire(directory, opened)
+    except LogLocked as error:
+        raise exceptions.OperationalError(f"{error}: {_way_in(directory, error)}") from error
+    except (LogError, OSError) as error:
+        raise exceptions.OperationalError(str(error)) from error
 
 
 def _way_in(directory: str, error: LogLocked) -> str:
@@ -84,4 +77,4 @@ def _lose_inherited() -> None:
 if hasattr(os, "register_at_fork"):  # not where there is no fork
     os.register_at_fork(after_in_child=_lose_inherited)
 
-transport = FileTransport()
+transport = LocalTransport(_acquire)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import warnings
 from collections import deque
+from dataclasses import replace
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
@@ -32,11 +33,11 @@ from minibroker.model import method_table as methods
 from minibroker.model.queues import Entry
 
 from .. import exceptions
-from .base import Address, Capabilities, Fetched, Listener, Returned, name_of
+from .base import OF_MINIBROKER, Address, Fetched, Listener, Returned, name_of
 from .confirms import Confirms
 from .property_records import local_record, record_of, table_of
 from .released import ReleasedMethods
-from .shared_brokers import NamedBrokers
+from .shared_brokers import NamedBrokers, Release
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -70,7 +71,7 @@ class MemoryConnection:
         self,
         inner: LocalConnection,
         address: Address,
-        release: Callable[[], None] | None,
+        release: Release | None,
         write_out: Callable[[], None] | None = None,
     ) -> None:
         """`release` is called when this is closed: it gives the broker back. `write_out` gives the
@@ -506,41 +507,39 @@ def translated(error: MiniBrokerError, method: str) -> Exception:
     return exceptions.error_for_code(error.reply_code, error.reply_text, method)
 
 
-class MemoryTransport:
+class LocalTransport:
     """Connects to brokers in this process."""
 
     default_port: int | None = None
-    capabilities = Capabilities(
-        exchange_types=frozenset(
-            {"direct", "fanout", "topic", "headers", "x-consistent-hash", "x-delayed-message"}
-        ),
-        confirms=True,
-        transactions=True,
-        returns=True,
-        exchange_bindings=True,
-        prefetch=True,
-        priority=True,
-        message_ttl=True,
-        delay=True,
-        dead_letter=True,
-        delivery_count=True,
-        fan_out=True,
-        fenced_ack=True,
-        wake_up=True,
-        length_limit=True,
-        virtual_hosts=True,
-    )
+    capabilities = replace(OF_MINIBROKER, heartbeats=False, asynchronous=False)
+
+    def __init__(self, acquire: Callable[[Address], tuple[EmbeddedBroker, Release | None]]) -> None:
+        """`acquire` gives the broker of an address, and what gives that back."""
+        self._acquire = acquire
 
     def connect(self, address: Address) -> MemoryConnection:
-        """Connect to the broker of the address, or the one of its name.
+        """Connect to the broker of the address.
 
         `NotAllowed` for a virtual host that is not there or not for this user; `ConnectionForced`
-        when the given broker is closed.
+        when the broker is closed.
         """
-        if address.broker is not None:
-            return connect(address.broker, address, None)
-        broker, release = brokers.acquire(address.hostname or "", partial(new_broker, address))
-        return connect(broker, address, release)
+        broker, release = self._acquire(address)
+        try:
+            inner: LocalConnection = broker.connect(address.virtual_host, address.userid or "guest")
+        except AMQPError as error:
+            if release is not None:
+                release()
+            raise translated(error, "connection.open") from error
+        on_disk = getattr(broker, "directory", None) is not None
+        write_out = getattr(broker, "write_out", None) if on_disk else None
+        return MemoryConnection(inner, address, release, write_out)
+
+
+def _acquire(address: Address) -> tuple[EmbeddedBroker, Release | None]:
+    """The broker that the connection was given, or else the one of its name."""
+    if address.broker is not None:
+        return address.broker, None
+    return brokers.acquire(address.hostname or "", partial(new_broker, address))
 
 
 def new_broker(address: Address) -> Broker:
@@ -560,22 +559,4 @@ def new_broker(address: Address) -> Broker:
     return broker
 
 
-def connect(
-    broker: EmbeddedBroker, address: Address, release: Callable[[], None] | None
-) -> MemoryConnection:
-    """A connection to a broker in this process, which is given back by `release` when it ends.
-
-    Raises as `MemoryTransport.connect`.
-    """
-    try:
-        inner: LocalConnection = broker.connect(address.virtual_host, address.userid or "guest")
-    except AMQPError as error:
-        if release is not None:
-            release()
-        raise translated(error, "connection.open") from error
-    on_disk = getattr(broker, "directory", None) is not None
-    write_out = getattr(broker, "write_out", None) if on_disk else None
-    return MemoryConnection(inner, address, release, write_out)
-
-
-transport = MemoryTransport()
+transport = LocalTransport(_acquire)

@@ -5,15 +5,8 @@ It answers on the port that also speaks AMQP.
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 from ..protocol.native_client import NativeConnection
 from .amqp import SocketTransport
-from .amqp import transport as amqp
+from .base import OF_MINIBROKER
 
-capabilities = replace(
-    amqp.capabilities,
-    exchange_types=amqp.capabilities.exchange_types | {"x-consistent-hash", "x-delayed-message"},
-    delay=True,
-)
-transport = SocketTransport(NativeConnection, "minibrokers", capabilities)
+transport = SocketTransport(NativeConnection, "minibrokers", OF_MINIBROKER)

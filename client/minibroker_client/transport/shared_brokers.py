@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import os
 import threading
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
+from typing import Generic, Protocol, TypeAlias, TypeVar
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
+Release: TypeAlias = Callable[[], None]
+"""Gives a broker back: to be called once."""
 
 
 class Closable(Protocol):
@@ -42,7 +43,7 @@ class NamedBrokers(Generic[BrokerT]):
         if hasattr(os, "register_at_fork"):  # not where there is no fork
             os.register_at_fork(after_in_child=self._forked)
 
-    def acquire(self, name: str, make: Callable[[], BrokerT]) -> tuple[BrokerT, Callable[[], None]]:
+    def acquire(self, name: str, make: Callable[[], BrokerT]) -> tuple[BrokerT, Release]:
         """The broker of that name, made if there is none, and what to call, once, when done."""
         with self._lock:
             shared = self._shared.get(name)
