@@ -131,12 +131,11 @@ class Consumer:
 
     def _goes_on(self) -> bool:
         """Whether it consumes, and its channel has all its consumers."""
-        channel, goes_on = self._channel, False
+        channel = self._channel
         for tag, _ in self._active.values():  # a third of the time of all()
-            goes_on = channel is not None and tag in channel.consumers
-            if not goes_on:
-                break
-        return goes_on
+            if channel is None or tag not in channel.consumers:
+                return False
+        return bool(self._active)
 
     def declare(self) -> None:
         """Declare the queues with their exchanges and bindings."""

@@ -209,3 +209,20 @@ def test_a_queue_that_is_consumed_from_is_left_to_its_consumer(on_sqlite: Side) 
     queues = remote.remote.vhost.queues
     sweep(queues.values())
     assert queues["step"].next_sweep == 0
+
+
+def test_what_has_expired_is_dead_lettered_under_the_lock(
+    on_sqlite: Side, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The thread that renews leases sends what waits at any moment."""
+    on_sqlite.publish("step", b"1")
+    connection: Any = on_sqlite.connection
+    remote, locked = connection.remote, []
+
+    def drop_if_overdue(entry: Any) -> bool:
+        locked.append(remote.lock._is_owned())
+        return False
+
+    monkeypatch.setattr(remote.vhost.queues["step"], "drop_if_overdue", drop_if_overdue)
+    sweep(remote.vhost.queues.values())
+    assert locked == [True]
