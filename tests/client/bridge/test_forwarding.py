@@ -65,8 +65,7 @@ def test_what_is_not_confirmed_stays_at_the_source(
         until(lambda: forwarder._target.unconfirmed == 2)
         until(lambda: forwarder.health().lag == 2)
         assert forwarder.health().forwarded == 2
-        proxy.deaf = False
-        proxy.cut()
+        proxy.cut_and_hear()
         until(lambda: forwarder.health().forwarded == 4)
         assert forwarder.health().repeated == 2
     assert far.bodies() == [b"1", b"2", b"3", b"4"]

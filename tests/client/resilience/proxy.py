@@ -102,6 +102,14 @@ class Proxy:
         for pair in pairs:
             self._reset(pair)
 
+    def cut_and_hear(self) -> None:
+        """Reset all connections while it is deaf, and pass on the bytes of new ones."""
+        with self._lock:  # which a new connection waits for
+            pairs, self._pairs = self._pairs, []
+            for pair in pairs:
+                self._reset(pair)
+            self.deaf = False
+
     def close(self) -> None:
         """End it."""
         with suppress(OSError):
