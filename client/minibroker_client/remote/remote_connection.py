@@ -407,7 +407,9 @@ class RemoteConnection(Connection):
             left = longest if end is None else min(end - time.monotonic(), longest)
             found = self.fetch(max(left, 0.0))
             # What came may have been too old for anybody: what is behind it counts, too.
-            if not found and not self.outbox and end is not None and time.monotonic() >= end:
+            if found or self.outbox or self.closed:
+                continue
+            if end is not None and time.monotonic() >= end:
                 self.flush()  # what was given up meanwhile
                 raise TimeoutError(f"nothing arrived within {timeout} seconds")
 
@@ -497,25 +499,26 @@ class RemoteConnection(Connection):
         begun = time.monotonic()
         thread = threading.get_ident()
         self._leasing.append(thread)
-        leased: list[Leased] = []
         try:
             leased = self.ask(self.driver.lease, wanted, wait)
+            deadline = (time.monotonic() if wait else begun) + self.driver.lease_seconds
+            return self._hold(leased, deadline) if leased else []
         finally:
             self._leasing.remove(thread)
-            if self.closed:  # meanwhile: give back what came
-                with suppress(DriverError):
-                    if leased:
-                        self.driver.nack(leased)
+            if self.closed:  # meanwhile
                 self._end()
-                leased = []
             elif self._closing:
                 with self.lock:
                     self._changed.notify_all()
-        if not leased:
-            return []
-        deadline = (time.monotonic() if wait else begun) + self.driver.lease_seconds
+
+    def _hold(self, leased: list[Leased], deadline: float) -> list[RemoteEntry]:
+        """The entries of what was leased. What is not due, or is for nobody, goes back."""
         entries: list[RemoteEntry] = []
         with self.lock:
+            if self.closed:
+                with suppress(DriverError):
+                    self.driver.nack(leased)
+                return []
             now = self.vhost.now()
             for each in leased:
                 queue = self.vhost.queues.get(each.queue)
@@ -578,6 +581,7 @@ class RemoteConnection(Connection):
                 self.flush_or_log()
             super().close(error)
             if error is None:  # closing the channels has settled and returned more
+                self.return_later(list(self.held.values()))  # leased, and not dealt yet
                 settled, self.settled = self.settled, []
                 returned, self.returned = self.returned, []
                 if settled:
@@ -620,10 +624,11 @@ class RemoteConnection(Connection):
 
     def _stop_leasing(self) -> None:
         """End all waits for messages, also abandoned ones, before anything is given back."""
+        this = {threading.get_ident()}  # it leases itself, where a signal handler closes
         with self.lock:
             self._closing = True
             self.interrupt()
-            self._changed.wait_for(lambda: not self._leasing, PATIENCE)
+            self._changed.wait_for(lambda: this.issuperset(self._leasing), PATIENCE)
 
     def _end(self) -> None:
         self.renewer.stop()

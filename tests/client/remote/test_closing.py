@@ -184,3 +184,40 @@ def test_a_program_that_ends_without_closing_gives_back_what_it_has() -> None:
     transport._close_all()
     assert system.bodies("q") == [b"0", b"2"]
     assert all(side.connection.closed for side in sides)
+
+
+@pytest.mark.parametrize("step", ["_hold", "_deal"])
+def test_what_is_just_being_leased_goes_back_when_another_thread_closes(
+    side: FakeSide, system: FakeSystem, monkeypatch: pytest.MonkeyPatch, step: str
+) -> None:
+    """The system has answered, and no consumer has the message yet."""
+    go_on = getattr(side.remote, step)
+
+    def closed_before(*arguments: object) -> object:
+        other = threading.Thread(target=side.connection.close)
+        other.start()
+        other.join(10)
+        return go_on(*arguments)
+
+    side.publish("q", b"1")
+    side.consume()
+    monkeypatch.setattr(remote_connection, "PATIENCE", 0.01)
+    monkeypatch.setattr(side.remote, step, closed_before)
+    with pytest.raises(exceptions.RecoverableConnectionError):
+        side.connection.drain(0)
+    assert system.bodies("q") == [b"1"]
+    assert [call[0] for call in side.driver.calls[-2:]] == ["nack", "close"]
+
+
+def test_a_signal_handler_that_closes_does_not_wait_for_its_own_thread(
+    side: FakeSide, system: FakeSystem, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    side.publish("q", b"1")
+    side.consume()
+    side.driver.before["lease"] = side.connection.close
+    waits: list[object] = []
+    monkeypatch.setattr(side.remote._changed, "wait", waits.append)
+    monkeypatch.setattr(remote_connection, "PATIENCE", 0.01)
+    with pytest.raises(exceptions.RecoverableConnectionError):
+        side.connection.drain(0)
+    assert (waits, system.bodies("q")) == ([], [b"1"])
