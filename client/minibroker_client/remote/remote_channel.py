@@ -290,8 +290,11 @@ class RemoteChannel(MemoryChannel):
 
     def close(self) -> None:
         """channel.close: what is unacked goes back at once."""
+        consumed = bool(self.inner.consumers)
         super().close()
         if not self.remote.closed:
+            if consumed:
+                self.remote.interrupt()
             self.flush("channel.close")
 
 

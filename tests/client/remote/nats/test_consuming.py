@@ -7,14 +7,18 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker_client.remote.driver import DriverError
+from minibroker_client.remote.nats import transport
 from minibroker_client.remote.nats.pulls import CONSUMER
 from minibroker_client.remote.remote_connection import RemoteConnection
 
+from ...transport.side import Side
 from ..drivers import bodies, declare, outgoing
 
 if TYPE_CHECKING:
     from minibroker_client.remote.nats import NatsDriver
+    from minibroker_client.transport.base import Address
 
     from .conftest import Opened, Stranger
 
@@ -273,3 +277,26 @@ def test_a_message_on_its_way_when_its_connection_closes_goes_back_at_once(
     assert sent.wait(10)
     connection.close()
     assert bodies(publisher.lease([("q", 1)], 0)) == [b"1"]
+
+
+def test_what_a_closed_channel_gives_back_is_not_taken_by_its_own_pull(
+    driver: NatsDriver, address: Address, stranger: Stranger
+) -> None:
+    declare(driver, "other")
+    side = Side(transport, address)
+    for queue in ("q", "other"):
+        side.channel.call(QueueDeclare(queue))
+        side.channel.consume(queue, side.deliveries.append)
+    driver.put([outgoing(b"1")])
+    side.drain_until(lambda: side.deliveries)
+    thread = threading.Thread(target=side.connection.remote.fetch, args=(60,))
+    thread.start()
+    until_waiting(stranger, driver)
+    driver.put([outgoing(b"ends the wait", "other")])
+    thread.join(10)  # the pull of q stays open
+    side.channel.close()
+    try:
+        assert waiting_pulls(stranger, driver) == 0
+        assert bodies(driver.lease([("q", 1)], 0)) == [b"1"]
+    finally:
+        side.connection.close()
