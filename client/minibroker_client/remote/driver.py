@@ -224,6 +224,15 @@ class Interruptible(Protocol):
         ...
 
 
+@runtime_checkable
+class Abandoning(Protocol):
+    """What a driver has besides that can find its leases in the system."""
+
+    def abandon(self) -> None:
+        """Give back what the last `lease` took: Ctrl-C came before its answer. `close` follows."""
+        ...
+
+
 def grouped(items: Iterable[T], key: Callable[[T], K]) -> dict[K, list[T]]:
     """The items of each key, in their order."""
     groups: dict[K, list[T]] = defaultdict(list)

@@ -29,6 +29,7 @@ from minibroker.model.queues import Entry
 
 from .batched_gets import BatchedGets
 from .driver import (
+    Abandoning,
     AckWriter,
     Driver,
     DriverError,
@@ -123,6 +124,8 @@ class RemoteConnection(Connection):
         """The `get`s that are asked for at once, if there are several."""
         self.fetched_apart = False
         """Whether a thread of its own fetches, and another one deals with what came."""
+        self._broken_off = False
+        """Whether an exception has ended a `lease`: the system may have answered to nobody."""
         self._closing = False
         self._ended = False
 
@@ -503,6 +506,9 @@ class RemoteConnection(Connection):
             leased = self.ask(self.driver.lease, wanted, wait)
             deadline = (time.monotonic() if wait else begun) + self.driver.lease_seconds
             return self._hold(leased, deadline) if leased else []
+        except BaseException:
+            self._broken_off = True
+            raise
         finally:
             self._leasing.remove(thread)
             if self.closed:  # meanwhile
@@ -588,6 +594,8 @@ class RemoteConnection(Connection):
                     self.driver.ack(settled)
                 if returned:
                     self.driver.nack(returned)
+                if self._broken_off and isinstance(self.driver, Abandoning):
+                    self.driver.abandon()
         except (ConnectionForced, DriverError):
             pass  # it is lost: what is held comes back when its lease ends
         finally:

@@ -43,6 +43,15 @@ class LeasesContract:
         assert bodies(again) == [b"2", b"9", b"10", b"11", b"12", b"13"]
         assert [each.deliveries for each in again] == [1, 1, 1, 1, 0, 0]
 
+    def test_what_is_abandoned_is_ready_in_order_and_others_keep_theirs(self, pair: Any) -> None:
+        one, other = pair
+        put(one, b"0", b"1", b"2", b"3")
+        kept = self.lease(other, 1)
+        self.lease(one, 2)
+        one.abandon()
+        assert bodies(self.lease(other)) == [b"1", b"2", b"3"]
+        assert other.ack(kept) == []
+
     def test_a_lease_ends_by_the_servers_clock(self, pair: Any) -> None:
         one, other = pair
         put(one, b"0", b"1")

@@ -15,7 +15,7 @@ from minibroker_client import exceptions
 
 from ...forking import FORKS, in_a_child
 from ..transport.side import SECONDS, Side
-from .places import HOWTO_KIND, SHORT, server_of
+from .places import HOWTO_KIND, KINDS, SHORT, server_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 pytestmark = FORKS
 UNORDERED = {"moto", "ministack", "azureservicebus"}
 """Systems that do not promise it."""
+KNOW_THEIR_LEASES = {"redis", "valkey", "nx-27017", "mongoeco"}
+"""Systems that can say what a client has leased."""
 LONG = 60
 """Seconds of a lease that does not end while a test runs."""
 
@@ -225,6 +227,24 @@ def test_a_signal_handler_closes_a_consumer_that_waits(opened: Opened, waiting: 
     finally:
         signal.signal(signal.SIGALRM, before)
     assert left(opened, 1) == [b"seen"]
+
+
+@pytest.mark.parametrize("each_kind", [kind for kind in KINDS if kind in KNOW_THEIR_LEASES])
+def test_what_ctrl_c_kept_from_arriving_goes_back_when_the_connection_closes(
+    opened: Opened, filled: Side
+) -> None:
+    driver = filled.connection.remote.driver
+    lease = driver.lease
+
+    def interrupted(*arguments: Any) -> None:
+        assert lease(*arguments)
+        raise KeyboardInterrupt
+
+    driver.lease = interrupted
+    with pytest.raises(KeyboardInterrupt):
+        filled.channel.get("q")
+    filled.connection.close()
+    assert left(opened, 5) == [b"0", b"1", b"2", b"3", b"4"]
 
 
 def test_threads_publish_on_one_channel(opened: Opened, filled: Side) -> None:

@@ -73,6 +73,8 @@ class MongoDriver:
             )
         except (self.errors.PyMongoError, ValueError) as error:
             raise ValueError(f"mongodb:// {error}") from error
+        self._last_tokens: dict[str, str] = {}
+        """Those of the last `lease`, by queue."""
         self.clock = ServerClock()
         self.form = KombuForm(self.clock) if is_shared else OwnForm(self.clock)
         database = self.client.get_database(
@@ -163,15 +165,19 @@ class MongoDriver:
         """Lease what is ready; it does not wait."""
         self._look_at_clock()
         leased: list[Leased] = []
+        self._last_tokens = tokens = {queue: secrets.token_hex(8) for queue, _ in wanted}
         for queue, most in wanted:
-            leased += self._lease_one(queue) if most == 1 else self._lease_some(queue, most)
+            if most == 1:
+                leased += self._lease_one(queue, tokens[queue])
+            else:
+                leased += self._lease_some(queue, tokens[queue], most)
         return leased
 
-    def _lease_one(self, queue: str) -> list[Leased]:
+    def _lease_one(self, queue: str, token: str) -> list[Leased]:
         found = self._ask(
             self.messages.find_one_and_update,
             self._ready(queue),
-            self.form.taking(queue, secrets.token_hex(8), self._lease_end()),
+            self.form.taking(queue, token, self._lease_end()),
             sort=self.form.order,
             return_document=True,
         )
@@ -180,13 +186,12 @@ class MongoDriver:
     def _lease_end(self) -> int:
         return self.clock.now() + int(self.lease_seconds * 1000)
 
-    def _lease_some(self, queue: str, most: int) -> list[Leased]:
+    def _lease_some(self, queue: str, token: str, most: int) -> list[Leased]:
         """Look which are first, lease those that still are ready, and read them."""
         ready = self._ready(queue)
         first = self._ids(ready, sort=self.form.order, limit=most)
         if not first:
             return []
-        token = secrets.token_hex(8)
         places = {each: place for place, each in enumerate(first)}
         still = {**ready, "_id": {"$in": first}}
         taking = self.form.taking(queue, token, self._lease_end())
@@ -217,6 +222,11 @@ class MongoDriver:
         for meant, mine in _by_token(leases):
             change = self.form.returning(mine[0].queue, delay)
             self._ask(self.messages.update_many, meant, change)
+
+    def abandon(self) -> None:
+        """Give back what the last `lease` took."""
+        for queue, token in self._last_tokens.items():
+            self._ask(self.messages.update_many, {"token": token}, self.form.returning(queue, 0))
 
     def renew(self, leases: Sequence[Leased]) -> list[Leased]:
         """Let the leases begin anew of those that still have their tokens."""

@@ -174,6 +174,16 @@ LIST_STEPS = {
         end)
         give_back(back)
     """,
+    "abandon": """
+        local back = {}
+        for _, id in ipairs(redis.call('ZRANGE', leases, 0, -1)) do
+            if string.match(id, '%x+$') == ARGV[1] then
+                redis.call('ZREM', leases, id)
+                back[#back + 1] = id
+            end
+        end
+        give_back(back)
+    """,
     "renew": """
         return settle(function(id)
             return redis.call('ZREM', leases, id) == 1

@@ -273,6 +273,11 @@ class RedisDriver:
         """Give back those that are still this one's."""
         self._settle("nack", leases, delay)
 
+    def abandon(self) -> None:
+        """Give back all that this client has leased."""
+        for queue in self._looked.keys() & self.layouts.keys():
+            self._step(queue, "abandon", self.consumer)
+
     def renew(self, leases: Sequence[Leased]) -> list[Leased]:
         """Let the leases begin anew."""
         return self._settle("renew", leases, int(self.lease_seconds * 1000))

@@ -227,6 +227,15 @@ STREAM_STEPS = {
         end)
         wake(KEYS[5])
     """,
+    "abandon": """
+        -- Give back all that a consumer has. ARGV: which one.
+        local most = math.max(redis.call('XPENDING', KEYS[1], group)[1], 1)
+        for _, row in ipairs(redis.call('XPENDING', KEYS[1], group, '-', '+', most, ARGV[1])) do
+            local id = redis.call('XCLAIM', KEYS[1], group, '-', 0, row[1], 'JUSTID')[1]
+            if id then give_back(id) end
+        end
+        wake(KEYS[5])
+    """,
     "renew": """
         return settle(function(id, owner, count)
             return stands(pending(id), owner, count)
@@ -342,6 +351,16 @@ SORTED_STEPS = {
             if ARGV[2] == '0' then make_ready(id)
             else redis.call('ZADD', KEYS[3], now + ARGV[2], id) end
         end)
+        wake(KEYS[8])
+    """,
+    "abandon": """
+        for _, id in ipairs(redis.call('ZRANGE', KEYS[2], 0, -1)) do
+            if string.match(redis.call('HGET', KEYS[7], id) or '', '^%x+') == ARGV[1] then
+                redis.call('ZREM', KEYS[2], id)
+                redis.call('HDEL', KEYS[7], id)
+                make_ready(id)
+            end
+        end
         wake(KEYS[8])
     """,
     "renew": """

@@ -202,3 +202,13 @@ def test_a_count_of_kombus_is_a_redelivery() -> None:
     given: Any = text.replace('"delivery_info": {', '"delivery_info": {"redelivered": true, ')
     assert layout.leased([[b"1:1:c", given.encode(), 0]], "c")[0].deliveries == 1
     assert layout.leased([[b"1:1:c", text.encode(), 3]], "c")[0].deliveries == 3
+
+
+def test_what_is_abandoned_is_ready_in_order_and_others_keep_theirs(opened: Opened) -> None:
+    one, other = opened(), opened()
+    put(one, b"0", b"1", b"2", b"3")
+    kept = lease(other, 1)
+    lease(one, 2)
+    one.abandon()
+    assert bodies(lease(other)) == [b"1", b"2", b"3"]
+    assert other.ack(kept) == []
