@@ -102,8 +102,8 @@ class RemoteConnection(Connection):
         self.version: object = None
         """The version of the facts that were read."""
         self._read_at = 0.0
-        self._asking: list[int] = []
-        """The threads that wait for an answer of the system at this moment."""
+        self._in_step: list[int] = []
+        """The threads that wait for an answer of the system, or drain, at this moment."""
         self._close_wanted = False
         """Whether a signal handler that interrupted one of them wants to close the connection."""
         self._write_ack = driver.write_ack if isinstance(driver, AckWriter) else driver.ack
@@ -134,7 +134,7 @@ class RemoteConnection(Connection):
     def ask(self, function: Callable[..., T], *arguments: Any) -> T:
         """Call the driver; when it has lost the system the connection ends with that."""
         thread = threading.get_ident()
-        self._asking.append(thread)
+        self._in_step.append(thread)
         try:
             return function(*arguments)
         except DriverError as error:
@@ -145,10 +145,14 @@ class RemoteConnection(Connection):
             # Another thread closed it meanwhile, and libraries raise all kinds of errors then.
             raise self.error or ConnectionForced("the connection is closed") from error
         finally:
-            self._asking.remove(thread)
-            if self._close_wanted and thread not in self._asking:
-                self._close_wanted = False
-                self.close()
+            self._end_step(thread)
+
+    def _end_step(self, thread: int) -> None:
+        """A thread has its answer, or has drained: close, if its signal handler wanted that."""
+        self._in_step.remove(thread)
+        if self._close_wanted and thread not in self._in_step:
+            self._close_wanted = False
+            self.close()
 
     def lost(self, error: Exception) -> AMQPError:
         """The system is gone: nothing more is asked of it. The error to raise."""
@@ -399,10 +403,20 @@ class RemoteConnection(Connection):
 
         Raises TimeoutError when nothing came, ConnectionForced when the connection is closed.
         """
+        thread = threading.get_ident()
+        self._in_step.append(thread)
+        try:
+            return self._next(timeout)
+        finally:
+            self._end_step(thread)
+
+    def _next(self, timeout: float | None) -> Entry | Event:
         end = None if timeout is None else time.monotonic() + timeout
         longest = self.driver.features.longest_wait
         while True:
             self.flush()
+            if self._close_wanted:
+                raise ConnectionForced("the connection is closed")
             if self.outbox:
                 return self.outbox.popleft()
             if self.closed:
@@ -410,7 +424,7 @@ class RemoteConnection(Connection):
             left = longest if end is None else min(end - time.monotonic(), longest)
             found = self.fetch(max(left, 0.0))
             # What came may have been too old for anybody: what is behind it counts, too.
-            if found or self.outbox or self.closed:
+            if found or self.outbox or self.closed or self._close_wanted:
                 continue
             if end is not None and time.monotonic() >= end:
                 self.flush()  # what was given up meanwhile
@@ -436,7 +450,7 @@ class RemoteConnection(Connection):
             self._fetching[this] = threading.get_ident()
         wakes = self.driver.features.wake_up
         try:
-            entries = self.lease(wanted, wait if wakes else 0.0)
+            entries = self.lease(wanted, wait if wakes and not self._close_wanted else 0.0)
             self._deal(entries)
         finally:
             with self.lock:
@@ -563,14 +577,15 @@ class RemoteConnection(Connection):
         """Close all channels; what is unacked goes back at once, and exclusive queues go.
 
         It raises nothing: if the system is lost, messages come back when their leases end. Called
-        by a signal handler that interrupts a call to the system, it closes when that call returns.
+        by a signal handler that interrupts `drain` or `ask`, it closes when that returns.
         """
         if self.vhost.host.elsewhere:
             return
-        if error is None and threading.get_ident() in self._asking:
+        if error is None and threading.get_ident() in self._in_step:
             self._close_wanted = True
             if threading.get_ident() in self._leasing:
                 self.interrupt()
+            self.has_settled()
             return
         if error is None and not self.closed:
             self._stop_leasing()

@@ -221,3 +221,24 @@ def test_a_signal_handler_that_closes_does_not_wait_for_its_own_thread(
     with pytest.raises(exceptions.RecoverableConnectionError):
         side.connection.drain(0)
     assert (waits, system.bodies("q")) == ([], [b"1"])
+
+
+@pytest.mark.parametrize("step", ["_wanted", "_hold", "_deal", "flush"])
+def test_a_signal_handler_closes_when_draining_has_finished_its_step(
+    side: FakeSide, system: FakeSystem, monkeypatch: pytest.MonkeyPatch, step: str
+) -> None:
+    """The lock is this thread's, and does not keep it out of a model that is half changed."""
+    go_on, closed_within = getattr(side.remote, step), []
+
+    def signalled(*arguments: object) -> object:
+        monkeypatch.setattr(side.remote, step, go_on)
+        side.connection.close()
+        closed_within.append(side.remote.closed)
+        return go_on(*arguments)
+
+    side.publish("q", b"1")
+    side.consume()
+    monkeypatch.setattr(side.remote, step, signalled)
+    with pytest.raises(exceptions.RecoverableConnectionError):
+        side.connection.drain(60)
+    assert (closed_within, side.remote.closed, system.bodies("q")) == ([False], True, [b"1"])
