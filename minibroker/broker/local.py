@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
+from math import inf
 from typing import ClassVar, Self
 
 from ..common.turns import in_turns
@@ -12,6 +13,10 @@ from ..model.access import UNRESTRICTED, Access
 from ..model.connection import Connection, Event
 from ..model.queues import Entry
 from ..model.vhost import VHost
+
+LOOK = 1.0
+"""Seconds after which a wait begins anew: a signal handler that closes the connection just before
+its own thread waits wakes nobody."""
 
 
 class LocalConnection(Connection):
@@ -55,7 +60,9 @@ class LocalConnection(Connection):
             self._waiting += 1
             self.wake = self._arrived.notify
             try:
-                self._arrived.wait_for(lambda: self.outbox or self.closed, timeout)
+                left = inf if timeout is None else timeout
+                while not self._arrived.wait_for(self._has_news, min(left, LOOK)) and left > LOOK:
+                    left -= LOOK
             finally:
                 self._waiting -= 1
                 if not self._waiting:
@@ -65,6 +72,9 @@ class LocalConnection(Connection):
             if self.closed:
                 raise ConnectionForced("the connection is closed")
             raise TimeoutError(f"nothing arrived within {timeout} seconds")
+
+    def _has_news(self) -> bool:
+        return bool(self.outbox) or self.closed
 
     def close(self, error: AMQPError | None = None) -> None:
         """Close the connection: channels end, exclusive queues go, whoever waits is woken."""

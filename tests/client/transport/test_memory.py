@@ -190,6 +190,24 @@ def test_who_waits_for_a_confirm_hears_of_it_though_another_thread_has_read_it(
     assert answers == [True]
 
 
+@pytest.mark.parametrize("timeout", [None, 600])
+def test_a_signal_handler_that_closes_just_before_the_wait_ends_it(
+    broker: Broker, monkeypatch: pytest.MonkeyPatch, timeout: float | None
+) -> None:
+    connection = connect(broker)
+    arrived = connection.inner._arrived
+    wait = arrived.wait
+
+    def signalled(seconds: float | None) -> bool:
+        connection.close()
+        assert (seconds or 600) < 10, "nobody would wake it"
+        return wait(0)
+
+    monkeypatch.setattr(arrived, "wait", signalled)
+    with pytest.raises(exceptions.RecoverableConnectionError):
+        connection.drain(timeout)
+
+
 class Thing:
     def __init__(self) -> None:
         self.closed = 0
