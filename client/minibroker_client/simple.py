@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import gc
-from _thread import get_ident, start_new_thread
-from collections import deque
+from _thread import start_new_thread
+from collections import OrderedDict, deque
 from contextlib import suppress
 from functools import partial
 from queue import Empty
@@ -33,15 +33,11 @@ if TYPE_CHECKING:
 __all__ = ["SimpleBase", "SimpleBuffer", "SimpleQueue"]
 
 
-_collecting: set[int] = set()
-"""The threads in which the garbage collector is at work."""
-
-
-def _note_collecting(phase: str, _: dict[str, int]) -> None:
-    (_collecting.add if phase == "start" else _collecting.discard)(get_ident())
-
-
-gc.callbacks.append(_note_collecting)
+_phases = OrderedDict.fromkeys(("start", "stop"))
+"""Of the garbage collector; the last one is where it is."""
+# No Python function: that would get a Ctrl-C which came during a collection, and Python drops what
+# it raises.
+gc.callbacks.append(_phases.move_to_end)  # type: ignore[arg-type]  # its second argument is true
 
 
 class SimpleBase:
@@ -86,7 +82,7 @@ class SimpleBase:
         if not getattr(self, "_consuming", False):
             return
         with suppress(Exception):  # the connection may be gone, or the program at its end
-            if get_ident() in _collecting:
+            if next(reversed(_phases)) == "start":
                 # The collector comes at any moment, also to a thread that the answer waits for.
                 start_new_thread(self._close_alone, ())
             else:

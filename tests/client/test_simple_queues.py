@@ -227,3 +227,9 @@ def test_a_wait_ends_where_a_test_has_frozen_the_time(
             monkeypatch.undo()
             queue.put(2)
             assert queue.get(timeout=5).payload == 2
+
+
+def test_no_python_code_of_ours_runs_with_each_garbage_collection() -> None:
+    """It would get a Ctrl-C that came during the collection, and Python would drop that."""
+    modules = [getattr(each, "__module__", None) or "" for each in gc.callbacks]
+    assert not [name for name in modules if name.startswith("minibroker")]
