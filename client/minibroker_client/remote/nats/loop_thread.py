@@ -5,8 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Coroutine
-from concurrent.futures import Future
-from functools import partial
+from queue import SimpleQueue
 from typing import Any, TypeVar
 from weakref import finalize
 
@@ -35,7 +34,8 @@ class LoopThread:
 
     def call(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine there and wait for its end. When the wait is broken off, so is it."""
-        done: Future[T] = Future()
+        # Not a `Future`, whose lock is left in disorder when Ctrl-C comes at the wrong moment.
+        done: SimpleQueue[asyncio.Task[T]] = SimpleQueue()
         tasks: list[asyncio.Task[T]] = []
         try:
             with self._lock:
@@ -43,12 +43,15 @@ class LoopThread:
                     coroutine.close()
                     raise LoopEndedError("the connection is closed")
                 self._loop.call_soon_threadsafe(_begin, coroutine, done, tasks)
-            return done.result()
+            task = done.get()
         except BaseException:
             # An interruption may come at any point above: what was begun is known in the loop.
-            if not done.done() and self._end.alive:
+            if self._end.alive:
                 self._loop.call_soon_threadsafe(_cancel, tasks)
             raise
+        if task.cancelled():
+            raise LoopEndedError("the connection was closed meanwhile")
+        return task.result()
 
     def close(self) -> None:
         """End the loop and what runs in it."""
@@ -57,19 +60,10 @@ class LoopThread:
         self._thread.join(5)
 
 
-def _begin(coroutine: Coroutine[Any, Any, T], done: Future[T], tasks: list[Any]) -> None:
+def _begin(coroutine: Coroutine[Any, Any, T], done: SimpleQueue[Any], tasks: list[Any]) -> None:
     task = asyncio.ensure_future(coroutine)
     tasks.append(task)
-    task.add_done_callback(partial(_pass_on, done))
-
-
-def _pass_on(done: Future[T], task: asyncio.Task[T]) -> None:
-    if task.cancelled():
-        done.set_exception(LoopEndedError("the connection was closed meanwhile"))
-    elif (error := task.exception()) is not None:
-        done.set_exception(error)
-    else:
-        done.set_result(task.result())
+    task.add_done_callback(done.put)
 
 
 def _cancel(tasks: list[asyncio.Task[Any]]) -> None:
