@@ -103,8 +103,8 @@ class ServerConnection(ABC):
         """Whether `take` gave pieces that are better written one by one than joined."""
         self.publishes = 0
         """Single publishes among the last bytes that came, where the protocol counts them."""
-        self.waits = False
-        """Whether these bytes were answered, and the client may have nothing to do until then."""
+        self._answered = False
+        """Whether these bytes were answered."""
         self.ending = False
         """Whether the socket is to be closed once everything is written."""
         self.aborted = False
@@ -189,16 +189,22 @@ class ServerConnection(ABC):
             outbox = () if self.model is None else self.model.outbox
             before, self.publishes = len(self.out) + len(outbox), 0
             self.consume(data)
-            self.waits = len(self.out) + len(outbox) != before and not self._has_work()
+            self._answered = len(self.out) + len(outbox) != before
             if len(outbox) > EVENTS:
                 self.drain()  # what a client does not take is counted only as frames
 
-    def _has_work(self) -> bool:
-        """Whether one of the client's first channels has many deliveries to settle."""
-        for channel in self.model.channels[:4] if self.model is not None else ():
-            if len(channel.unacked) >= AT_HAND:
-                return True
-        return False
+    @property
+    def waits(self) -> bool:
+        """Whether the last bytes were answered, and the client may have nothing to do until then.
+
+        One with many deliveries to settle has. That is looked for in its first channels only, as
+        this is asked after each read.
+        """
+        if self._answered and self.model is not None:
+            for channel in self.model.channels[:4]:
+                if len(channel.unacked) >= AT_HAND:
+                    return False
+        return self._answered
 
     def attach(self, vhost: str, client_id: str | None = None) -> None:
         """Connect to a virtual host. Raises NotAllowed."""
