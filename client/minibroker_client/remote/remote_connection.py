@@ -413,6 +413,7 @@ class RemoteConnection(Connection):
     def _next(self, timeout: float | None) -> Entry | Event:
         end = None if timeout is None else time.monotonic() + timeout
         longest = self.driver.features.longest_wait
+        is_over = False
         while True:
             self.flush()
             if self._close_wanted:
@@ -421,14 +422,12 @@ class RemoteConnection(Connection):
                 return self.outbox.popleft()
             if self.closed:
                 raise self.error or ConnectionForced("the connection is closed")
+            if is_over:
+                raise TimeoutError(f"nothing arrived within {timeout} seconds")
             left = longest if end is None else min(end - time.monotonic(), longest)
             found = self.fetch(max(left, 0.0))
             # What came may have been too old for anybody: what is behind it counts, too.
-            if found or self.outbox or self.closed or self._close_wanted:
-                continue
-            if end is not None and time.monotonic() >= end:
-                self.flush()  # what was given up meanwhile
-                raise TimeoutError(f"nothing arrived within {timeout} seconds")
+            is_over = not found and end is not None and time.monotonic() >= end
 
     def fetch(self, wait: float) -> bool:
         """Lease what consumers have credit for, waiting up to so many seconds for the first.
