@@ -92,8 +92,8 @@ class Channel:
         self.cancel_callbacks: dict[str, Callable[[str], object]] = {}
         self.returned: list[MessageReturned] = []
         self.returning: AbstractContextManager[object] = threading.RLock()
-        """Held by the one thread that waits for the confirm of a mandatory message: what comes back
-        has no number, and is that one."""
+        """Held by the one thread that waits for the confirm of a mandatory message, where nobody
+        listens to returns: what comes back has no number, and is that one."""
         self.confirming = False
         self.unanswered = 0
         """How many publishes had no answer when an error closed the channel."""
@@ -361,7 +361,7 @@ class Channel:
         """`publish` in confirm mode, with a record made by `raw.properties`."""
         raw = self.current
         publish, confirmed = raw.publish, raw.confirmed
-        if mandatory:
+        if mandatory and not self.hears_returns:
             with self.returning:
                 number = publish(exchange, routing_key, body, record, True, timeout)
                 if not self.connection.confirm_window:
@@ -370,7 +370,7 @@ class Channel:
                 if ok and self.returned:
                     raise self.returned.pop(0)
         else:
-            number = publish(exchange, routing_key, body, record, False, timeout)
+            number = publish(exchange, routing_key, body, record, mandatory, timeout)
             ok = confirmed(number, confirm_timeout)
         if not ok:
             raise MessageNacked(

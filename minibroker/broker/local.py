@@ -48,14 +48,24 @@ class LocalConnection(Connection):
         try:
             return self.outbox.popleft()
         except IndexError:
-            return self._wait(timeout)
+            self._assist()
+        with self.vhost.guard:
+            self._wait(timeout)
+            return self.outbox.popleft()
 
-    def _wait(self, timeout: float | None) -> Entry | Event:
+    def wait(self, timeout: float | None = None) -> None:
+        """As `drain`, but what came stays in the outbox."""
+        self._assist()
+        if not self.outbox:
+            self._wait(timeout)
+
+    def _assist(self) -> None:
+        """Writing the log is for whoever would wait for it."""
         journal = self.vhost.host.journal
         if journal is not None:
             journal.committer.assist()
-            if self.outbox:
-                return self.outbox.popleft()
+
+    def _wait(self, timeout: float | None) -> None:
         with self.vhost.guard:
             self._waiting += 1
             self.wake = self._arrived.notify
@@ -68,7 +78,7 @@ class LocalConnection(Connection):
                 if not self._waiting:
                     self.wake = None
             if self.outbox:
-                return self.outbox.popleft()
+                return
             if self.closed:
                 raise ConnectionForced("the connection is closed")
             raise TimeoutError(f"nothing arrived within {timeout} seconds")

@@ -3,7 +3,7 @@
 What was published and what was settled is collected and sent at once by `flush`, puts first: a
 message that is dead-lettered is in its new place before it leaves the old one.
 
-`drain` leases what the consumers have credit for, and waits in the system where that can wake it
+`wait` leases what the consumers have credit for, and waits in the system where that can wake it
 up. A thread of its own (`renewer`) renews the leases meanwhile.
 """
 
@@ -22,7 +22,7 @@ from typing import Any, NamedTuple, TypeVar
 from minibroker.errors import AMQPError, ConnectionForced, PreconditionFailed
 from minibroker.events import Confirmed
 from minibroker.model.channel import Channel
-from minibroker.model.connection import Connection, Event
+from minibroker.model.connection import Connection
 from minibroker.model.host import Guard, Host, ParentsGuard
 from minibroker.model.message import Message
 from minibroker.model.queues import Entry
@@ -398,19 +398,19 @@ class RemoteConnection(Connection):
 
     # -- what the program waits for
 
-    def drain(self, timeout: float | None = None) -> Entry | Event:
-        """The next delivery or event, waiting for it up to `timeout` seconds (None: for ever).
+    def wait(self, timeout: float | None = None) -> None:
+        """Wait until something is in the outbox, up to `timeout` seconds (None: for ever).
 
         Raises TimeoutError when nothing came, ConnectionForced when the connection is closed.
         """
         thread = threading.get_ident()
         self._in_step.append(thread)
         try:
-            return self._next(timeout)
+            self._fetch_until_something_came(timeout)
         finally:
             self._end_step(thread)
 
-    def _next(self, timeout: float | None) -> Entry | Event:
+    def _fetch_until_something_came(self, timeout: float | None) -> None:
         end = None if timeout is None else time.monotonic() + timeout
         longest = self.driver.features.longest_wait
         is_over = False
@@ -419,7 +419,7 @@ class RemoteConnection(Connection):
             if self._close_wanted:
                 raise ConnectionForced("the connection is closed")
             if self.outbox:
-                return self.outbox.popleft()
+                return
             if self.closed:
                 raise self.error or ConnectionForced("the connection is closed")
             if is_over:
@@ -576,7 +576,7 @@ class RemoteConnection(Connection):
         """Close all channels; what is unacked goes back at once, and exclusive queues go.
 
         It raises nothing: if the system is lost, messages come back when their leases end. Called
-        by a signal handler that interrupts `drain` or `ask`, it closes when that returns.
+        by a signal handler that interrupts `wait` or `ask`, it closes when that returns.
         """
         if self.vhost.host.elsewhere:
             return

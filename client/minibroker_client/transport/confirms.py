@@ -28,8 +28,8 @@ class Confirms:
 
     def published(self, number: int) -> None:
         """A message was published with this sequence number: they go up."""
-        self.last = number
         self.outstanding[number] = None
+        self.last = number
 
     def answered(self, number: int, multiple: bool, ok: bool) -> None:
         """The broker answered for it; with `multiple`, for all up to it. `ok` False: refused.
@@ -38,10 +38,10 @@ class Confirms:
         """
         outstanding = self.outstanding
         numbers = self._meant(number, multiple)
+        if not ok:  # first: another thread takes the answer as soon as it is not outstanding
+            self._nacked.update(numbers)
         for each in numbers:
             del outstanding[each]
-        if not ok:
-            self._nacked.update(numbers)
         if self._waiting:
             for each in numbers:
                 callback = self._waiting.pop(each, None)

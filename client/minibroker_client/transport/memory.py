@@ -9,6 +9,7 @@ leaves it open. Errors of the broker become errors of the client in one place,
 
 from __future__ import annotations
 
+import threading
 import warnings
 from collections import deque
 from dataclasses import replace
@@ -31,6 +32,7 @@ from minibroker.events import Blocked, Cancelled, ChannelClosed, Confirmed, Unbl
 from minibroker.events import Returned as ReturnedEvent
 from minibroker.model import method_table as methods
 from minibroker.model.queues import Entry
+from minibroker.wire.amqp.spec import ConfirmSelect
 
 from .. import exceptions
 from .base import OF_MINIBROKER, Address, Fetched, Listener, Returned, name_of
@@ -56,6 +58,8 @@ T = TypeVar("T")
 
 LOOK = 0.01
 """Seconds after which a thread that waits for a confirm looks whether another one has read it."""
+PATIENCE = 1.0
+"""Seconds that a thread waits for its turn: a callback that has the turn may wait for it."""
 brokers: NamedBrokers[Broker] = NamedBrokers()
 """Those of `memory://name`."""
 
@@ -63,8 +67,7 @@ brokers: NamedBrokers[Broker] = NamedBrokers()
 class MemoryConnection:
     """A `Connection` to a broker in this process.
 
-    One thread at a time drains it; the broker below is thread-safe, so that no use of this from
-    several threads can harm it.
+    One thread at a time drains it; any number may publish, and wait for their confirms.
     """
 
     def __init__(
@@ -84,6 +87,9 @@ class MemoryConnection:
         self._on_unblocked = address.options.get("on_unblocked")
         self._channels: dict[Channel, MemoryChannel] = {}
         self._popleft = inner.outbox.popleft
+        self._turn = threading.RLock()
+        self.confirming = False
+        """Whether a channel was put in confirm mode."""
 
     @property
     def closed(self) -> bool:
@@ -119,20 +125,45 @@ class MemoryConnection:
 
     def drain(self, timeout: float | None = None) -> None:
         """Deal with the next delivery or event; see `Connection`."""
-        try:
-            item = self._popleft()
-        except IndexError:  # asked first, because waiting takes a lock
-            item = self._wait(timeout)
+        item: Entry | Event | None
+        if self.confirming:
+            item = self._take_in_turn(timeout, self._dispatch)
+        else:
+            try:
+                item = self._popleft()
+            except IndexError:  # asked first, because waiting takes a lock
+                item = self._take_in_turn(timeout, self._dispatch)
         if isinstance(item, Entry):
             item.consumer.callback(item)  # type: ignore[union-attr, misc]  # consume() gave one
-        else:
+        elif item is not None:
             self._dispatch(item)
 
-    def _wait(self, timeout: float | None) -> Entry | Event:
+    def _take_in_turn(
+        self, timeout: float | None, deal: Callable[[Confirmed | ReturnedEvent], None]
+    ) -> Entry | Event | None:
+        """What comes next; None for an answer to a publish, which `deal` gets.
+
+        No other thread takes what follows until then: a confirm must not overtake the return of its
+        message, nor one for many messages the refusal of one of them.
+        """
+        if not self.inner.outbox:
+            try:
+                self.inner.wait(timeout)
+            except MiniBrokerError as error:
+                raise self.failed(error, "") from error
+        has_turn = self._turn.acquire(timeout=PATIENCE)
         try:
-            return self.inner.drain(timeout)
-        except MiniBrokerError as error:
-            raise self.failed(error, "") from error
+            try:
+                item = self._popleft()
+            except IndexError:  # another thread has taken it
+                return None
+            if not isinstance(item, (Confirmed, ReturnedEvent)):
+                return item
+            deal(item)
+            return None
+        finally:
+            if has_turn:
+                self._turn.release()
 
     # -- for an event loop
 
@@ -185,25 +216,34 @@ class MemoryConnection:
         """
         end = inf if timeout is None else monotonic() + timeout
         kept: deque[Entry | Event] = deque()
-        outbox = self.inner.outbox
+
+        def deal(event: Event) -> None:
+            if kept and not isinstance(event, Confirmed):
+                self._put_back(kept)  # what is called now may cancel the consumer that they are for
+            self._dispatch(event)
+
         try:
             while not done():
                 try:
-                    item = self._wait(max(0.0, min(end - monotonic(), LOOK)))
+                    item = self._take_in_turn(max(0.0, min(end - monotonic(), LOOK)), deal)
                 except TimeoutError:
                     if monotonic() < end or done():
                         continue
                     raise TimeoutError(f"nothing arrived within {timeout} seconds") from None
                 if isinstance(item, (Entry, Cancelled)):
                     kept.append(item)
-                    continue
-                if not isinstance(item, Confirmed):
-                    # What is called now may cancel the consumer that they are for.
-                    outbox.extendleft(reversed(kept))
-                    kept.clear()
-                self._dispatch(item)
+                elif item is not None:
+                    deal(item)
         finally:
-            outbox.extendleft(reversed(kept))
+            if kept:
+                self._put_back(kept)
+
+    def _put_back(self, kept: deque[Entry | Event]) -> None:
+        """Put what is for `drain` at the head of the outbox again, and wake who waits there."""
+        with self.inner.vhost.guard:
+            self.inner.outbox.extendleft(reversed(kept))
+            kept.clear()
+            self.inner.wake_client()
 
     def _dispatch(self, event: Event) -> None:
         if isinstance(event, Blocked):
@@ -223,7 +263,7 @@ class MemoryConnection:
         if channel is None:  # closed since
             return
         if isinstance(event, Confirmed):
-            channel.confirms.answered(event.tag, event.multiple, event.ok)
+            channel.answered(event)
         elif isinstance(event, Cancelled):
             channel.listener.cancelled(event.consumer_tag)
         else:
@@ -284,6 +324,8 @@ class MemoryChannel(ReleasedMethods):
 
     def call(self, method: MethodRecord) -> Any:
         """See `TransportChannel`: the model's own answer."""
+        if isinstance(method, ConfirmSelect):
+            self.connection.confirming = True
         return self.attempt(name_of(method), methods.call, self.inner, method)
 
     def attempt(
@@ -345,13 +387,28 @@ class MemoryChannel(ReleasedMethods):
         timeout: float | None = None,
     ) -> int:
         """basic.publish."""
+        inner = self.inner
         try:
-            number = self._publish(exchange, routing_key, body, properties, mandatory, timeout)
+            if not inner.confirms:
+                return self._publish(exchange, routing_key, body, properties, mandatory, timeout)
+            if not inner.acquire(False):
+                inner.vhost.host.wait_for_guard(inner.guard)
+            try:  # see `answered`
+                number = self._publish(exchange, routing_key, body, properties, mandatory, timeout)
+                self.confirms.published(number)
+            finally:
+                inner.release()
         except MiniBrokerError as error:
-            raise self.connection.failed(error, "basic.publish", self.inner) from error
-        if number:
-            self.confirms.published(number)
+            raise self.connection.failed(error, "basic.publish", inner) from error
         return number
+
+    def answered(self, event: Confirmed) -> None:
+        """A confirm was read, by any thread."""
+        if event.multiple or event.tag > self.confirms.last:
+            with self.inner.guard:  # which a publisher keeps until it has noted its number
+                self.confirms.answered(event.tag, event.multiple, event.ok)
+        else:
+            self.confirms.answered(event.tag, False, event.ok)
 
     def confirmed(self, number: int, timeout: float | None = None) -> bool:
         """Wait for the confirm of a publish; see `TransportChannel`."""

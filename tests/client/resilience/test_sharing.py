@@ -8,6 +8,7 @@ import sys
 import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -67,6 +68,45 @@ def test_threads_publish_on_one_connection(connection: Connection, confirm: bool
     ]
     for thread in range(THREADS):
         assert [number for each, number in bodies if each == thread] == list(range(EACH))
+
+
+def test_a_thread_that_drains_may_publish_again_what_came_back_to_another(
+    connection: Connection,
+) -> None:
+    channel = connection.default_channel
+    channel.declare_queue("q")
+    channel.confirm_select()
+    came_back, confirmed = threading.Event(), channel.current.confirmed
+
+    def publish_again(*_: object) -> None:
+        came_back.set()
+        channel.publish("", "q", b"again", mandatory=True)
+
+    def after_the_return(number: int, timeout: float | None) -> bool:
+        assert came_back.wait(SECONDS)
+        return confirmed(number, timeout)
+
+    channel.events["basic_return"].add(publish_again)
+    channel.current = Delayed(channel.current, after_the_return)
+    first = partial(channel.publish, "", "nowhere", b"first", mandatory=True)
+    threads = [threading.Thread(target=it, daemon=True) for it in (connection.drain_events, first)]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join(10)
+    assert not any(thread.is_alive() for thread in threads)
+    assert channel.queue_declare("q", passive=True).message_count == 1
+
+
+class Delayed:
+    """A transport's channel with another `confirmed`."""
+
+    def __init__(self, raw: Any, confirmed: Callable[[int, float | None], bool]) -> None:
+        self._raw = raw
+        self.confirmed = confirmed
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._raw, name)
 
 
 def test_each_thread_hears_of_its_own_message_that_came_back(connection: Connection) -> None:

@@ -190,6 +190,62 @@ def test_who_waits_for_a_confirm_hears_of_it_though_another_thread_has_read_it(
     assert answers == [True]
 
 
+def confirming(broker: Broker, listener: Listener) -> tuple[MemoryConnection, MemoryChannel]:
+    connection = connect(broker)
+    channel = connection.channel(listener)
+    channel.call(ConfirmSelect())
+    return connection, channel
+
+
+def test_a_confirm_counts_that_another_thread_reads_before_publish_has_returned(
+    broker: Broker,
+) -> None:
+    connection, channel = confirming(broker, Listener())
+    publish, reader = channel._publish, threading.Thread(target=connection.drain, args=(10,))
+
+    def read_at_once(*arguments: Any) -> int:
+        number = publish(*arguments)
+        reader.start()
+        reader.join(0.05)
+        return number
+
+    channel._publish = read_at_once
+    number = channel.publish("", "q", b"1", channel.properties({}))
+    reader.join(10)
+    assert channel.answer(number) is True
+
+
+def test_a_confirm_does_not_overtake_what_another_thread_has_read_before(broker: Broker) -> None:
+    heard: list[str] = []
+
+    def wait() -> None:
+        channel.confirmed(number, 10)
+        heard.append("confirmed")
+
+    def returned(_: Returned) -> None:
+        publisher.start()
+        publisher.join(0.05)
+        heard.append("returned")
+
+    publisher = threading.Thread(target=wait)
+    connection, channel = confirming(broker, Listener(returned))
+    number = channel.publish("", "nowhere", b"1", channel.properties({}), mandatory=True)
+    connection.drain(0)
+    publisher.join(10)
+    assert heard == ["returned", "confirmed"]
+
+
+def test_a_delivery_that_was_put_aside_for_a_confirm_wakes_who_drains(broker: Broker) -> None:
+    connection, channel = confirming(broker, Listener())
+    channel.call(QueueDeclare("mine"))
+    channel.consume("mine", ignore)
+    number = channel.publish("", "mine", b"1", channel.properties({}))
+    woken: list[int] = []
+    connection.watch(lambda: woken.append(len(connection.inner.outbox)))
+    assert channel.confirmed(number)
+    assert woken == [1]
+
+
 @pytest.mark.parametrize("timeout", [None, 600])
 def test_a_signal_handler_that_closes_just_before_the_wait_ends_it(
     broker: Broker, monkeypatch: pytest.MonkeyPatch, timeout: float | None
