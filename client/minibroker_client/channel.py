@@ -67,7 +67,8 @@ class Channel:
     """
 
     __slots__ = (
-        "__weakref__", "ack", "busy", "cancel_callbacks", "confirming", "connection", "consumers",
+        "__weakref__", "_unheard_returns",
+        "ack", "busy", "cancel_callbacks", "confirming", "connection", "consumers",
         "current", "ended", "events", "given_back", "nack", "pool", "prefetch", "reject",
         "returned", "returning", "send", "topology", "transactional", "unanswered",
     )  # fmt: skip
@@ -94,9 +95,11 @@ class Channel:
         self.returning: AbstractContextManager[object] = threading.RLock()
         """Held by the one thread that waits for the confirm of a mandatory message, where nobody
         listens to returns: what comes back has no number, and is that one."""
+        self._unheard_returns = False
+        """Whether a message may come back whose publisher waits no more."""
         self.confirming = False
         self.unanswered = 0
-        """How many publishes had no answer when an error closed the channel."""
+        """How many publishes had no confirm when an error closed the channel."""
         self.transactional = False
         self.prefetch: spec.BasicQos | None = None
         """The last `qos`."""
@@ -186,6 +189,9 @@ class Channel:
                 # A closed channel says why, once, or else that it is closed.
                 old.call(spec.BasicRecover(requeue=True))
             self.unanswered += old.unconfirmed
+            if self.connection.confirm_window and self.connection.buffer is None:
+                # Refusals that nobody has heard of. It does not wait: no more are outstanding.
+                self.unanswered += len(old.wait_for_confirms(old.unconfirmed))
             run(reopen_channel(self, self.connection.link))
 
     def Producer(self, *args: Any, **kwargs: Any) -> Producer:  # noqa: N802 -- Kombu's name
@@ -294,6 +300,7 @@ class Channel:
 
     def adapt(self) -> None:
         """Publish as the connection's window asks for now."""
+        self._unheard_returns = True
         self.send = self._sender()
 
     def _sender(self) -> Callable[[str, str, bytes, Any, bool, float | None], object]:
@@ -364,9 +371,11 @@ class Channel:
         if mandatory and not self.hears_returns:
             with self.returning:
                 number = publish(exchange, routing_key, body, record, True, timeout)
-                if not self.connection.confirm_window:
-                    self.returned.clear()  # of one whose confirm came too late
+                if self._unheard_returns and not self.connection.confirm_window:
+                    self.returned.clear()
+                self._unheard_returns = True
                 ok = confirmed(number, confirm_timeout)
+                self._unheard_returns = False
                 if ok and self.returned:
                     raise self.returned.pop(0)
         else:
@@ -418,7 +427,9 @@ class Channel:
         if refused:
             raise MessageNacked(f"the broker refused {len(refused)} messages", refused[0])
         if self.returned:
-            raise self.returned.pop(0)
+            with self.returning:  # or it is that of a thread which waits for it
+                if self.returned:
+                    raise self.returned.pop(0)
 
     def _on_returned(self, returned: Returned) -> None:
         error = self.tell_returned(returned)

@@ -59,6 +59,18 @@ class LocalConnection(Connection):
         if not self.outbox:
             self._wait(timeout)
 
+    def wait_until(self, condition: Callable[[], bool], seconds: float) -> None:
+        """Wait so many seconds at most for a condition, which is asked whenever something comes.
+
+        Raises ConnectionForced when it does not hold, and the connection is closed.
+        """
+        self._assist()
+        if condition():
+            return
+        with self.vhost.guard:
+            if not self._sleep(condition, seconds) and self.closed:
+                raise ConnectionForced("the connection is closed")
+
     def _assist(self) -> None:
         """Writing the log is for whoever would wait for it."""
         journal = self.vhost.host.journal
@@ -67,24 +79,26 @@ class LocalConnection(Connection):
 
     def _wait(self, timeout: float | None) -> None:
         with self.vhost.guard:
-            self._waiting += 1
-            self.wake = self._arrived.notify
-            try:
-                left = inf if timeout is None else timeout
-                while not self._arrived.wait_for(self._has_news, min(left, LOOK)) and left > LOOK:
-                    left -= LOOK
-            finally:
-                self._waiting -= 1
-                if not self._waiting:
-                    self.wake = None
-            if self.outbox:
+            if self._sleep(self.outbox.__len__, inf if timeout is None else timeout):
                 return
             if self.closed:
                 raise ConnectionForced("the connection is closed")
             raise TimeoutError(f"nothing arrived within {timeout} seconds")
 
-    def _has_news(self) -> bool:
-        return bool(self.outbox) or self.closed
+    def _sleep(self, condition: Callable[[], object], left: float) -> bool:
+        """Under the lock: wait for a condition, or until it is closed; whether it holds."""
+        self._waiting += 1
+        self.wake = self._arrived.notify_all
+        try:
+            while not self._arrived.wait_for(lambda: condition() or self.closed, min(left, LOOK)):
+                left -= LOOK
+                if left <= 0:
+                    return False
+        finally:
+            self._waiting -= 1
+            if not self._waiting:
+                self.wake = None
+        return not self.closed or bool(condition())
 
     def close(self, error: AMQPError | None = None) -> None:
         """Close the connection: channels end, exclusive queues go, whoever waits is woken."""

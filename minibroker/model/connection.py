@@ -142,8 +142,8 @@ class Connection:
         """
         return self._take_out(lambda each: each.channel is channel and each.tag == tag)
 
-    def _take_out(self, is_meant: Callable[[Consumer], bool]) -> list[Entry]:
-        """Take the deliveries of some consumers out of the outbox.
+    def take_all(self) -> list[Entry | Event]:
+        """Empty the outbox, to put a part of it back. Under the lock.
 
         From the end, so that whoever drains the outbox at its head meanwhile, without a lock,
         loses nothing and gets the rest in order.
@@ -152,6 +152,11 @@ class Connection:
         with suppress(IndexError):
             items.extend(iter(self.outbox.pop, None))
         items.reverse()
+        return items
+
+    def _take_out(self, is_meant: Callable[[Consumer], bool]) -> list[Entry]:
+        """Take the deliveries of some consumers out of the outbox."""
+        items = self.take_all()
         entries = [item for item in items if isinstance(item, Entry)]
         consumers = {*map(_consumer, entries)} - {None}
         meant = {consumer for consumer in consumers if is_meant(consumer)}

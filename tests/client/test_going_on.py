@@ -146,13 +146,20 @@ def test_confirms_are_on_after_an_error(channel: Channel) -> None:
         channel.publish("", name, b"1")
 
 
-def test_what_had_no_confirm_when_the_channel_was_closed_is_told(connection: Connection) -> None:
+@pytest.mark.parametrize("answer_was_read", [False, True])
+def test_what_had_no_confirm_when_the_channel_was_closed_is_told(
+    connection: Connection, answer_was_read: bool
+) -> None:
     connection.confirm_window = 10
     channel = connection.channel()
     channel.confirm_select()
-    channel.publish("", "nobody", b"1")
-    with suppress(NotFound):
-        channel.publish("nowhere", "", b"2")
+    full = {"x-max-length": 0, "x-overflow": "reject-publish"}
+    channel.publish("", channel.declare_queue(exclusive=True, arguments=full).queue, b"1")
+    if answer_was_read:
+        channel.raw.wait_for_answers(0, SECONDS)
+    else:
+        with suppress(NotFound):
+            channel.publish("nowhere", "", b"2")
     with suppress(NotFound):
         channel.declare_queue("nowhere", passive=True)
     with pytest.raises(RecoverableConnectionError, match="not confirmed when an error closed"):

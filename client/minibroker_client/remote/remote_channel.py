@@ -7,13 +7,11 @@ and settled, and what no system can do.
 from __future__ import annotations
 
 import time
-from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any
 
 from minibroker.errors import MiniBrokerError
 from minibroker.model.channel import Channel
-from minibroker.model.connection import Event
 from minibroker.model.message import Message
 from minibroker.model.queues import Entry
 from minibroker.wire.amqp import spec
@@ -331,18 +329,8 @@ class RemoteLink(MemoryConnection):
             raise self.failed(error, "") from error
 
     def take_events(self) -> None:
-        """Deal with confirms and returns that have come; deliveries stay."""
-        outbox = self.inner.outbox
-        kept: deque[Entry | Event] = deque()
-        try:
-            while outbox:
-                item = outbox.popleft()
-                if isinstance(item, Entry):
-                    kept.append(item)
-                else:
-                    self._dispatch(item)
-        finally:
-            outbox.extendleft(reversed(kept))
+        """Read the answers to publishes without asking the system: they come with the sending."""
+        self.deal_with_events()
 
     def failed(
         self, error: MiniBrokerError, method: str, channel: Channel | None = None

@@ -410,6 +410,14 @@ class RemoteConnection(Connection):
         finally:
             self._end_step(thread)
 
+    def wait_until(self, condition: Callable[[], bool], seconds: float) -> None:
+        """Wait a moment for a condition about confirms: they are there when all is sent."""
+        self.flush()
+        if not condition():  # another thread is dealing with them
+            if self.closed:
+                raise self.error or ConnectionForced("the connection is closed")
+            time.sleep(min(seconds, POLL_FIRST))
+
     def _fetch_until_something_came(self, timeout: float | None) -> None:
         end = None if timeout is None else time.monotonic() + timeout
         longest = self.driver.features.longest_wait

@@ -58,6 +58,8 @@ T = TypeVar("T")
 
 LOOK = 0.01
 """Seconds after which a thread that waits for a confirm looks whether another one has read it."""
+FOR_DRAIN = Entry, Cancelled
+"""What only a thread that drains is given."""
 PATIENCE = 1.0
 """Seconds that a thread waits for its turn: a callback that has the turn may wait for it."""
 brokers: NamedBrokers[Broker] = NamedBrokers()
@@ -88,6 +90,10 @@ class MemoryConnection:
         self._channels: dict[Channel, MemoryChannel] = {}
         self._popleft = inner.outbox.popleft
         self._turn = threading.RLock()
+        """Held from taking an event until it is dealt with: a confirm must not overtake the return
+        of its message, nor one for many messages the refusal of one of them."""
+        self._events: deque[Any] = deque()
+        """What `deal_with_events` has still to deal with."""
         self.confirming = False
         """Whether a channel was put in confirm mode."""
 
@@ -127,25 +133,19 @@ class MemoryConnection:
         """Deal with the next delivery or event; see `Connection`."""
         item: Entry | Event | None
         if self.confirming:
-            item = self._take_in_turn(timeout, self._dispatch)
+            item = self._take_in_turn(timeout)
         else:
             try:
                 item = self._popleft()
             except IndexError:  # asked first, because waiting takes a lock
-                item = self._take_in_turn(timeout, self._dispatch)
+                item = self._take_in_turn(timeout)
         if isinstance(item, Entry):
             item.consumer.callback(item)  # type: ignore[union-attr, misc]  # consume() gave one
         elif item is not None:
             self._dispatch(item)
 
-    def _take_in_turn(
-        self, timeout: float | None, deal: Callable[[Confirmed | ReturnedEvent], None]
-    ) -> Entry | Event | None:
-        """What comes next; None for an answer to a publish, which `deal` gets.
-
-        No other thread takes what follows until then: a confirm must not overtake the return of its
-        message, nor one for many messages the refusal of one of them.
-        """
+    def _take_in_turn(self, timeout: float | None) -> Entry | Event | None:
+        """Wait for what comes next; None if it was dealt with, here or by another thread."""
         if not self.inner.outbox:
             try:
                 self.inner.wait(timeout)
@@ -155,11 +155,11 @@ class MemoryConnection:
         try:
             try:
                 item = self._popleft()
-            except IndexError:  # another thread has taken it
+            except IndexError:
                 return None
             if not isinstance(item, (Confirmed, ReturnedEvent)):
                 return item
-            deal(item)
+            self._dispatch(item)
             return None
         finally:
             if has_turn:
@@ -215,35 +215,48 @@ class MemoryConnection:
         `TimeoutError` after `timeout` seconds.
         """
         end = inf if timeout is None else monotonic() + timeout
-        kept: deque[Entry | Event] = deque()
+        while not done():
+            left = end - monotonic()
+            if not self._has_event():
+                self._wait_until(lambda: self._has_event() or done(), max(0, min(left, LOOK)))
+            self.deal_with_events()
+            if left <= 0 and not done():
+                raise TimeoutError(f"nothing arrived within {timeout} seconds")
 
-        def deal(event: Event) -> None:
-            if kept and not isinstance(event, Confirmed):
-                self._put_back(kept)  # what is called now may cancel the consumer that they are for
-            self._dispatch(event)
-
+    def _wait_until(self, condition: Callable[[], bool], seconds: float) -> None:
         try:
-            while not done():
-                try:
-                    item = self._take_in_turn(max(0.0, min(end - monotonic(), LOOK)), deal)
-                except TimeoutError:
-                    if monotonic() < end or done():
-                        continue
-                    raise TimeoutError(f"nothing arrived within {timeout} seconds") from None
-                if isinstance(item, (Entry, Cancelled)):
-                    kept.append(item)
-                elif item is not None:
-                    deal(item)
-        finally:
-            if kept:
-                self._put_back(kept)
+            self.inner.wait_until(condition, seconds)
+        except MiniBrokerError as error:
+            raise self.failed(error, "") from error
 
-    def _put_back(self, kept: deque[Entry | Event]) -> None:
-        """Put what is for `drain` at the head of the outbox again, and wake who waits there."""
-        with self.inner.vhost.guard:
-            self.inner.outbox.extendleft(reversed(kept))
-            kept.clear()
-            self.inner.wake_client()
+    def _has_event(self) -> bool:
+        try:
+            for item in reversed(self.inner.outbox):
+                if not isinstance(item, FOR_DRAIN):
+                    return True
+        except RuntimeError:  # another thread has changed it meanwhile
+            return True
+        return False
+
+    def deal_with_events(self) -> None:
+        """Deal with the confirms, returns and the like that have come; deliveries stay."""
+        inner, outbox, events = self.inner, self.inner.outbox, self._events
+        has_turn = self._turn.acquire(timeout=PATIENCE)
+        try:
+            with inner.vhost.guard:
+                while outbox and not isinstance(outbox[0], FOR_DRAIN):
+                    events.append(outbox.popleft())
+                if outbox:
+                    items = inner.take_all()
+                    events += [item for item in items if not isinstance(item, FOR_DRAIN)]
+                    outbox.extend([item for item in items if isinstance(item, FOR_DRAIN)])
+            while events:
+                self._dispatch(events.popleft())
+        finally:
+            while events:  # one of them has raised
+                outbox.appendleft(events.pop())
+            if has_turn:
+                self._turn.release()
 
     def _dispatch(self, event: Event) -> None:
         if isinstance(event, Blocked):
@@ -396,11 +409,25 @@ class MemoryChannel(ReleasedMethods):
             try:  # see `answered`
                 number = self._publish(exchange, routing_key, body, properties, mandatory, timeout)
                 self.confirms.published(number)
+                if not mandatory:  # else its return has to be heard first
+                    self._take_answer(number)
             finally:
                 inner.release()
         except MiniBrokerError as error:
             raise self.connection.failed(error, "basic.publish", inner) from error
         return number
+
+    def _take_answer(self, number: int) -> None:
+        """Under the lock: take the confirm of the last publish, if that was given at once."""
+        outbox = self.inner.connection.outbox
+        try:
+            last = outbox[-1] if outbox else None
+            if type(last) is not Confirmed or last.tag != number or last.channel is not self.inner:
+                return
+            outbox.pop()
+        except IndexError:  # a thread that drains has taken it
+            return
+        self.confirms.answered(number, False, last.ok)
 
     def answered(self, event: Confirmed) -> None:
         """A confirm was read, by any thread."""

@@ -87,7 +87,7 @@ def test_a_thread_that_drains_may_publish_again_what_came_back_to_another(
         return confirmed(number, timeout)
 
     channel.events["basic_return"].add(publish_again)
-    channel.current = Delayed(channel.current, after_the_return)
+    channel.current = Changed(channel.current, confirmed=after_the_return)
     first = partial(channel.publish, "", "nowhere", b"first", mandatory=True)
     threads = [threading.Thread(target=it, daemon=True) for it in (connection.drain_events, first)]
     for thread in threads:
@@ -98,12 +98,42 @@ def test_a_thread_that_drains_may_publish_again_what_came_back_to_another(
     assert channel.queue_declare("q", passive=True).message_count == 1
 
 
-class Delayed:
-    """A transport's channel with another `confirmed`."""
+@pytest.mark.parametrize("other", ["drain_events", "wait_for_confirms"])
+def test_a_publisher_hears_of_its_return_that_another_thread_has_read_at_once(
+    connection: Connection, other: str
+) -> None:
+    channel = connection.default_channel
+    channel.confirm_select()
+    raw, stolen = channel.current, []
 
-    def __init__(self, raw: Any, confirmed: Callable[[int, float | None], bool]) -> None:
+    def read() -> None:
+        try:
+            getattr(connection, other)(SECONDS)
+        except MessageReturned as error:
+            stolen.append(error)
+
+    def publish(*arguments: Any) -> int:
+        number = raw.publish(*arguments)
+        reader.start()
+        while not (channel.returned or stolen):
+            reader.join(0.001)
+        reader.join(0.02)
+        return number
+
+    reader = threading.Thread(target=read)
+    channel.current = Changed(raw, publish=publish)
+    with pytest.raises(MessageReturned):
+        channel.publish("", "nowhere", b"", mandatory=True)
+    reader.join(SECONDS)
+    assert not stolen
+
+
+class Changed:
+    """A transport's channel with other methods."""
+
+    def __init__(self, raw: Any, **methods: Any) -> None:
         self._raw = raw
-        self.confirmed = confirmed
+        vars(self).update(methods)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._raw, name)

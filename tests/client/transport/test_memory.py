@@ -176,7 +176,8 @@ def test_who_waits_for_a_confirm_hears_of_it_though_another_thread_has_read_it(
     connection = connect(broker)
     channel = open_channel(connection)
     channel.call(ConfirmSelect())
-    number = channel.publish("", "q", b"1", channel.properties({}))
+    channel.call(QueueDeclare("q"))
+    number = channel.publish("", "q", b"1", channel.properties({}), mandatory=True)
     read: Any = connection.inner.outbox.popleft()
     answers: list[bool] = []
     waiting = threading.Thread(
@@ -194,6 +195,7 @@ def confirming(broker: Broker, listener: Listener) -> tuple[MemoryConnection, Me
     connection = connect(broker)
     channel = connection.channel(listener)
     channel.call(ConfirmSelect())
+    channel.call(QueueDeclare("q"))
     return connection, channel
 
 
@@ -210,7 +212,7 @@ def test_a_confirm_counts_that_another_thread_reads_before_publish_has_returned(
         return number
 
     channel._publish = read_at_once
-    number = channel.publish("", "q", b"1", channel.properties({}))
+    number = channel.publish("", "q", b"1", channel.properties({}), mandatory=True)
     reader.join(10)
     assert channel.answer(number) is True
 
@@ -235,15 +237,26 @@ def test_a_confirm_does_not_overtake_what_another_thread_has_read_before(broker:
     assert heard == ["returned", "confirmed"]
 
 
-def test_a_delivery_that_was_put_aside_for_a_confirm_wakes_who_drains(broker: Broker) -> None:
+def test_deliveries_keep_their_order_while_another_thread_waits_for_a_confirm(
+    broker: Broker, monkeypatch: pytest.MonkeyPatch
+) -> None:
     connection, channel = confirming(broker, Listener())
     channel.call(QueueDeclare("mine"))
-    channel.consume("mine", ignore)
-    number = channel.publish("", "mine", b"1", channel.properties({}))
-    woken: list[int] = []
-    connection.watch(lambda: woken.append(len(connection.inner.outbox)))
+    came: list[bytes] = []
+    channel.consume("mine", lambda delivery: came.append(delivery.message.body))
+    answered = channel.answered
+
+    def drained_meanwhile(event: Any) -> None:
+        monkeypatch.setattr(channel, "answered", answered)
+        channel.publish("", "mine", b"2", channel.properties({}))
+        connection.drain(0)
+        answered(event)
+
+    monkeypatch.setattr(channel, "answered", drained_meanwhile)
+    number = channel.publish("", "mine", b"1", channel.properties({}), mandatory=True)
     assert channel.confirmed(number)
-    assert woken == [1]
+    connection.drain(0)
+    assert came == [b"1", b"2"]
 
 
 @pytest.mark.parametrize("timeout", [None, 600])
