@@ -24,7 +24,14 @@ from .exceptions import (
 )
 from .message import Message, ReceivedMessage, SettledMessage, returned_error
 from .queue_arguments import to_rabbitmq_queue_arguments
-from .resilience.recovery import give_back_again, nothing, reopen_channel, run, stop_consumer
+from .resilience.recovery import (
+    give_back_again,
+    nothing,
+    reopen_channel,
+    run,
+    select_modes,
+    stop_consumer,
+)
 from .transport.base import Listener
 from .transport.property_records import table_of
 
@@ -134,6 +141,7 @@ class Channel:
         raw = transport.channel(Listener(self._on_returned, self.on_cancelled, ended=ended))
         if old is not None:
             raw.go_on_from(old)
+            run(select_modes(self, raw))
         self.current = raw
         self.ended = False
         self.send = self._sender()

@@ -98,12 +98,6 @@ class Channel:
     async def open(self) -> None:
         """Open it for the first time."""
         await self.attach(self.connection.shell)
-        try:
-            if self.confirming:
-                await resolve(self.raw.call(spec.ConfirmSelect()))
-        except BaseException:
-            self.connection.undoing.undo(self.close())
-            raise
         self.connection.channels.add(self)
         self.opened()
 
@@ -112,10 +106,15 @@ class Channel:
         listener = Listener(self._on_returned, self._on_cancelled, closed=self.ended)
         raw = await self.connection.undoing.claim(shell.channel(listener), _close)
         old: TransportChannel | None = getattr(self, "raw", None)
-        if old is not None:
-            await resolve(raw.go_on_from(old))
-        self.raw, self.shell = raw, shell
         self._watched = False
+        try:
+            if old is not None:
+                await resolve(raw.go_on_from(old))
+            await recovery.select_modes(self, raw)
+        except BaseException:
+            self.connection.undoing.undo(_close(raw))
+            raise
+        self.raw, self.shell = raw, shell
 
     def opened(self) -> None:
         """Its modes and consumers are in place after `attach`."""

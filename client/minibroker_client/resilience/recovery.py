@@ -174,10 +174,6 @@ async def reopen_channel(channel: Any, transport: Any) -> None:
     """Reopen a channel with its modes, and its consumers each with the prefetch that it had."""
     await resolve(channel.attach(transport))
     raw = channel.raw
-    if channel.confirming:
-        await resolve(raw.call(spec.ConfirmSelect()))
-    if channel.transactional:
-        await resolve(raw.call(spec.TxSelect()))
     prefetch = None
     for tag, started in list(channel.consumers.items()):
         if tag not in channel.consumers:  # it was stopped meanwhile
@@ -187,6 +183,17 @@ async def reopen_channel(channel: Any, transport: Any) -> None:
             return
         prefetch = started.prefetch
     await change_prefetch(raw, prefetch, channel.prefetch)
+
+
+async def select_modes(channel: Any, raw: Any) -> None:
+    """Put a transport's channel in the modes of a channel, before that uses it.
+
+    What another thread or task published earlier would have no confirm, or be in no transaction.
+    """
+    if channel.confirming:
+        await resolve(raw.call(spec.ConfirmSelect()))
+    if channel.transactional:
+        await resolve(raw.call(spec.TxSelect()))
 
 
 async def change_prefetch(raw: Any, old: spec.BasicQos | None, new: spec.BasicQos | None) -> None:

@@ -12,6 +12,7 @@ from minibroker import Broker
 from minibroker_client import aio
 from minibroker_client.exceptions import (
     ConnectionLost,
+    MessageNacked,
     NotFound,
     RecoverableConnectionError,
 )
@@ -276,5 +277,27 @@ def test_an_error_is_for_the_call_that_made_it(proxy: Proxy, scheme: str) -> Non
             assert sum(each is None for each in told) == 6
             await channel.publish("", "q", b"x")
             assert connection.channels == {channel}
+
+    within(test)
+
+
+def test_no_task_publishes_on_a_channel_that_is_not_in_confirm_mode_again(
+    proxy: Proxy, scheme: str
+) -> None:
+    """Its message would count as confirmed, and each later one get the answer of the one before."""
+
+    async def test() -> None:
+        options: dict[str, Any] = {"recover": True, "transport_options": QUICK}
+        async with aio.connect(proxy.url(scheme), **options) as connection:
+            channel = await connection.channel()
+            full = {"x-max-length": 0, "x-overflow": "reject-publish"}
+            await channel.declare_queue("full", arguments=full)
+            lost = channel.raw
+            proxy.cut()
+            while channel.raw is lost:
+                await asyncio.sleep(0)
+            publishes = [channel.publish("", "full", b"") for _ in range(3)]
+            answers = await asyncio.gather(*publishes, return_exceptions=True)
+            assert [type(each) for each in answers] == [MessageNacked] * 3
 
     within(test)

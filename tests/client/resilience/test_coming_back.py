@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from minibroker.wire.amqp import spec
 from minibroker_client import Connection, Consumer, Exchange, Queue
 from minibroker_client.exceptions import (
     LeaseLost,
@@ -13,6 +14,7 @@ from minibroker_client.exceptions import (
     RecoverableConnectionError,
 )
 from minibroker_client.mixins import ConsumerMixin
+from minibroker_client.protocol.core import ProtocolChannel
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -276,3 +278,25 @@ def test_a_virtual_host_that_is_missing_is_not_tried_again(proxy: Proxy, scheme:
     with pytest.raises(NotAllowed, match=r"vhost nowhere not found \(.*127\.0\.0\.1"):
         Connection(f"{proxy.url(scheme)}nowhere").ensure_connection(max_retries=5)
     assert proxy.accepted == 1
+
+
+@pytest.mark.parametrize("mode", ["confirm_select", "tx_select"])
+def test_no_thread_publishes_on_a_channel_that_is_not_in_its_mode_again(
+    proxy: Proxy, scheme: str, mode: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    call, refused = ProtocolChannel.call, []
+
+    def publish_first(raw: ProtocolChannel, method: Any) -> Any:
+        if isinstance(method, spec.ConfirmSelect | spec.TxSelect):
+            with pytest.raises(connection.recoverable_connection_errors) as told:
+                channel.publish("", "q", b"too early")
+            refused.append(told.value)
+        return call(raw, method)
+
+    with Connection(proxy.url(scheme)) as connection:
+        channel = connection.channel()
+        getattr(channel, mode)()
+        connection.collect()
+        monkeypatch.setattr(ProtocolChannel, "call", publish_first)
+        connection.ensure_connection()
+        assert len(refused) == 1
