@@ -85,7 +85,6 @@ class Wire:
                     reconnect_time_wait=0,
                     connect_timeout=seconds,
                     error_cb=self._complained,
-                    closed_cb=self._closed,
                     ping_interval=PING,
                     name="minibroker",
                 )
@@ -94,6 +93,8 @@ class Wire:
             raise DriverError(text) from None
         except self._errors as error:
             raise DriverError(f"NATS: {shown(address)}{_said(self._complaint or error)}") from error
+        # Not `closed_cb`, which the library leaves out when it cannot write what it still had.
+        self.client._reading_task.add_done_callback(self._closed)
         self._inbox = self.client.new_inbox()
         # Nothing is ever dropped: as much comes as was asked for.
         await self.client.subscribe(
@@ -105,7 +106,9 @@ class Wire:
         if "permissions violation" in str(error).lower():  # then there will be no answer
             self.lose(str(error))
 
-    async def _closed(self) -> None:
+    def _closed(self, reading: asyncio.Task[None]) -> None:
+        if not reading.cancelled():
+            reading.exception()  # else asyncio reports it
         error = self.client.last_error or self._complaint
         self.lose(f"the connection is lost{_said(error)}")
 

@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import json
 import socket
+import threading
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -139,3 +140,22 @@ def test_a_message_over_the_servers_limit_is_refused_and_the_others_are_not(
     assert "NATS takes 1000" in refused.reason
     assert [each.message.body for each in driver.lease([("q", 5)], 0)] == [b"1", b"3"]
     driver.close()
+
+
+def test_a_connection_that_is_reset_with_something_still_to_be_sent_is_lost_at_once(
+    driver: NatsDriver,
+) -> None:
+    """The library fails in the middle of closing then, and calls nobody."""
+    client, lost = driver._client, threading.Event()
+
+    async def reset() -> None:
+        driver._wire.watchers.add(lost.set)
+        client._pending.append(b"PING\r\n")
+        client._pending_data_size += 6
+        client._transport._io_reader.set_exception(ConnectionResetError("reset by peer"))
+        client._transport._io_writer.transport.abort()
+
+    driver._call(reset())
+    assert lost.wait(5)
+    with pytest.raises(DriverError, match="the connection is lost: reset by peer"):
+        driver.size("q")
