@@ -223,8 +223,8 @@ INTERNAL = {
     "report_unused",
     "minibroker.wire.properties.Properties": "checked encoded inspect is_plain packed reused "
     "sections",
-    "minibroker_client.aio.async_channel.Channel": "attach call ended interrupted leave missed "
-    "new_backlog open opened pause paused resume shell start tell_iterators",
+    "minibroker_client.aio.async_channel.Channel": "attach call closed_here ended interrupted "
+    "leave missed new_backlog open opened pause paused resume shell start tell_iterators",
     "minibroker_client.aio.async_connection.Connection": "accept apart available channels "
     "check_loop hand_over has_room is_full loop new_id open shell weigh",
     "minibroker_client.aio.async_message.IncomingMessage": "left",

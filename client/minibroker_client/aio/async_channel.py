@@ -90,7 +90,8 @@ class Channel:
         self._returns = Returns()
         self._for_one_publish = False
         """Whether it was opened for a single publish, so that any error on it is about that."""
-        self._closed_here = False
+        self.closed_here = False
+        """Whether the application has closed it: then it never comes back."""
         self._watched = False
         """Whether its consumers are told when an error closes it: not while it is being opened."""
         self._reopening: asyncio.Task[None] | None = None
@@ -173,7 +174,7 @@ class Channel:
         connection.check_loop()
         if connection.undoing.tasks:
             await connection.undoing.finished()
-        while self.raw.closed and connection.recovers and not self._closed_here:
+        while self.raw.closed and connection.recovers and not self.closed_here:
             await connection.available()
             if self.raw.closed:
                 await self._open_again()
@@ -199,7 +200,7 @@ class Channel:
         return (
             self.connection.recovers
             and raw.lost
-            and not self._closed_here
+            and not self.closed_here
             and isinstance(error, LOST)
         )
 
@@ -344,8 +345,10 @@ class Channel:
         """
         if not (self.connection.recovers and self.confirming and raw.closed):
             return False
-        if self._for_one_publish or self._closed_here:
+        if self._for_one_publish or self.closed_here:
             return False
+        if isinstance(error, RecoverableConnectionError):  # it was closed when its turn came
+            return True
         return raw.unconfirmed > 1 or getattr(error, "method", "") != "basic.publish"
 
     async def _publish(  # noqa: PLR0913 -- as publish
@@ -715,9 +718,14 @@ class Channel:
         It goes on to its end if it is cancelled.
         """
         self.connection.check_loop()
-        self._closed_here = True
+        self.closed_here = True
         self.ended(RecoverableConnectionError("the channel is closed"))
-        await self.connection.undoing.finish(_close(self.raw))
+        shell = self.shell
+        try:
+            await self.connection.undoing.finish(_close(self.raw))
+        except LOST:  # which has closed it, too
+            if not (self.connection.recovers and shell.closed):
+                raise
 
     def interrupted(self) -> None:
         """It has ended, or its connection has: consumers that wait are restored with the others."""

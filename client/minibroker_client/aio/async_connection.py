@@ -170,7 +170,7 @@ class Connection:
             await restore(self.topology, self.shell, lost)
             for each in lost:
                 each.opened()
-                if each not in self.channels:  # it was closed meanwhile
+                if each.closed_here:  # meanwhile
                     await each.close()
         except Exception as error:  # noqa: BLE001 -- a login may be refused, and taken a moment later
             logger.warning("the connection to %s did not come back: %s", self.as_uri(), error)

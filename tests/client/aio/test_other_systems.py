@@ -14,7 +14,12 @@ import pytest
 from minibroker_client import aio
 from minibroker_client.aio.shells import threaded
 from minibroker_client.aio.shells.threaded import ThreadedShell
-from minibroker_client.exceptions import ConnectionForced, LeaseLost, RecoverableConnectionError
+from minibroker_client.exceptions import (
+    ConnectionForced,
+    LeaseLost,
+    NotFound,
+    RecoverableConnectionError,
+)
 
 from ...external.servers import RedisServer
 from ..remote.places import KINDS, howto_driver
@@ -392,5 +397,33 @@ def test_a_lease_is_renewed_while_the_loop_is_busy(url: str) -> None:
             assert renewed.wait(SECONDS)  # which holds up the loop
             assert message is not None
             message.ack()
+
+    within(test)
+
+
+def test_a_consumer_can_be_left_and_its_channel_closed_when_the_system_is_lost(url: str) -> None:
+    async def test() -> None:
+        async with aio.connect(url) as connection:
+            channel = await connection.channel()
+            await channel.declare_queue("q")
+            tag = await channel.consume("q", print)
+            shell: Any = connection.shell
+            shell._inner.remote.lost(OSError("it is gone"))
+            shell._look()
+            await channel.cancel(tag)
+            await channel.close()
+
+    within(test)
+
+
+def test_with_recover_a_publish_does_not_fail_for_the_error_of_another(url: str) -> None:
+    async def test() -> None:
+        async with aio.connect(url, recover=True) as connection:
+            channel = await connection.channel()
+            queue = await channel.declare_queue("q")
+            publishes = [channel.publish(exchange, "q", b"") for exchange in ("missing", "")]
+            wrong, right = await asyncio.gather(*publishes, return_exceptions=True)
+            assert (type(wrong), right) == (NotFound, None)
+            assert await queue.purge() == 1
 
     within(test)

@@ -301,3 +301,41 @@ def test_no_task_publishes_on_a_channel_that_is_not_in_confirm_mode_again(
             assert [type(each) for each in answers] == [MessageNacked] * 3
 
     within(test)
+
+
+def test_an_error_while_a_channel_comes_back_does_not_close_it_for_good(
+    proxy: Proxy, scheme: str
+) -> None:
+    async def test() -> None:
+        options: dict[str, Any] = {"recover": True, "transport_options": QUICK}
+        async with aio.connect(proxy.url(scheme), **options) as connection:
+            channels = {each: each.raw for each in [await connection.channel() for _ in range(5)]}
+            proxy.cut()
+            while all(each.raw is lost for each, lost in channels.items()):
+                await asyncio.sleep(0)
+            first = next(each for each, lost in channels.items() if each.raw is not lost)
+            with pytest.raises(NotFound):
+                await first.publish("missing", "", b"")
+            await connection.available()
+            await first.publish("", "q", b"")
+
+    within(test)
+
+
+def test_a_connection_that_recovers_is_no_error_for_a_channel_that_closes(
+    proxy: Proxy, scheme: str
+) -> None:
+    async def test() -> None:
+        options: dict[str, Any] = {"recover": True, "transport_options": QUICK}
+        async with aio.connect(proxy.url(scheme), **options) as connection:
+            channel = await connection.channel()
+            proxy.deaf = True
+            closing = asyncio.ensure_future(channel.close())
+            while not channel.closed:
+                await asyncio.sleep(0)
+            proxy.cut_and_hear()
+            await closing
+            await connection.available()
+            assert channel.closed
+
+    within(test)

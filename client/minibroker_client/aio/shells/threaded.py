@@ -30,6 +30,8 @@ KNOWN = frozenset({"closed", "highest_tag", "lost", "properties", "unconfirmed"}
 """Attributes of a channel that need no call to the system."""
 SETTLING = frozenset({"ack", "nack", "reject"})
 """Calls that nobody awaits: what goes wrong with them is reported to the loop."""
+ENDING = frozenset({"cancel", "close"})
+"""Calls that work also when the connection is lost, and need no thread then."""
 LOOK = 1.0
 """Seconds that a request for messages waits: closing waits for it, and each may cost money."""
 Outcome: TypeAlias = "tuple[asyncio.Future[Any] | None, Any, Exception | None]"
@@ -164,6 +166,8 @@ class ThreadedChannel:
     def __getattr__(self, name: str) -> Any:
         found = getattr(self.raw, name)
         if name in KNOWN:
+            return found
+        if name in ENDING and self._shell.closed:
             return found
         return partial(self._shell.later if name in SETTLING else self._shell.call, found)
 
