@@ -167,7 +167,8 @@ class Wire:
         try:
             return self._fast.look()
         except RuntimeError:  # another thread is looking
-            return readable(self._socket.fileno())
+            file = self._socket.fileno()
+            return file < 0 or readable(file)
 
     def wait(self, seconds: float | None, writing: bool = False) -> bool:
         """Wait until something can be read (or written, with `writing`), for `LOOK` at the longest.

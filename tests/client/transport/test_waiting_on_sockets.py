@@ -110,3 +110,16 @@ def test_the_other_side_gets_everything_and_the_end(both: tuple[Wire, socket.soc
     other.sendall(b"answer")
     assert wire.wait(10)
     assert read(wire) == [b"answer"]
+
+
+def test_a_look_finds_the_end_when_one_thread_looks_and_another_has_closed(
+    both: tuple[Wire, socket.socket],
+) -> None:
+    class InUse:
+        def look(self) -> bool:
+            raise RuntimeError("concurrent poll() invocation")
+
+    wire, _ = both
+    wire._fast = InUse()
+    wire.close()
+    assert wire.peek()
