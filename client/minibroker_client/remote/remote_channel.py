@@ -71,7 +71,7 @@ class RemoteChannel(MemoryChannel):
         """See `TransportChannel`; what the lost one had leased is given back at once."""
         super().go_on_from(lost)
         if isinstance(lost, RemoteChannel) and lost.remote.driver is not self.remote.driver:
-            self.remote.take_over(lost.remote)
+            self.attempt("channel.open", self.remote.take_over, lost.remote)
 
     def call(self, method: spec.MethodRecord) -> Any:
         """See `TransportChannel`. `NotSupported` for what the system cannot do."""

@@ -129,3 +129,15 @@ def test_what_a_lost_connection_held_is_given_back_by_the_next_one(opened: Opene
     assert second.driver.taken("nack") == []
     with pytest.raises(exceptions.LeaseLost):
         second.channel.ack(1)
+
+
+@pytest.mark.parametrize("method", ["version", "nack"])
+def test_a_system_that_is_lost_again_while_a_channel_comes_back_is_tried_again(
+    side: FakeSide, opened: Opened, method: str
+) -> None:
+    side.hold(1)
+    side.remote.lost(OSError("it is gone"))
+    second = opened()
+    second.driver.fails.add(method)
+    with pytest.raises(exceptions.RecoverableConnectionError):
+        second.channel.go_on_from(side.channel)
