@@ -423,7 +423,8 @@ def test_with_recover_a_publish_does_not_fail_for_the_error_of_another(url: str)
             queue = await channel.declare_queue("q")
             publishes = [channel.publish(exchange, "q", b"") for exchange in ("missing", "")]
             wrong, right = await asyncio.gather(*publishes, return_exceptions=True)
-            assert (type(wrong), right) == (NotFound, None)
+            assert isinstance(wrong, NotFound)
+            assert right is None
             assert await queue.purge() == 1
 
     within(test)

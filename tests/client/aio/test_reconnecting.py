@@ -298,7 +298,7 @@ def test_no_task_publishes_on_a_channel_that_is_not_in_confirm_mode_again(
                 await asyncio.sleep(0)
             publishes = [channel.publish("", "full", b"") for _ in range(3)]
             answers = await asyncio.gather(*publishes, return_exceptions=True)
-            assert [type(each) for each in answers] == [MessageNacked] * 3
+            assert all(isinstance(each, MessageNacked) for each in answers), answers
 
     within(test)
 
