@@ -207,6 +207,8 @@ class Connection:
         forks.on_fork(self)
         self._transport: Transport = self.transport_of(parameters.transport)
         self._link: TransportConnection | None = None
+        self._restoring = False
+        """Whether a thread is bringing back what the last connection had. It has the lock."""
         self._drain: Callable[[float | None], None] = self._connect_and_drain
         self.cycle = self._failover_order(places) if self.alt else None
         options = self.transport_options
@@ -288,7 +290,7 @@ class Connection:
         not before each alternate had its turn. One attempt takes `connect_timeout` at most.
         """
         self.notice_loss()
-        if self.connected:
+        if self.connected and not self._restoring:  # else it waits for the thread that does that
             return self
         if self._scope.end is not None:
             left = max(SHORTEST_ATTEMPT, self._scope.end - self.monotonic())
@@ -372,8 +374,9 @@ class Connection:
         address = self.parameters.address(options)
         if most is not None and (address.connect_timeout is None or most < address.connect_timeout):
             address = replace(address, connect_timeout=most)
-        self._link = link = self._transport.connect(address)
-        self._drain = link.drain
+        link = self._transport.connect(address)
+        self._restoring = True
+        self._link, self._drain = link, link.drain
         self.is_closed = False
         try:
             if lost or self.buffer is not None:
@@ -383,6 +386,8 @@ class Connection:
         except BaseException:
             self._drop()
             raise
+        finally:
+            self._restoring = False
         if self._default_channel not in lost:
             self._default_channel = None
 

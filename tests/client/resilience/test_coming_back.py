@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -300,3 +301,28 @@ def test_no_thread_publishes_on_a_channel_that_is_not_in_its_mode_again(
         monkeypatch.setattr(ProtocolChannel, "call", publish_first)
         connection.ensure_connection()
         assert len(refused) == 1
+
+
+def test_a_thread_that_wants_the_connection_waits_until_another_has_restored_it(
+    proxy: Proxy, scheme: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    call, was_closed = ProtocolChannel.call, []
+
+    def connect() -> None:
+        connection.ensure_connection()
+        was_closed.append(channel.closed)
+
+    def let_the_other_connect(raw: ProtocolChannel, method: Any) -> Any:
+        other.start()
+        other.join(0.05)
+        return call(raw, method)
+
+    other = threading.Thread(target=connect)
+    with Connection(proxy.url(scheme)) as connection:
+        channel = connection.channel()
+        channel.confirm_select()
+        connection.collect()
+        monkeypatch.setattr(ProtocolChannel, "call", let_the_other_connect)
+        connection.ensure_connection()
+        other.join(SECONDS)
+    assert was_closed == [False]
