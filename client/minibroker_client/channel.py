@@ -378,10 +378,10 @@ class Channel:
         publish, confirmed = raw.publish, raw.confirmed
         if mandatory and not self.hears_returns:
             with self.returning:
+                of_others, self._unheard_returns = self._unheard_returns, True
                 number = publish(exchange, routing_key, body, record, True, timeout)
-                if self._unheard_returns and not self.connection.confirm_window:
+                if of_others and not self.connection.confirm_window:
                     self.returned.clear()
-                self._unheard_returns = True
                 ok = confirmed(number, confirm_timeout)
                 self._unheard_returns = False
                 if ok and self.returned:

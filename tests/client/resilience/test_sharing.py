@@ -128,6 +128,25 @@ def test_a_publisher_hears_of_its_return_that_another_thread_has_read_at_once(
     assert not stolen
 
 
+def test_what_came_back_to_a_publish_that_failed_is_not_raised_by_the_next(
+    connection: Connection,
+) -> None:
+    channel = connection.default_channel
+    channel.declare_queue("q")
+    channel.confirm_select()
+    raw = channel.current
+
+    def fails_when_it_is_sent(*arguments: Any) -> int:
+        raw.confirmed(raw.publish(*arguments), SECONDS)
+        raise ConnectionResetError
+
+    channel.current = Changed(raw, publish=fails_when_it_is_sent)
+    with pytest.raises(ConnectionResetError):
+        channel.publish("", "nowhere", b"", mandatory=True)
+    channel.current = raw
+    channel.publish("", "q", b"", mandatory=True)
+
+
 class Changed:
     """A transport's channel with other methods."""
 
