@@ -1,0 +1,49 @@
+"""Threads, tasks and cut connections against the client, with Python switching threads at once.
+
+`python -m tests.races --seconds 600 --on amqp`. A round that fails is printed with its seed. That
+repeats what is done, not who comes first: expect to run it again many times.
+"""
+
+from __future__ import annotations
+
+import argparse
+import logging
+import sys
+import time
+import traceback
+from collections import Counter
+from random import Random, SystemRandom
+
+from . import leaving, tasks, threads
+from .places import BROKERS, SYSTEMS
+
+ROUNDS = {"leaving": leaving.run, "threads": threads.run, "tasks": tasks.run}
+
+
+def main() -> int:
+    """Run rounds until the time is over; 1 if any has failed."""
+    parser = argparse.ArgumentParser(prog="python -m tests.races", description=__doc__)
+    parser.add_argument("--seconds", type=float, default=60)
+    parser.add_argument("--on", action="append", choices=BROKERS + SYSTEMS, help="several")
+    parser.add_argument("--round", action="append", choices=ROUNDS, help="only this; several")
+    parser.add_argument("--seed", type=int, help="of every round; by default a new one for each")
+    options = parser.parse_args()
+    logging.disable(logging.ERROR)  # each cut is logged
+    sys.setswitchinterval(1e-5)
+    end, choice = time.monotonic() + options.seconds, SystemRandom().choice
+    counts: Counter[str] = Counter()
+    while time.monotonic() < end:
+        name, kind = choice(options.round or list(ROUNDS)), choice(options.on or BROKERS)
+        seed = choice(range(1 << 32)) if options.seed is None else options.seed
+        counts["rounds"] += 1
+        try:
+            ROUNDS[name](kind, Random(seed))
+        except Exception:  # noqa: BLE001 -- it is printed
+            counts["failed"] += 1
+            print(f"--round {name} --on {kind} --seed {seed}\n{traceback.format_exc()}", flush=True)
+    print(f"{counts['rounds']} rounds, {counts['failed']} failed")
+    return int(counts["failed"] > 0)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,98 @@
+"""A consumer leaves while messages arrive: what it has not acked is there for the next one."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+
+from minibroker_client import Queue, aio
+
+from .places import PATIENCE, place_of, wait_until
+
+QUEUES = [Queue("a"), Queue("b")]
+
+
+def drain_a_little(connection, random):
+    with suppress(TimeoutError):
+        for _ in range(random.randrange(6)):
+            connection.drain_events(timeout=random.choice([0, 0.002, 0.02]))
+
+
+def cancels(connection, ack, random):
+    with connection.Consumer(QUEUES, on_message=ack, prefetch_count=random.choice([0, 1, 5])):
+        drain_a_little(connection, random)
+
+
+def closes_its_channel(connection, ack, random):
+    with connection.channel() as channel:
+        channel.Consumer(QUEUES, on_message=lambda it: random.random() < 0.7 and ack(it)).consume()
+        drain_a_little(connection, random)
+
+
+def closes_its_connection(connection, ack, random):
+    connection.Consumer(QUEUES, on_message=lambda it: random.random() < 0.7 and ack(it)).consume()
+    drain_a_little(connection, random)
+    connection.close()
+
+
+def is_closed_by_another_thread(connection, ack, random):
+    connection.Consumer(QUEUES, on_message=lambda _: None).consume()
+    link = connection.link
+    closing = threading.Timer(random.random() * 0.02, connection.close)
+    closing.start()
+    with suppress(*connection.recoverable_connection_errors):
+        while True:
+            link.drain(PATIENCE)
+    closing.join()
+
+
+def is_a_task_that_is_cancelled(place, _, ack, random):
+    async def consume():
+        async with aio.connect(place.where, transport_options=place.options) as connection:
+            channel = await connection.channel()
+            queue = await channel.declare_queue("a", passive=True)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(random.random() * 0.02):
+                    async for message in queue:
+                        ack(message)
+
+    asyncio.run(consume())
+
+
+def run(kind, random):
+    sent, acked = [], []
+
+    def ack(message):
+        message.ack()
+        acked.append(message.body)
+
+    def publish(channel, gaps):
+        for number, gap in enumerate(gaps):
+            time.sleep(gap)
+            channel.publish("", "ab"[number % 2], b"%d" % number)
+            sent.append(b"%d" % number)
+
+    def take_the_rest(channel):
+        for queue in "ab":
+            while (message := channel.get(queue)) is not None:
+                ack(message)
+        return len(acked) >= len(sent)
+
+    with (
+        place_of(kind, lease=10 * PATIENCE) as place,
+        place.connect() as leaving,
+        place.connect(confirm_publish=True) as other,
+    ):
+        ways = [cancels, closes_its_channel, closes_its_connection, is_closed_by_another_thread]
+        way = random.choice([*ways, partial(is_a_task_that_is_cancelled, place)])
+        with ThreadPoolExecutor() as pool:
+            gaps = [random.random() * 0.004 for _ in range(20)]
+            publishing = pool.submit(publish, other.default_channel, gaps)
+            way(leaving, ack, random)
+            publishing.result()
+        wait_until(partial(take_the_rest, other.default_channel), f"{way} keeps a message")
+        assert sorted(acked) == sorted(sent), way

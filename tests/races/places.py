@@ -1,0 +1,67 @@
+"""Where a round takes place: a broker or a system of its own, and a proxy in front that is cut."""
+
+from __future__ import annotations
+
+import secrets
+import tempfile
+import time
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from typing import Any
+from urllib.parse import urlsplit
+
+from minibroker import Broker
+from minibroker_client import Connection
+
+from ..client.remote.places import server_of
+from ..client.resilience.proxy import Proxy
+
+BROKERS = ["memory", "log", "amqp", "minibroker"]
+SYSTEMS = ["redis", "nats"]
+PATIENCE = 20
+"""Seconds after which what has not happened will not."""
+QUICK = {"interval_start": 0.001, "interval_step": 0.001, "interval_max": 0.005}
+FULL = {"x-max-length": 0, "x-overflow": "reject-publish"}
+
+
+@dataclass
+class Place:
+    """It has the queues `a` and `b`; a broker also `full`, which refuses every message."""
+
+    where: Any
+    options: dict[str, Any]
+    proxy: Proxy | None
+    keys: list[str]
+    """The routing keys to try: `a` takes a message, `nowhere` returns it, `full` refuses it."""
+
+    def connect(self, **options) -> Connection:
+        return Connection(self.where, transport_options={**self.options, **options})
+
+
+@contextmanager
+def place_of(kind: str, lease: float):
+    with ExitStack() as stack:
+        options, keys, proxy = {}, ["a", "nowhere", "full"], None
+        if kind in SYSTEMS:
+            options, keys = {"prefix": f"t{secrets.token_hex(6)}", "lease": lease}, keys[:2]
+            proxy = stack.enter_context(Proxy(server_of(kind).port))
+        else:
+            data = stack.enter_context(tempfile.TemporaryDirectory()) if kind == "log" else None
+            where = stack.enter_context(Broker(data=data))
+            if kind not in {"memory", "log"}:
+                proxy = stack.enter_context(Proxy(urlsplit(where.listen().url).port))
+        place = Place(where if proxy is None else proxy.url(kind), options, proxy, keys)
+        with place.connect() as connection:
+            channel = connection.default_channel
+            channel.declare_queue("a", durable=True)
+            channel.declare_queue("b", durable=True)
+            if "full" in keys:
+                channel.declare_queue("full", durable=True, arguments=FULL)
+        yield place
+
+
+def wait_until(is_done, what: str) -> None:
+    end = time.monotonic() + PATIENCE
+    while not is_done():
+        assert time.monotonic() < end, what
+        time.sleep(0.002)

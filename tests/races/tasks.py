@@ -1,0 +1,78 @@
+"""Tasks share a channel, through cuts and errors: each publish gets its own answer, and arrives."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+from minibroker_client import aio
+from minibroker_client.exceptions import (
+    LeaseLost,
+    MessageNacked,
+    MessageReturned,
+    NotFound,
+    RecoverableConnectionError,
+)
+
+from .places import PATIENCE, QUICK, place_of
+
+
+async def answer_to(channel, key, body) -> str:
+    """The routing key that the broker's answer speaks for."""
+    try:
+        await channel.publish("", key, body, mandatory=key == "nowhere")
+    except MessageNacked:
+        return "full"
+    except MessageReturned as error:
+        assert error.message.body == body, "it is another task's"
+        return "nowhere"
+    return "a"
+
+
+async def publish(channel, keys, name, sent, random):
+    for number in range(15):
+        key, body = random.choice(keys), b"%d %d" % (name, number)
+        assert await answer_to(channel, key, body) == key
+        sent.update([body] * (key == "a"))
+        await asyncio.sleep(random.random() * 0.003)
+
+
+async def consume(queue, got, random):
+    while True:
+        async with queue.iterator() as messages:
+            async for message in messages:
+                got.add(message.body)
+                with suppress(LeaseLost, RecoverableConnectionError):
+                    message.ack()
+                if random.random() < 0.1:
+                    break
+
+
+async def disturb(place, channel, random):
+    for _ in range(5):
+        await asyncio.sleep(random.random() * 0.012)
+        if place.proxy is not None and random.random() < 0.8:
+            place.proxy.cut()
+        else:
+            with suppress(NotFound):
+                await channel.publish("missing", "", b"")
+
+
+async def share(place, random):
+    sent, got = set(), set()
+    connecting = aio.connect(place.where, recover=True, transport_options=place.options | QUICK)
+    async with asyncio.timeout(PATIENCE), connecting as connection, asyncio.TaskGroup() as group:
+        channel = await connection.channel()
+        queue = await (await connection.channel()).declare_queue("a", durable=True)
+        consumers = [group.create_task(consume(queue, got, random)) for _ in range(2)]
+        publishers = [publish(channel, place.keys, name, sent, random) for name in range(5)]
+        await asyncio.gather(disturb(place, channel, random), *publishers)
+        while not sent <= got:
+            await asyncio.sleep(0.002)
+        for each in consumers:
+            each.cancel()
+
+
+def run(kind, random):
+    with place_of(kind, lease=2) as place:
+        asyncio.run(share(place, random))

@@ -1,0 +1,91 @@
+"""Threads share a connection, which may be cut: each publish gets its own answer, and arrives."""
+
+from __future__ import annotations
+
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
+from minibroker_client import Queue
+from minibroker_client.exceptions import LeaseLost, MessageNacked, MessageReturned
+
+from .places import PATIENCE, QUICK, place_of, wait_until
+
+MODES = {
+    "confirms": {"confirm_publish": True},
+    "window": {"confirm_publish": True, "confirm_window": 8},
+    "buffer": {"buffer": True},
+}
+PUBLISHERS = 3
+
+
+def answer_to(producer, key, body) -> str:
+    """The routing key that the broker's answer speaks for."""
+    connection = producer.connection
+    try:
+        producer.publish(body, key, mandatory=key == "nowhere")
+    except connection.recoverable_connection_errors:  # `retry` would also repeat what is returned
+        connection.ensure_connection(**QUICK)
+        return answer_to(producer, key, body)
+    except MessageNacked:
+        return "full"
+    except MessageReturned as error:
+        assert error.message.body == body, "it is another thread's"
+        return "nowhere"
+    return "a"
+
+
+def publish(connection, producer, keys, name) -> list[bytes]:
+    sent = []
+    for number, key in enumerate(keys):
+        body = b"%d %02d" % (name, number)
+        assert answer_to(producer, key, body) == key
+        sent += [body] * (key == "a")
+    if connection.buffer is not None or connection.confirm_window:
+        connection.wait_for_confirms(PATIENCE)
+    return sent
+
+
+def drain(connection, done):
+    while not done.is_set():
+        with suppress(TimeoutError):
+            connection.drain_events(timeout=0.05)
+
+
+def run(kind, random):
+    mode, got, done = random.choice(list(MODES)), [], threading.Event()
+
+    def take(message):
+        got.append(message.body)
+        with suppress(LeaseLost, *connection.recoverable_connection_errors):
+            message.ack()
+
+    with (
+        place_of(kind, lease=2) as place,
+        place.connect(recover=True, **QUICK, **MODES[mode]) as connection,
+        ThreadPoolExecutor(PUBLISHERS + 1) as pool,
+    ):
+        # What a window has on its way when the connection is lost is only told of.
+        cuts = 0 if place.proxy is None or mode == "window" else random.choice([0, 3])
+        shared = connection.default_channel if random.random() < 0.5 else None
+        (shared or connection.channel()).Consumer([Queue("a")], on_message=take).consume()
+        keys = place.keys if mode == "confirms" else ["a"]
+        producers = [(shared or connection.channel()).Producer() for _ in range(PUBLISHERS)]
+        draining = pool.submit(drain, connection, done)
+        try:
+            publishing = [
+                pool.submit(publish, connection, producer, random.choices(keys, k=30), name)
+                for name, producer in enumerate(producers)
+            ]
+            for _ in range(cuts):
+                time.sleep(random.random() * 0.012)
+                place.proxy.cut()
+            sent = [each.result(PATIENCE) for each in publishing]
+            everything = {body for bodies in sent for body in bodies}
+            wait_until(lambda: everything <= set(got) or draining.done(), "a message is missing")
+        finally:
+            done.set()
+        draining.result()
+        if not cuts:
+            assert [[body for body in got if body in bodies] for bodies in sent] == sent, mode
