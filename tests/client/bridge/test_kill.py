@@ -80,10 +80,18 @@ def server(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[AmqpServe
         made.close()
 
 
+def declare_for_good(server: AmqpServer, queue: str) -> None:
+    """RabbitMQ 3.10 that is killed just after a queue was declared may come back without it."""
+    with Connection(server.url) as connection:
+        connection.channel().declare_queue(queue, durable=True)
+    if isinstance(server, RabbitMQServer):
+        server.stop()
+        server.start()
+
+
 def test_a_target_that_is_killed_has_all_when_it_is_back(server: AmqpServer, near: Side) -> None:
     near.publish(*BODIES)
-    with Connection(server.url) as connection:
-        connection.channel().declare_queue("out", durable=True)
+    declare_for_good(server, "out")
     link = BridgeLink(
         name="up", source=near.where, queue="q", target=server.url, exchange="", rate=4000,
         routing_key="out", lag_interval=0.01, interval_start=0.1, interval_step=0.1, interval_max=1,
@@ -100,6 +108,7 @@ def test_a_target_that_is_killed_has_all_when_it_is_back(server: AmqpServer, nea
 
 
 def test_a_source_that_is_killed_gives_all_when_it_is_back(server: AmqpServer, far: Side) -> None:
+    declare_for_good(server, "q")
     fill(server.url)
     link = BridgeLink(
         name="down", source=server.url, queue="q", target=far.where, exchange="", rate=4000,
