@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from time import monotonic
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -63,10 +64,10 @@ def test_what_is_sent_is_worked_on_in_order(workers: Workers, send: Callable[...
 
 def test_a_delayed_message_comes_later(workers: Workers, send: Callable[..., None]) -> None:
     workers.start()
+    begun = monotonic()
     send("write", "later", delay=400)
-    send("write", "now")
-    until(lambda: len(workers.notes()) == 2, "the delayed work")
-    assert workers.notes() == ["now", "later"]
+    until(lambda: workers.notes() == ["later"], "the delayed work")
+    assert monotonic() - begun > 0.39
 
 
 def test_a_higher_priority_goes_first(workers: Workers, send: Callable[..., None]) -> None:

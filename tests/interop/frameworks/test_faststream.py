@@ -68,8 +68,9 @@ def test_a_subscriber_gets_what_its_topic_matches(broker: Any, name: Callable[[s
     async def work() -> None:
         for key in ("orders.new", "invoices.new", "orders.old.paid"):
             await broker.publish({"number": 1}, exchange=exchange, routing_key=key)
-        assert await came.get() == ("orders.new", {"number": 1})
-        assert await came.get() == ("orders.old.paid", {"number": 1})
+        # FastStream handles each message in a task of its own, and fills `message` in a thread.
+        both = dict([await came.get(), await came.get()])
+        assert both == {"orders.new": {"number": 1}, "orders.old.paid": {"number": 1}}
 
     run(broker, work)
 
@@ -92,7 +93,7 @@ def test_what_a_handler_returns_is_published_further(
     async def work() -> None:
         for number in range(10):
             await broker.publish(number, first)
-        assert [await came.get() for _ in range(10)] == list(range(0, 20, 2))
+        assert {await came.get() for _ in range(10)} == set(range(0, 20, 2))
 
     run(broker, work)
 
