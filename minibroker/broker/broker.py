@@ -53,6 +53,7 @@ if TYPE_CHECKING:  # of the server: a broker without one starts without asyncio
 
     from ..server import HostedServer, Server, ServerSettings, Serving
     from ..server.listener import _Socket
+    from ..server.protocol import ServerConnection
     from ..server.sockets import Listener
 
 
@@ -321,14 +322,20 @@ class Broker:
         """
         return None
 
-    def attach(self, vhost: str, user: str, client_id: str | None = None) -> Connection:
-        """A connection whose outbox a server empties; `client_id` is that of MQTT.
+    def attach(
+        self,
+        vhost: str,
+        user: str,
+        client_id: str | None = None,
+        served: ServerConnection | None = None,
+    ) -> Connection:
+        """A connection whose outbox `served` empties; `client_id` is that of MQTT.
 
         Raises as `connect` does.
         """
         with self._lock:
             host, access = self._admit(vhost, user, client_id)
-            connection = Connection(host, user, access)
+            connection = Connection(host, user, access, served)
             self._enter(connection)
             return connection
 

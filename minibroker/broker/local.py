@@ -34,6 +34,7 @@ class LocalConnection(Connection):
         super().__init__(vhost, user, access)
         self._arrived = threading.Condition(lock)
         self._waiting = 0
+        self._watchers: list[Callable[[], None]] = []
         self.keeper: object = None
         """Whoever keeps time for the connection, and has to live as long as it does."""
 
@@ -71,6 +72,18 @@ class LocalConnection(Connection):
             if not self._sleep(condition, seconds) and self.closed:
                 raise ConnectionForced("the connection is closed")
 
+    def watch(self, watcher: Callable[[], None]) -> None:
+        """For an event loop: call back when something has come or it is closed, under the lock."""
+        with self.vhost.guard:
+            self._watchers.append(watcher)
+            self.wakes = True
+
+    def _wake_owner(self) -> None:
+        if self._waiting:
+            self._arrived.notify_all()
+        for watcher in self._watchers:
+            watcher()
+
     def _assist(self) -> None:
         """Writing the log is for whoever would wait for it."""
         journal = self.vhost.host.journal
@@ -88,7 +101,7 @@ class LocalConnection(Connection):
     def _sleep(self, condition: Callable[[], object], left: float) -> bool:
         """Under the lock: wait for a condition, or until it is closed; whether it holds."""
         self._waiting += 1
-        self.wake = self._arrived.notify_all
+        self.wakes = True
         try:
             while not self._arrived.wait_for(lambda: condition() or self.closed, min(left, LOOK)):
                 left -= LOOK
@@ -96,8 +109,7 @@ class LocalConnection(Connection):
                     return False
         finally:
             self._waiting -= 1
-            if not self._waiting:
-                self.wake = None
+            self.wakes = bool(self._waiting or self._watchers)
         return not self.closed or bool(condition())
 
     def close(self, error: AMQPError | None = None) -> None:

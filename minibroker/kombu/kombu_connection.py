@@ -68,7 +68,7 @@ class Connection:
         self._make_channel = make_channel
         self._pipe: Pipe | None = None
         self._noticed = False
-        inner.wake = self._woken
+        inner.watch(self._woken)
 
     @property
     def connected(self) -> bool:

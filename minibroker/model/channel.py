@@ -464,8 +464,8 @@ class Channel:
         else:
             connection = self.connection  # as its `send`, without a call for each message
             connection.outbox.append(Confirmed(self, tag, False, accepted))
-            if connection.wake is not None:
-                connection.wake_client()
+            if connection.wakes:
+                connection.wake()
         return tag
 
     def _publish_by_rules(  # noqa: PLR0913 -- as publish

@@ -37,7 +37,13 @@ class Connection:
     is_local: ClassVar[bool] = False
     """Whether a program publishes its own objects here, and may go on changing them."""
 
-    def __init__(self, vhost: VHost, user: str = "guest", access: Access = UNRESTRICTED) -> None:
+    def __init__(
+        self,
+        vhost: VHost,
+        user: str = "guest",
+        access: Access = UNRESTRICTED,
+        served: ServerConnection | None = None,
+    ) -> None:
         self.vhost = vhost
         self.user = user
         self.access = access
@@ -52,15 +58,14 @@ class Connection:
         """When it was opened, in milliseconds."""
         self.listed = True
         """Whether administrators see it; what they do themselves, they do by one that is not."""
-        self.served: ServerConnection | None = None
+        self.served = served
         """What a server knows of its client."""
         self.impersonates = False
         """Whether it may publish in other users' names."""
         self.outbox: deque[Entry | Event] = deque()
         """Deliveries and events for the client, in order."""
-        self.wake: Callable[[], None] | None = None
-        """Called whenever something was put into the outbox. What it raises is logged, and holds
-        up nobody: it belongs to one client, and the call to another."""
+        self.wakes = served is not None
+        """Whether its owner is woken when something is put into the outbox."""
         self.channels: list[Channel] = []
         self.opened = 0
         """How many channels have been opened so far."""
@@ -110,17 +115,21 @@ class Connection:
     def send(self, event: Event) -> None:
         """Put an event into the outbox."""
         self.outbox.append(event)
-        if self.wake is not None:
-            self.wake_client()
+        if self.wakes:
+            self.wake()
 
-    def wake_client(self) -> None:
-        """Call `wake`, if there is one."""
-        wake = self.wake
+    def wake(self) -> None:
+        """Wake the owner. What that raises is logged: the call may be another client's."""
         try:
-            if wake is not None:
-                wake()
+            self._wake_owner()
         except Exception as error:  # noqa: BLE001 -- it is told
             self.vhost.host.failed(f"waking the client of {self.name or 'a connection'}", error)
+
+    def _wake_owner(self) -> None:
+        """A server is woken once: it sets `wakes` again when it has emptied the outbox."""
+        self.wakes = False
+        if self.served is not None:
+            self.served.outlet.woken()
 
     def withdraw(self, channel: Channel, only: Consumer | None = None) -> None:
         """Take deliveries that nobody has looked at yet out of the outbox.
@@ -191,7 +200,8 @@ class Connection:
                 self.vhost.remove_queue(queue)
             self.vhost.connections.discard(self)
             self.vhost.host.churn.connection_closed += 1
-            self.wake_client()
+            if self.wakes:
+                self.wake()
         self._take_out(lambda consumer: not consumer.no_ack)  # others need not wait for that
 
     def finish(self, go_on: Callable[[], bool]) -> None:

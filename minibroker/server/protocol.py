@@ -208,11 +208,9 @@ class ServerConnection(ABC):
 
     def attach(self, vhost: str, client_id: str | None = None) -> None:
         """Connect to a virtual host. Raises NotAllowed."""
-        self.model = model = self.broker.attach(vhost, self.user, client_id)
+        self.model = model = self.broker.attach(vhost, self.user, client_id, self)
         model.room = self.room()
-        model.wake = self._wake
         model.name = f"{model.name} ({self._client_name()})".lstrip()
-        model.served = self
         model.address = f"{self.peer}" if self.peer.address else f"unix {model.number}"
         self.in_time()
         self.outlet.told("connected", user=self.user, vhost=vhost)
@@ -238,7 +236,7 @@ class ServerConnection(ABC):
             model = self.model
             if model is not None and self.state is OPEN:
                 self.drain()
-                model.wake = self._wake
+                model.wakes = True
                 room = self.room()
                 if room > 0:
                     model.relieve(room)
@@ -249,11 +247,6 @@ class ServerConnection(ABC):
             if out:
                 self.heartbeats.sent = True
             return out
-
-    def _wake(self) -> None:
-        if self.model is not None:
-            self.model.wake = None  # once until it is taken
-        self.outlet.woken()
 
     @property
     def full(self) -> bool:
@@ -351,7 +344,7 @@ class ServerConnection(ABC):
         """The client is no client of the broker any more."""
         if self.model is not None:
             self.drain()
-            self.model.wake = None
+            self.model.wakes = False
             self.model.close()
 
     def hang_up(self, reason: str) -> None:

@@ -32,7 +32,7 @@ def test_what_is_there_is_handed_out_in_order(
 def test_nothing_within_the_timeout_is_a_timeout_error(connection: LocalConnection) -> None:
     with pytest.raises(TimeoutError, match="nothing arrived within 0 seconds"):
         connection.drain(0)
-    assert connection.wake is None
+    assert not connection.wakes
 
 
 def test_a_closed_connection_says_so(connection: LocalConnection) -> None:

@@ -124,7 +124,7 @@ def test_a_client_that_cannot_be_woken_does_not_disturb_who_publishes(told: Told
         channel.declare_queue("q")
         consumer = broker.connect()
         consumer.channel().consume("q", no_ack=True)
-        consumer.wake = fail
+        consumer.watch(fail)
         for _ in range(3):
             channel.publish("", "q", b"m")
         broker.host.gate.shut("memory", lambda: "")

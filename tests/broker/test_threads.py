@@ -152,7 +152,7 @@ def test_a_drain_that_waits_is_woken_by_a_delivery(
     channel.declare_queue("jobs")
     channel.consume("jobs", no_ack=True)
     waiting = threads.submit(body_of, connection)
-    until(lambda: connection.wake)
+    until(lambda: connection.wakes)
     channel.publish("", "jobs", b"x")
     assert waiting.result(PATIENCE) == b"x"
 
@@ -164,7 +164,7 @@ def test_each_of_several_threads_that_drain_one_connection_gets_its_own(
     channel = connection.channel()
     channel.declare_queue("jobs")
     waiting = [threads.submit(body_of, connection) for _ in range(4)]
-    until(lambda: connection.wake)
+    until(lambda: connection.wakes)
     for number in range(4):
         channel.publish("", "jobs", b"%d" % number)
     channel.consume("jobs", no_ack=True)
@@ -177,7 +177,7 @@ def test_a_drain_that_waits_ends_when_its_connection_is_closed(
 ) -> None:
     connection = broker.connect()
     waiting = [threads.submit(connection.drain) for _ in range(2)]
-    until(lambda: connection.wake)
+    until(lambda: connection.wakes)
     (connection if closes == "connection" else broker).close()
     for each in waiting:
         with pytest.raises(ConnectionForced, match="the connection is closed"):

@@ -203,7 +203,7 @@ INTERNAL = {
     "minibroker.broker.contents.Contents": "peek_held",
     "minibroker.broker.local.LocalConnection": "address channel_type congest congested ended_by "
     "error exclusive finish impersonates is_local keeper leave_to_parent listed opened relieve "
-    "room send served since take_all take_back wait wait_until wake wake_client withdraw",
+    "room send served since take_all take_back wait wait_until wake wakes watch withdraw",
     "minibroker.clock.ManualClock": "advancing attach before catch_up detach drive followers "
     "pauses",
     "minibroker.kombu.transport.Transport": "*",

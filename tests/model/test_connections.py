@@ -68,7 +68,7 @@ def test_whoever_waits_is_woken_by_events_and_deliveries(
     connection: LocalConnection, channel: Channel
 ) -> None:
     woken: list[int] = []
-    connection.wake = lambda: woken.append(len(connection.outbox))
+    connection.watch(lambda: woken.append(len(connection.outbox)))
     channel.declare_queue("q")
     channel.consume("q")
     connection.send(Unblocked())

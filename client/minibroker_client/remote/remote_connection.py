@@ -143,9 +143,13 @@ class RemoteConnection(Connection):
             if not self.closed:
                 raise
             # Another thread closed it meanwhile, and libraries raise all kinds of errors then.
-            raise self.error or ConnectionForced("the connection is closed") from error
+            raise self.ended_by() from error
         finally:
             self._end_step(thread)
+
+    def ended_by(self) -> AMQPError:
+        """Why nothing more can be asked."""
+        return self.error or ConnectionForced("the connection is closed")
 
     def _end_step(self, thread: int) -> None:
         """A thread has its answer, or has drained: close, if its signal handler wanted that."""
@@ -415,7 +419,7 @@ class RemoteConnection(Connection):
         self.flush()
         if not condition():  # another thread is dealing with them
             if self.closed:
-                raise self.error or ConnectionForced("the connection is closed")
+                raise self.ended_by()
             time.sleep(min(seconds, POLL_FIRST))
 
     def _fetch_until_something_came(self, timeout: float | None) -> None:
@@ -425,11 +429,11 @@ class RemoteConnection(Connection):
         while True:
             self.flush()
             if self._close_wanted:
-                raise ConnectionForced("the connection is closed")
+                raise self.ended_by()
             if self.outbox:
                 return
             if self.closed:
-                raise self.error or ConnectionForced("the connection is closed")
+                raise self.ended_by()
             if is_over:
                 raise TimeoutError(f"nothing arrived within {timeout} seconds")
             left = longest if end is None else min(end - time.monotonic(), longest)
@@ -451,7 +455,7 @@ class RemoteConnection(Connection):
                 return False
             wanted = self._wanted()
             if not wanted:
-                self._wait(wait)
+                self._wait_for_credit(wait)
                 return False
             this = object()
             self._fetching[this] = threading.get_ident()
@@ -493,16 +497,19 @@ class RemoteConnection(Connection):
         """Whether there is any consumer."""
         return any(channel.consumers for channel in self.channels)
 
-    def _wait(self, wait: float) -> None:
+    def _wait_for_credit(self, wait: float) -> None:
         """No consumer can take a message: wait until another thread changes that."""
         if wait and (self.fetched_apart or not self.outbox) and not self.closed:
-            self.wake = self._changed.notify_all
+            self.wakes = True
             self._changed.wait(wait)
-            self.wake = None
+            self.wakes = False
+
+    def _wake_owner(self) -> None:
+        self._changed.notify_all()
 
     def has_settled(self) -> None:
         """Consumers may take more: a thread that waits for that goes on."""
-        if self.wake is not None:
+        if self.wakes:
             with self.lock:
                 self._changed.notify_all()
 

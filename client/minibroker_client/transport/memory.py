@@ -172,7 +172,7 @@ class MemoryConnection:
 
         After that it is `dispatch_one` that deals with what came, and `drain` is not to be used.
         """
-        self.inner.wake = wake
+        self.inner.watch(wake)
 
     def when_unblocked(self, callback: Callable[[], None]) -> str | None:
         """Call back once when the broker takes messages again, under its lock; why it does not.

@@ -255,8 +255,8 @@ class BaseQueue(ABC):
             connection.room -= len(entry.message.body) + DELIVERY_BYTES
             if connection.room < 0 and not connection.congested:
                 connection.congest()
-        if connection.wake is not None:
-            connection.wake_client()
+        if connection.wakes:
+            connection.wake()
 
     def subscribe(self, consumer: Consumer) -> None:
         """A new consumer, checked and ready to be served."""
