@@ -89,6 +89,8 @@ class LogWriter:
         self.synced_at = now()
         """When the log was synced, in seconds of `now`."""
         self._unsynced: list[Batch] = []
+        self._answered = 0
+        """How many of these are known to have no publisher who waits."""
         self.progress = Progress()
         self.sync_asked = False
         """Whether somebody waits for a sync, whatever the policy."""
@@ -279,9 +281,10 @@ class LogWriter:
         self.tell_low()
         if batch is not None:
             _answer(batch.confirms, ok=True)
-        if not later:  # else nobody waits, and there may be many
-            for each in self._unsynced:
+        if not later:  # else nobody waits
+            for each in self._unsynced[self._answered :]:
                 _answer(each.confirms, ok=True)  # those whose commit was interrupted
+            self._answered = len(self._unsynced)
         if self.log.unsynced:
             return []
         self.synced_at = self.now()
@@ -289,7 +292,7 @@ class LogWriter:
         done = self._unsynced
         for each in done:
             _account(self.log, each)
-        self._unsynced = []
+        self._answered, self._unsynced = 0, []
         return [queue for each in done for queue in each.queues if self._page_out(queue)]
 
     def _page_out(self, queue: BaseQueue) -> bool:
