@@ -444,14 +444,8 @@ class TargetEnd(End):
 
     def read_answers(self) -> None:
         """Read the answers that are there. Raises EndFailed."""
-        transport = self.transport
-        # Where there is `take_events`, `drain` asks each time for what others declared.
-        take_events = getattr(transport, "take_events", None)
-        drain = transport.drain
+        drain = self.transport.drain
         try:
-            if take_events is not None:
-                take_events()
-                return
             while True:
                 drain(0)
         except TimeoutError:
