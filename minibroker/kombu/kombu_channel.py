@@ -18,7 +18,16 @@ from ..model.method_table import call
 from ..model.queues import Entry
 from ..wire.amqp import spec
 from . import conversions
-from .conversions import base, body_of, exceptions, ids_of, message_of, record_of, table_of
+from .conversions import (
+    already_closed,
+    base,
+    body_of,
+    exceptions,
+    ids_of,
+    message_of,
+    record_of,
+    table_of,
+)
 from .kombu_connection import Connection
 
 T = TypeVar("T")
@@ -40,8 +49,8 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         self.no_ack_consumers: set[str] = set()
         self.events: defaultdict[str, set[Callable[..., object]]] = defaultdict(set)
         """Callbacks for `basic_return`, `basic_ack` and `basic_nack`."""
-        self._outstanding: dict[int, bool | None] = {}
-        """Publishes that somebody waits for: whether they were acked, None for not answered."""
+        self._outstanding: dict[int, list[bool]] = {}
+        """Publishes that have no answer yet, each with the list in which its thread expects it."""
 
     @property
     def is_open(self) -> bool:
@@ -52,7 +61,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         """Call the broker; an error closes what AMQP closes for it, and is raised as py-amqp's."""
         connection = self.connection
         if connection is None:
-            raise conversions.already_closed("connection")
+            raise already_closed("connection")
         connection.ensure_here()
         try:
             return function(*args, **kwargs)
@@ -65,11 +74,11 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
             return connection.gone()
         inner = self.inner
         if inner.closed:  # by the broker itself: why, unless somebody has heard that already
-            ends = connection.take(lambda it: isinstance(it, ChannelClosed) and it.channel is inner)
-            if not ends:
-                return conversions.already_closed("channel")
+            why = connection.take_end_of(inner)
+            if why is None:
+                return already_closed("channel")
             self._reopen()
-            return conversions.as_amqp_error(ends[0].error)
+            return conversions.as_amqp_error(why)
         if isinstance(error, ChannelException):
             inner.close()
             self._reopen()
@@ -122,21 +131,26 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         if connection is None or not connection.confirm_publish:
             self.call(spec.BasicPublish, self.inner.publish, *message, timeout, immediate)
             return
-        if not self.inner.confirms:
-            self.confirm_select()
-        timeout = confirm_timeout or timeout
-        outstanding = self._outstanding
+        answer: list[bool] = []
+        connection.ensure_here()
         with self.inner.guard:  # no other thread may deal with the confirm before it is awaited
-            tag = self.call(spec.BasicPublish, self.inner.publish, *message, timeout, immediate)
-            outstanding[tag] = None
+            inner, outstanding = self.inner, self._outstanding
+            if not inner.confirms:
+                self.confirm_select()
+            timeout = confirm_timeout or timeout
+            tag = self.call(spec.BasicPublish, inner.publish, *message, timeout, immediate)
+            outstanding[tag] = answer
         try:
-            connection.drain_until(lambda: outstanding[tag] is not None, timeout)
-            if not outstanding[tag]:
-                raise exceptions.MessageNacked(
-                    f"message {tag} of channel {self.channel_id} was refused"
-                )
+            connection.reader.wait_for(lambda: bool(answer) or inner.closed, timeout)
+            if not answer:
+                connection.reader.deal_with_events()  # the last answers, or why it was closed
         finally:
-            del outstanding[tag]
+            outstanding.pop(tag, None)
+        if not answer:
+            raise connection.ended() if connection.inner.closed else already_closed("channel")
+        if not answer[0]:
+            text = f"message {tag} of channel {self.channel_id} was refused"
+            raise exceptions.MessageNacked(text)
 
     def confirm_select(self, nowait: bool = False) -> None:
         """confirm.select: `events["basic_ack"]` and `events["basic_nack"]` hear the confirms."""
@@ -169,9 +183,11 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
             raise conversions.as_amqp_error(event.error) from event.error
 
     def _confirmed(self, event: Confirmed) -> None:
-        for tag in list(self._outstanding):
-            if tag == event.tag or (event.multiple and tag < event.tag):
-                self._outstanding[tag] = event.ok
+        with self.inner.guard:  # which a publisher keeps until it has noted its number
+            outstanding = self._outstanding
+            for tag in list(outstanding):
+                if tag == event.tag or (event.multiple and tag < event.tag):
+                    outstanding.pop(tag, []).append(event.ok)
         for callback in tuple(self.events["basic_ack" if event.ok else "basic_nack"]):
             callback(event.tag, event.multiple)
 
@@ -205,7 +221,9 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
 
     def _reopen(self) -> None:
         """Go on with another channel of the broker, as py-amqp does when its own was closed."""
-        self.inner = self.inner.connection.channel(self.channel_id)
+        with self.inner.guard:
+            self.inner = self.inner.connection.channel(self.channel_id)
+            self._outstanding = {}  # the new one counts from 1 again
 
     def close(self) -> None:
         """channel.close. Closing twice does nothing."""
@@ -266,14 +284,11 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         if connection is None:
             return
         self.call(spec.BasicCancel, self.inner.cancel, consumer_tag)
-        for entry in connection.take(lambda item: self._is_for(item, consumer_tag)):
+        with self.inner.guard:
+            under_way = connection.inner.take_back(self.inner, consumer_tag)
+        for entry in under_way:
             self._delivered(entry)
         self._forget(consumer_tag)
-
-    def _is_for(self, item: Any, tag: str) -> bool:
-        if not isinstance(item, Entry) or item.consumer is None:
-            return False
-        return item.consumer.tag == tag and item.consumer.channel is self.inner
 
     def _forget(self, tag: str) -> Callable[[str], object] | None:
         self.no_ack_consumers.discard(tag)

@@ -7,13 +7,14 @@ under the broker's lock.
 from __future__ import annotations
 
 import os
-import threading
 from collections.abc import Callable
-from typing import Any, Protocol, cast
+from contextlib import suppress
+from typing import Any, Protocol
 
 from ..broker.broker import Broker
 from ..broker.local import LocalConnection
-from ..errors import ConnectionForced, MiniBrokerError
+from ..broker.outbox_reader import OutboxReader
+from ..errors import AMQPError, ConnectionForced, MiniBrokerError
 from ..events import Blocked, Cancelled, ChannelClosed, Confirmed, Returned, Unblocked
 from ..model.channel import Channel as Inner
 from ..model.connection import Event
@@ -64,7 +65,7 @@ class Connection:
         """The process that has the broker, if this one was forked from it."""
         profile = broker.profile
         self.server_properties = {"product": profile.product, "version": profile.version}
-        self._arrived = threading.Condition(cast("threading.RLock", inner.vhost.guard))
+        self.reader = OutboxReader(inner, self._deal_with, lambda _: self.ended())
         self._make_channel = make_channel
         self._pipe: Pipe | None = None
         self._noticed = False
@@ -117,56 +118,28 @@ class Connection:
         None: for ever. Raises TimeoutError when nothing came, what the event is about when the
         broker has ended a channel, a consumer or the connection, and whatever a callback raises.
         """
-        self._deal_with(self._next(timeout, lambda outbox: 0 if outbox else None))
-
-    def drain_until(self, done: Callable[[], bool], timeout: float | None = None) -> None:
-        """Deal with events, and leave the deliveries for others, until `done`.
-
-        Raises as `drain_events`; `timeout` is for each event.
-        """
-        while not done():
-            item = self._next(timeout, _first_event, done)
-            if item is not None:
-                self._deal_with(item)
-
-    def _next(
-        self,
-        timeout: float | None,
-        place: Callable[[Any], int | None],
-        done: Callable[[], bool] = lambda: False,
-    ) -> Entry | Event | None:
-        """Take what lies at `place` out of the outbox, when there is something; None if `done`."""
         self.ensure_here()
-        inner = self.inner
-        journal = inner.vhost.host.journal
-        if not inner.outbox and journal is not None:
-            journal.committer.assist()  # to write a log is for whoever would wait for it
-        with self._arrived:
-            self._arrived.wait_for(
-                lambda: done() or inner.closed or place(inner.outbox) is not None, timeout
-            )
-            if done():
-                return None
-            where = place(inner.outbox)
-            if where is not None:
-                item = inner.outbox[where]
-                del inner.outbox[where]
+        try:
+            item = self.reader.take(timeout)
+        finally:
+            if self._pipe is not None:
                 self._calm()
-                return item
-            self._calm()
-            if inner.closed:
-                self._noticed = True
-                raise as_amqp_error(inner.ended_by())
-            raise TimeoutError(f"nothing arrived within {timeout} seconds")
+        self._deal_with(item)
 
-    def take(self, wanted: Callable[[Any], bool]) -> list[Any]:
-        """Take everything out of the outbox that is wanted, in its order."""
-        with self._arrived:
-            outbox = self.inner.outbox
-            found = [item for item in outbox if wanted(item)]
-            for item in found:
-                outbox.remove(item)
-            return found
+    def ended(self) -> Any:
+        """What to raise for a wait that the end of the connection has ended."""
+        self._noticed = True
+        return as_amqp_error(self.inner.ended_by())
+
+    def take_end_of(self, channel: Inner) -> AMQPError | None:
+        """Why the broker has closed a channel, unless that was taken out of the outbox before."""
+        with self.inner.vhost.guard:
+            for item in list(self.inner.outbox):
+                if isinstance(item, ChannelClosed) and item.channel is channel:
+                    with suppress(ValueError):  # a thread that drains has taken it
+                        self.inner.outbox.remove(item)
+                        return item.error
+        return None
 
     def _deal_with(self, item: Entry | Event | None) -> None:
         if isinstance(item, Entry):
@@ -181,20 +154,17 @@ class Connection:
             channel = self.channels.get(item.channel.number)
             if channel is not None and channel.inner is item.channel:
                 channel.handle(item)
-        with self._arrived:
-            self._arrived.notify_all()  # somebody may wait for what was dealt with here
 
     # -- an event loop
 
     def _woken(self) -> None:
         """Something was put into the outbox, or the connection was closed: under the lock."""
-        self._arrived.notify_all()
         if self._pipe is not None:
             self._pipe.write()
 
     def watch(self, loop: Any, callback: Callable[..., object], *args: Any) -> None:
         """Let a hub of Kombu call back whenever something may have come."""
-        with self._arrived:
+        with self.inner.vhost.guard:
             if self._pipe is None:
                 self._pipe = Pipe()
             pipe = self._pipe
@@ -204,7 +174,7 @@ class Connection:
 
     def unwatch(self, loop: Any = None) -> None:
         """Stop that; without a hub the pipe is only closed."""
-        with self._arrived:
+        with self.inner.vhost.guard:
             pipe, self._pipe = self._pipe, None
         if pipe is not None:
             if loop is not None:
@@ -213,8 +183,9 @@ class Connection:
 
     def _calm(self) -> None:
         """Let the hub sleep if there is nothing more for it: it asks for one thing at a time."""
-        if self._pipe is not None and not self.inner.outbox and not self.inner.closed:
-            self._pipe.clear()
+        with self.inner.vhost.guard:
+            if self._pipe is not None and not self.inner.outbox and not self.inner.closed:
+                self._pipe.clear()
 
     # -- the end
 
@@ -231,10 +202,6 @@ class Connection:
         channels, self.channels = self.channels, {}
         for channel in channels.values():
             channel.collect()
-
-
-def _first_event(outbox: Any) -> int | None:
-    return next((place for place, item in enumerate(outbox) if not isinstance(item, Entry)), None)
 
 
 class Pipe:

@@ -175,7 +175,7 @@ class RemoteChannel(MemoryChannel):
         """Whether a publish was acked; what was not sent yet is sent first."""
         if self.confirms.waits(number):
             self.flush("basic.publish")
-            self.connection.take_events()
+            self.connection.reader.deal_with_events()
         return super().answer(number)
 
     def wait_for_answers(self, outstanding: int, timeout: float | None = None) -> None:
@@ -327,10 +327,6 @@ class RemoteLink(MemoryConnection):
             self.remote.fetch(wait)
         except MiniBrokerError as error:
             raise self.failed(error, "") from error
-
-    def take_events(self) -> None:
-        """Read the answers to publishes without asking the system: they come with the sending."""
-        self.deal_with_events()
 
     def failed(
         self, error: MiniBrokerError, method: str, channel: Channel | None = None

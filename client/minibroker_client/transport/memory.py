@@ -9,16 +9,13 @@ leaves it open. Errors of the broker become errors of the client in one place,
 
 from __future__ import annotations
 
-import threading
 import warnings
-from collections import deque
 from dataclasses import replace
 from functools import partial
-from math import inf
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 from minibroker import Broker
-from minibroker.common.real_time import monotonic
+from minibroker.broker.outbox_reader import OutboxReader
 from minibroker.errors import (
     AMQPError,
     BrokerElsewhere,
@@ -56,12 +53,6 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-LOOK = 0.01
-"""Seconds after which a thread that waits for a confirm looks whether another one has read it."""
-FOR_DRAIN = Entry, Cancelled
-"""What only a thread that drains is given."""
-PATIENCE = 1.0
-"""Seconds that a thread waits for its turn: a callback that has the turn may wait for it."""
 brokers: NamedBrokers[Broker] = NamedBrokers()
 """Those of `memory://name`."""
 
@@ -89,11 +80,7 @@ class MemoryConnection:
         self._on_unblocked = address.options.get("on_unblocked")
         self._channels: dict[Channel, MemoryChannel] = {}
         self._popleft = inner.outbox.popleft
-        self._turn = threading.RLock()
-        """Held from taking an event until it is dealt with: a confirm must not overtake the return
-        of its message, nor one for many messages the refusal of one of them."""
-        self._events: deque[Any] = deque()
-        """What `deal_with_events` has still to deal with."""
+        self.reader = OutboxReader(inner, self._dispatch, partial(self.failed, method=""))
         self.confirming = False
         """Whether a channel was put in confirm mode."""
 
@@ -133,37 +120,16 @@ class MemoryConnection:
         """Deal with the next delivery or event; see `Connection`."""
         item: Entry | Event | None
         if self.confirming:
-            item = self._take_in_turn(timeout)
+            item = self.reader.take(timeout)
         else:
             try:
                 item = self._popleft()
             except IndexError:  # asked first, because waiting takes a lock
-                item = self._take_in_turn(timeout)
+                item = self.reader.take(timeout)
         if isinstance(item, Entry):
             item.consumer.callback(item)  # type: ignore[union-attr, misc]  # consume() gave one
         elif item is not None:
             self._dispatch(item)
-
-    def _take_in_turn(self, timeout: float | None) -> Entry | Event | None:
-        """Wait for what comes next; None if it was dealt with, here or by another thread."""
-        if not self.inner.outbox:
-            try:
-                self.inner.wait(timeout)
-            except MiniBrokerError as error:
-                raise self.failed(error, "") from error
-        has_turn = self._turn.acquire(timeout=PATIENCE)
-        try:
-            try:
-                item = self._popleft()
-            except IndexError:
-                return None
-            if not isinstance(item, (Confirmed, ReturnedEvent)):
-                return item
-            self._dispatch(item)
-            return None
-        finally:
-            if has_turn:
-                self._turn.release()
 
     # -- for an event loop
 
@@ -207,56 +173,6 @@ class MemoryConnection:
             return False
         self.drain()
         return True
-
-    def wait_for(self, done: Callable[[], bool], timeout: float | None) -> None:
-        """Deal with events until `done()`; deliveries that come between stay for `drain`.
-
-        Another thread may read what is waited for and deal with it: that is found out after `LOOK`.
-        `TimeoutError` after `timeout` seconds.
-        """
-        end = inf if timeout is None else monotonic() + timeout
-        while not done():
-            left = end - monotonic()
-            if not self._has_event():
-                self._wait_until(lambda: self._has_event() or done(), max(0, min(left, LOOK)))
-            self.deal_with_events()
-            if left <= 0 and not done():
-                raise TimeoutError(f"nothing arrived within {timeout} seconds")
-
-    def _wait_until(self, condition: Callable[[], bool], seconds: float) -> None:
-        try:
-            self.inner.wait_until(condition, seconds)
-        except MiniBrokerError as error:
-            raise self.failed(error, "") from error
-
-    def _has_event(self) -> bool:
-        try:
-            for item in reversed(self.inner.outbox):
-                if not isinstance(item, FOR_DRAIN):
-                    return True
-        except RuntimeError:  # another thread has changed it meanwhile
-            return True
-        return False
-
-    def deal_with_events(self) -> None:
-        """Deal with the confirms, returns and the like that have come; deliveries stay."""
-        inner, outbox, events = self.inner, self.inner.outbox, self._events
-        has_turn = self._turn.acquire(timeout=PATIENCE)
-        try:
-            with inner.vhost.guard:
-                while outbox and not isinstance(outbox[0], FOR_DRAIN):
-                    events.append(outbox.popleft())
-                if outbox:
-                    items = inner.take_all()
-                    events += [item for item in items if not isinstance(item, FOR_DRAIN)]
-                    outbox.extend([item for item in items if isinstance(item, FOR_DRAIN)])
-            while events:
-                self._dispatch(events.popleft())
-        finally:
-            while events:  # one of them has raised
-                outbox.appendleft(events.pop())
-            if has_turn:
-                self._turn.release()
 
     def _dispatch(self, event: Event) -> None:
         if isinstance(event, Blocked):
@@ -441,8 +357,17 @@ class MemoryChannel(ReleasedMethods):
         """Wait for the confirm of a publish; see `TransportChannel`."""
         confirms = self.confirms
         if confirms.waits(number):
-            self.connection.wait_for(lambda: not confirms.waits(number), timeout)
+            self._wait_for(lambda: not confirms.waits(number), timeout)
         return confirms.take(number)
+
+    def _wait_for(self, answered: Callable[[], bool], timeout: float | None) -> None:
+        """Wait for answers, which do not come any more when the channel is closed."""
+        reader = self.connection.reader
+        reader.wait_for(lambda: answered() or self.inner.closed, timeout)
+        if not answered():
+            reader.deal_with_events()  # the last answers, or why it was closed
+        if not answered():
+            self.attempt("basic.publish", self.inner.ensure_open)
 
     def answer(self, number: int) -> bool | None:
         """Whether a publish was acked; see `TransportChannel`."""
@@ -452,7 +377,7 @@ class MemoryChannel(ReleasedMethods):
         """Wait until no more publishes than that are unconfirmed; see `TransportChannel`."""
         confirms = self.confirms
         if len(confirms) > outstanding:
-            self.connection.wait_for(lambda: len(confirms) <= outstanding, timeout)
+            self._wait_for(lambda: len(confirms) <= outstanding, timeout)
 
     def wait_for_confirms(self, outstanding: int = 0, timeout: float | None = None) -> list[int]:
         """As `wait_for_answers`; the numbers that were refused."""

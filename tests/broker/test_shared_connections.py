@@ -1,0 +1,100 @@
+"""Threads that share a connection in process and wait for confirms: by our client and by Kombu."""
+
+from __future__ import annotations
+
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
+import kombu
+import pytest
+
+import minibroker_client
+from minibroker import Broker, ManualClock
+from minibroker.errors import PreconditionFailed
+from minibroker.kombu import reset, use
+
+from ..counting import calls
+
+CONFIRMS = {"confirm_publish": True}
+PATIENCE = 20
+
+
+@pytest.fixture(params=[minibroker_client, kombu], ids=["client", "kombu"])
+def library(request):
+    return request.param
+
+
+@pytest.fixture
+def connection(library, tmp_path):
+    """To a broker with a log and no thread: only who waits for a confirm has the log written."""
+    with Broker(data=tmp_path, fsync="never", clock=ManualClock()) as broker, use(broker):
+        where = "minibroker://" if library is kombu else broker
+        with library.Connection(where, transport_options=CONFIRMS) as made:
+            made.broker_of_test = broker
+            library.Queue("q")(made.default_channel).declare()
+            yield made
+    reset()
+
+
+def publish(producer, key="q"):
+    producer.publish(b"1", routing_key=key, delivery_mode=2, timeout=PATIENCE)
+
+
+def test_a_confirm_costs_the_same_however_many_deliveries_wait(library, connection):
+    connection.Consumer([library.Queue("q")], on_message=lambda _: None).consume()
+    producer = connection.Producer()
+
+    def after(count):
+        for _ in range(count):
+            publish(producer)
+        return len(calls(lambda: publish(producer)))
+
+    assert after(5) == after(100)
+
+
+@pytest.fixture
+def unanswered(connection, monkeypatch):
+    """Starts a publish whose confirm does not come; gives its future and the broker's channel."""
+    (inner,) = connection.broker_of_test.connections()
+    (channel,) = inner.channels
+    waits = threading.Event()
+    monkeypatch.setattr(inner, "_assist", waits.set)
+    with ThreadPoolExecutor() as pool:
+
+        def start(key="q"):
+            waits.clear()
+            publishing = pool.submit(publish, connection.Producer(), key)
+            assert waits.wait(PATIENCE)
+            return publishing, channel
+
+        yield start
+
+
+def test_a_wait_for_a_confirm_ends_when_another_thread_closes_the_channel(connection, unanswered):
+    publishing, _ = unanswered()
+    connection.default_channel.close()
+    with pytest.raises(Exception, match="closed"):
+        publishing.result(PATIENCE / 2)
+
+
+def test_a_wait_for_a_confirm_ends_though_another_thread_has_read_why(connection, unanswered):
+    publishing, channel = unanswered()
+    with channel.guard:  # so that this thread is first
+        channel.end(PreconditionFailed("too late"))
+        with pytest.raises(Exception, match="too late"):
+            connection.drain_events(timeout=0)
+    with pytest.raises(Exception, match="closed"):
+        publishing.result(PATIENCE / 2)
+
+
+def test_a_confirm_for_many_does_not_take_back_the_refusal_of_one(connection, unanswered):
+    (first, channel), (second, _) = unanswered(), unanswered()
+    with channel.guard:
+        channel.answer(1, ok=False)
+        channel.answer(2, ok=True)
+        with suppress(TimeoutError):
+            while True:
+                connection.drain_events(timeout=0)
+    assert type(first.exception(PATIENCE)).__name__ == "MessageNacked"
+    assert second.exception(PATIENCE) is None
