@@ -49,6 +49,12 @@ def read_key(key: str) -> tuple[str, str] | BindingFact:
     raise ValueError(f"{key!r} is no fact of this version")
 
 
+def names_in(key: str) -> set[str]:
+    """The names of the exchanges and queues that a key is about."""
+    what = read_key(key)
+    return {what.source, what.destination} if isinstance(what, BindingFact) else {what[1]}
+
+
 def describe_exchange(exchange: Exchange | ExchangeDeclaration) -> str:
     """The value of an exchange."""
     flags = {"durable": exchange.durable, "auto_delete": exchange.auto_delete,

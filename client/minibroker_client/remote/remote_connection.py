@@ -31,6 +31,7 @@ from .batched_gets import BatchedGets
 from .driver import (
     Abandoning,
     AckWriter,
+    Counted,
     Driver,
     DriverError,
     Interruptible,
@@ -184,6 +185,12 @@ class RemoteConnection(Connection):
         """Read what is declared; `version` was asked for before."""
         self.vhost.read(self.ask(self.driver.facts.load))
         self.version = version
+
+    def count_change(self) -> None:
+        """Note a change of the facts by this connection, which it need not read."""
+        facts = self.driver.facts
+        if self.version is not None and isinstance(facts, Counted):
+            self.version = facts.next_version(self.version)
 
     def routes(self, message: Message) -> tuple[Any, ...]:
         """The queues that a message goes to, as far as is known here; nothing happens by asking.

@@ -34,6 +34,9 @@ class SystemConnection(Ledger, Protocol):
         """Call a method of the driver."""
         ...
 
+    def count_change(self) -> None:
+        """Note a change of the facts by this connection, which it need not read."""
+
     def put_later(self, queue: RemoteQueue, message: Message, expires: int | None) -> None:
         """Put a message into a queue with the next `flush`."""
 

@@ -35,6 +35,7 @@ from .facts import (
     describe_exchange,
     describe_queue,
     key_of,
+    names_in,
     read_exchange,
     read_key,
     read_queue,
@@ -74,6 +75,10 @@ class RemoteVHost(VHost):
         """What exclusive queues of this connection are marked with."""
         self.facts: dict[str, str] = {}
         """What the system says is declared, as far as it was read."""
+        self._about: dict[str, set[str]] = {}
+        """The keys of the facts in which a name stands."""
+        self._dropped: list[str] = []
+        """The exchanges that are gone here, and whose facts are still to be removed."""
         self.reading = True
         """Whether changes come from the system, so that it need not be told."""
         self.delay = 0
@@ -92,12 +97,26 @@ class RemoteVHost(VHost):
         try:
             for key in sorted(gone):  # bindings, then exchanges, then queues
                 self._remove(key)
+                self._unlist(key)
+            for key in come:
+                self._list(key)
             if gone:  # a queue or exchange took its bindings along, which may be declared anew
                 come = [key for key in facts if not self._stands(key)]
             for key in sorted(come, key=_by_kind):
                 self._add(key, facts[key])
         finally:
             self.reading = False
+
+    def _list(self, key: str) -> None:
+        for name in names_in(key):
+            self._about.setdefault(name, set()).add(key)
+
+    def _unlist(self, key: str) -> None:
+        for name in names_in(key):
+            keys = self._about.get(name, set())
+            keys.discard(key)
+            if not keys:
+                self._about.pop(name, None)
 
     def _remove(self, key: str) -> None:
         what = read_key(key)
@@ -136,18 +155,27 @@ class RemoteVHost(VHost):
     def _write(self, key: str, value: str) -> str:
         """Add a fact; the value that is there, which somebody else may have written."""
         there = self.connection.ask(self.driver.facts.add, key, value)
+        if key not in self.facts:
+            self._list(key)
+            self.connection.count_change()
         self.facts[key] = there
         return there
 
-    def _withdraw(self) -> None:
-        """Remove the facts of what is gone here."""
+    def _withdraw(self, *names: str) -> None:
+        """Remove the facts of what is gone: among those with all these names, and of exchanges."""
         if self.reading:
             return
-        gone = [key for key in self.facts if not self._stands(key)]
+        about = self._about
+        keys = set(min((about.get(name, ()) for name in names), key=len))
+        while self._dropped:
+            keys.update(about.get(self._dropped.pop(), ()))
+        gone = [key for key in sorted(keys) if not self._stands(key)]
         if gone:
             self.connection.ask(self.driver.facts.remove, gone)
+            self.connection.count_change()
             for key in gone:
                 del self.facts[key]
+                self._unlist(key)
 
     def _stands(self, key: str) -> bool:
         what = read_key(key)
@@ -187,7 +215,12 @@ class RemoteVHost(VHost):
     def remove_exchange(self, exchange: Exchange) -> None:
         """Delete an exchange, also in the system."""
         super().remove_exchange(exchange)
-        self._withdraw()
+        self._withdraw(exchange.name)
+
+    def _drop_exchange(self, exchange: Exchange) -> None:
+        super()._drop_exchange(exchange)
+        if not self.reading:
+            self._dropped.append(exchange.name)
 
     def bind(
         self, source: Exchange, destination: Destination, routing_key: str, arguments: Table
@@ -206,7 +239,7 @@ class RemoteVHost(VHost):
     ) -> None:
         """Unbind, also in the system."""
         super().unbind(source, destination, routing_key, arguments)
-        self._withdraw()
+        self._withdraw(source.name, destination.name)
 
     def add_queue(
         self,
@@ -249,7 +282,7 @@ class RemoteVHost(VHost):
         """Delete a queue, also in the system."""
         super().remove_queue(queue)
         if not self.reading:
-            self._withdraw()
+            self._withdraw(queue.name)
             self.connection.ask(self.driver.delete, queue.name)
 
     def release(self, exchange: Exchange, held: Message, message: Message) -> None:

@@ -6,6 +6,8 @@ import threading
 from collections.abc import Callable
 from typing import Any, TypeAlias
 
+from minibroker_client.remote.driver import Counted
+
 __all__ = ["FactsContract"]
 
 Opened: TypeAlias = "Callable[..., Any]"
@@ -50,3 +52,12 @@ class FactsContract:
         versions.append(other.version())
         assert len(set(versions)) == 3
         assert other.load() == {}
+
+    def test_facts_that_count_know_the_version_after_a_change(self, opened: Opened) -> None:
+        facts = opened().facts
+        for change in (lambda: facts.add("k", "v"), lambda: facts.remove(["k"])):
+            before = facts.version()
+            change()
+            if isinstance(facts, Counted):
+                assert facts.next_version(before) == facts.version()
+            assert facts.version() != before

@@ -108,6 +108,9 @@ class FakeDriver:
         self._called("version")
         return self.system.changes
 
+    def next_version(self, version: Any) -> object:
+        return version + 1
+
     def load(self) -> dict[str, str]:
         self._called("load")
         return dict(self.system.facts)

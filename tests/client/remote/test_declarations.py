@@ -23,6 +23,7 @@ from minibroker_client import exceptions
 from minibroker_client.remote.facts import key_of
 from minibroker_client.remote.remote_connection import READ_AGAIN
 
+from ...counting import calls
 from .fake import FEATURES
 
 if TYPE_CHECKING:
@@ -374,3 +375,44 @@ def test_declaring_reads_what_others_declared_first(
     with pytest.raises(exceptions.PreconditionFailed, match="inequivalent arg 'durable'"):
         side.channel.call(QueueDeclare("q"))
     assert side.driver.taken("add") == []
+
+
+def test_a_client_does_not_read_again_what_it_has_declared_or_deleted(side: FakeSide) -> None:
+    bound(side, "e", "mine")
+    side.channel.call(QueueBind("mine", "e"))
+    side.channel.call(QueueDelete("mine"))
+    read(side)
+    assert side.driver.taken("load") == []
+
+
+@pytest.mark.parametrize(
+    "own", [QueueBind("q", "e"), QueueBind("q", "e", "new"), QueueUnbind("q", "e")]
+)
+def test_a_change_of_its_own_hides_none_of_another(
+    opened: Opened, monkeypatch: pytest.MonkeyPatch, own: Any
+) -> None:
+    other, side = opened(), opened()
+    bound(side)
+    with monkeypatch.context() as patch:  # between its look at the version and its writing
+        patch.setattr(side.remote, "refresh", lambda _: other.channel.call(QueueDeclare("theirs")))
+        side.channel.call(own)
+    read(side)
+    assert "theirs" in side.remote.vhost.queues
+
+
+def test_deleting_costs_the_same_however_much_else_is_declared(side: FakeSide) -> None:
+    def beside(count: int) -> int:
+        for number in range(count):
+            bound(side, "e", f"{count}.{number}")
+        return len(calls(lambda: side.channel.call(QueueDelete(f"{count}.0"))))
+
+    assert beside(50) >= beside(100)
+
+
+def test_exchanges_that_end_with_a_queue_leave_no_fact(side: FakeSide) -> None:
+    for name in "ab":
+        side.channel.call(ExchangeDeclare(name, "fanout", auto_delete=True))
+    side.channel.call(ExchangeBind("b", "a"))
+    side.channel.call(QueueBind("q", "b"))
+    side.channel.call(QueueDelete("q"))
+    assert side.driver.system.facts == {}

@@ -289,11 +289,19 @@ class MongoFacts:
         self._ask = ask
         self._collection = collection
         self._errors = errors
+        self._counted = False
 
     def version(self) -> object:
         """The counter of changes."""
         found = self._ask(self._collection.find_one, {"_id": VERSION})
         return 0 if found is None else found["changes"]
+
+    def next_version(self, version: Any) -> object:
+        """The counter after the last `add` or `remove`.
+
+        A fact that another client was first with does not count: that one may never count it.
+        """
+        return version + self._counted
 
     def load(self) -> dict[str, str]:
         """All facts."""
@@ -302,6 +310,7 @@ class MongoFacts:
 
     def add(self, key: str, value: str) -> str:
         """Insert a document; the one that is there stays."""
+        self._counted = False
         document = {"_id": _digest(key), "kind": "fact", "key": key, "value": value}
         try:
             self._collection.insert_one(document)
@@ -324,6 +333,7 @@ class MongoFacts:
     def _changed(self) -> None:
         change = {"$inc": {"changes": 1}}
         self._ask(self._collection.update_one, {"_id": VERSION}, change, upsert=True)
+        self._counted = True
 
 
 def _digest(key: str) -> str:

@@ -322,6 +322,10 @@ class RedisFacts:
         """The counter of changes."""
         return self._ask(self._client.get, self.counter) or b""
 
+    def next_version(self, version: Any) -> object:
+        """The counter after one more change."""
+        return b"%d" % (int(version or 0) + 1)
+
     def load(self) -> dict[str, str]:
         """All facts."""
         found = self._ask(self._client.hgetall, self._hash)
