@@ -6,7 +6,11 @@ holds them unacked, and acks a message when another one takes its place.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
+from itertools import takewhile
+
+from sortedcontainers import SortedDict
 
 from ...model.arguments.consumer import ConsumerSettings
 from ...model.channel import Channel
@@ -35,7 +39,7 @@ class RetainedMessages:
 
     def __init__(self, vhost: VHost) -> None:
         self._vhost = vhost
-        self._entries: dict[str, Entry] = {}
+        self._entries: SortedDict[str, Entry] = SortedDict()
         self._channel: Channel | None = None
 
     def _open(self) -> None:
@@ -69,12 +73,10 @@ class RetainedMessages:
         return properties.replace(headers=headers, expiration=None)
 
     def find(self, topic_filter: str) -> Iterator[tuple[str, Message]]:
-        """The topics that a filter means, with their messages."""
+        """The topics that a filter means, with their messages, the oldest first."""
         self._catch_up()
-        topic_filter = normalized(topic_filter)
-        found = [topic_filter] if topic_filter in self._entries else []
-        if "+" in topic_filter or "#" in topic_filter:
-            found = [topic for topic in self._entries if matches(topic_filter, topic)]
+        found = self._topics(normalized(topic_filter))
+        found.sort(key=lambda topic: self._entries[topic].tag)
         now = self._vhost.now()
         for topic in found:
             message = self._entries[topic].message
@@ -82,6 +84,16 @@ class RetainedMessages:
                 self._drop(topic)
             else:
                 yield topic, message
+
+    def _topics(self, topic_filter: str) -> list[str]:
+        """Those that a filter means: only topics that begin as it does are looked at."""
+        start = re.split(r"[+#]", topic_filter, maxsplit=1)[0]
+        if start == topic_filter:
+            return [start] if start in self._entries else []
+        near = [*takewhile(lambda topic: topic.startswith(start), self._entries.irange(start))]
+        if start[:-1] in self._entries:  # "a/#" means "a", too
+            near.append(start[:-1])
+        return [topic for topic in near if matches(topic_filter, topic)]
 
     def _catch_up(self) -> None:
         """Take in what has come to the queue."""

@@ -10,6 +10,7 @@ from minibroker import Broker
 from minibroker.wire import mqtt
 from minibroker.wire.mqtt import MQTT5, Reason
 
+from ...counting import calls
 from .mqtt_pair import Device
 
 if TYPE_CHECKING:
@@ -251,6 +252,37 @@ def test_the_last_retained_message_of_a_topic_is_kept(
     assert not device.subscribe("a/1")[1:]
     device.publish("a/1", b"again", retain=True)
     assert [each.body for each in device.subscribe("a/+")[1:]] == [b"again"]
+
+
+@pytest.mark.parametrize(
+    ("wanted", "topics"),
+    [
+        ("a/#", "a/b/c a a/b"),
+        ("a/+", "a/b"),
+        ("a/+/c", "a/b/c"),
+        ("+/b", "ab/b a/b /b"),
+        ("/#", "/b"),
+        ("#", "a/b/c a ab/b a/b /b"),
+    ],
+)
+def test_retained_messages_that_a_filter_means_come_the_oldest_first(make_broker, wanted, topics):
+    device = Device(make_broker())
+    device.connect()
+    for topic in ("a/b/c", "a", "ab/b", "a/b", "/b"):
+        device.publish(topic, retain=True)
+    assert [each.topic for each in device.subscribe(wanted)[1:]] == topics.split()
+
+
+def test_subscribing_costs_the_same_however_many_other_devices_have_retained(make_broker):
+    def beside(count):
+        device = Device(make_broker())
+        device.connect()
+        for number in range(count):
+            device.publish(f"devices/{number}/state", retain=True)
+        device.subscribe("devices/0/#")
+        return len(calls(lambda: device.subscribe("devices/1/#")))
+
+    assert beside(20) >= beside(200)
 
 
 def test_a_silent_client_is_gone_after_one_and_a_half_intervals(
