@@ -29,6 +29,21 @@ def test_a_binding_is_found_by_where_it_was_made(ask):
     assert len(ask.get(path)) == 2
 
 
+def test_a_queue_and_an_exchange_of_one_name_have_their_own_bindings(ask):
+    ask("PUT", "/queues/%2F/n", {})
+    ask("PUT", "/exchanges/%2F/n", {"type": "fanout"})
+    ask("POST", "/bindings/%2F/e/amq.direct/q/n", {})
+    ask("POST", "/bindings/%2F/e/amq.topic/e/n", {})
+
+    def sources(path):
+        return [each["source"] for each in ask.get(path)]
+
+    assert sources("/queues/%2F/n/bindings") == ["", "amq.direct"]
+    assert sources("/exchanges/%2F/n/bindings/destination") == ["amq.topic"]
+    assert sources("/bindings/%2F/e/amq.default/q/n") == [""]
+    assert sources("/bindings/%2F/e/amq.direct/e/n") == sources("/bindings/%2F/e/x/q/n") == []
+
+
 def test_exchanges_are_bound_to_exchanges(ask):
     ask("PUT", "/exchanges/%2F/e", {"type": "fanout"})
     assert ask("POST", "/bindings/%2F/e/amq.topic/e/e", {"routing_key": "a.*"}).status == 201

@@ -5,13 +5,15 @@ from __future__ import annotations
 import base64
 import hashlib
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from functools import partial
 from typing import NamedTuple
 from urllib.parse import quote, quote_plus
 
 from starlette.responses import Response
 
-from ...model.exchanges import Binding, Exchange
+from ...model.exchanges import Binding, Destination, Exchange
+from ...model.vhost import VHost
 from ...wire.fields import Table
 from ..lists import detailed, listed
 from ..refusals import not_found
@@ -50,32 +52,39 @@ def _properties_key(routing_key: str, arguments: Table) -> str:
     return f"{key}~{base64.urlsafe_b64encode(hashlib.sha256(text).digest()[:9]).decode()}"
 
 
-def _bindings(request: ApiRequest, is_meant: Callable[[Binding], bool] = lambda _: True) -> object:
+def _bindings(request: ApiRequest, find: Callable[[VHost], Iterable[Binding]]) -> object:
     found: list[BindingInVHost] = []
     for vhost in request.vhosts():
         with vhost.guard:
-            exchanges = vhost.exchanges.values()
-            meant = [
-                binding for each in exchanges for binding in each.bindings if is_meant(binding)
-            ]
+            meant = list(find(vhost))
         meant.sort(key=lambda each: (each.source.name, each.destination.name, each.routing_key))
         found += [BindingInVHost(vhost.name, binding) for binding in meant]
     return listed(request, found, FIELDS)
 
 
-def _of_queue(request: ApiRequest) -> object:
-    queue = request.queue()
-    return _bindings(request, lambda binding: binding.destination is queue)
+def _all(request: ApiRequest) -> object:
+    def find(vhost: VHost) -> list[Binding]:
+        return [binding for each in vhost.exchanges.values() for binding in each.bindings]
+
+    return _bindings(request, find)
+
+
+def _to(destination: Destination, vhost: VHost) -> list[Binding]:
+    exchanges = vhost.exchanges.values()
+    return [binding for each in exchanges for binding in each.bindings_to(destination)]
+
+
+def _to_queue(request: ApiRequest) -> object:
+    return _bindings(request, partial(_to, request.queue()))
+
+
+def _to_exchange(request: ApiRequest) -> object:
+    return _bindings(request, partial(_to, request.exchange()))
 
 
 def _from_exchange(request: ApiRequest) -> object:
     exchange = request.exchange()
-    return _bindings(request, lambda binding: binding.source is exchange)
-
-
-def _to_exchange(request: ApiRequest) -> object:
-    exchange = request.exchange()
-    return _bindings(request, lambda binding: binding.destination is exchange)
+    return _bindings(request, lambda _: exchange.bindings)
 
 
 def _ends(request: ApiRequest) -> tuple[str, str, str]:
@@ -85,20 +94,23 @@ def _ends(request: ApiRequest) -> tuple[str, str, str]:
     return request.exchange_name(), "exchange", request.exchange_name("destination")
 
 
-def _ends_of(binding: Binding) -> tuple[str, str, str]:
-    return binding.source.name, _destination_type(binding), binding.destination.name
+def _with_ends(request: ApiRequest, vhost: VHost) -> list[Binding]:
+    """The bindings between the two that the path names. Under the lock."""
+    source, kind, name = _ends(request)
+    exchange = vhost.exchanges.get(source)
+    destination = vhost.queues.get(name) if kind == "queue" else vhost.exchanges.get(name)
+    return [] if exchange is None or destination is None else exchange.bindings_to(destination)
 
 
 def _between(request: ApiRequest) -> object:
-    ends = _ends(request)
-    return _bindings(request, lambda binding: _ends_of(binding) == ends)
+    return _bindings(request, partial(_with_ends, request))
 
 
 def _find(request: ApiRequest) -> Binding:
-    exchange, ends, key = request.exchange(), _ends(request), request.names["key"]
-    with request.broker.host.guard:
-        for each in exchange.bindings:
-            if _ends_of(each) == ends and _properties_key(each.routing_key, each.arguments) == key:
+    vhost = request.vhost()
+    with vhost.guard:
+        for each in _with_ends(request, vhost):
+            if _properties_key(each.routing_key, each.arguments) == request.names["key"]:
                 return each
     raise not_found()
 
@@ -119,7 +131,7 @@ def _bind(request: ApiRequest) -> object:
 
 def _unbind(request: ApiRequest) -> None:
     binding = _find(request)
-    source, kind, destination = _ends_of(binding)
+    source, kind, destination = _ends(request)
     with request.channel() as channel:
         unbind = channel.unbind_queue if kind == "queue" else channel.unbind_exchange
         unbind(destination, source, binding.routing_key, binding.arguments)
@@ -129,9 +141,9 @@ TO_QUEUE = "/bindings/{vhost}/e/{exchange}/q/{queue}"
 TO_EXCHANGE = "/bindings/{vhost}/e/{exchange}/e/{destination}"
 
 RESOURCES = (
-    Resource("/bindings", {"GET": _bindings}),
-    Resource("/bindings/{vhost}", {"GET": _bindings}),
-    Resource("/queues/{vhost}/{queue}/bindings", {"GET": _of_queue}),
+    Resource("/bindings", {"GET": _all}),
+    Resource("/bindings/{vhost}", {"GET": _all}),
+    Resource("/queues/{vhost}/{queue}/bindings", {"GET": _to_queue}),
     Resource("/exchanges/{vhost}/{exchange}/bindings/source", {"GET": _from_exchange}),
     Resource("/exchanges/{vhost}/{exchange}/bindings/destination", {"GET": _to_exchange}),
     Resource(TO_QUEUE, {"GET": _between, "POST": _bind}),

@@ -85,6 +85,11 @@ class DefaultExchange(Exchange):
         """One for each queue, by its name (41). O(queues)."""
         return [Binding(self, queue, name, {}) for name, (queue,) in self.memo.items()]
 
+    def bindings_to(self, destination: Destination) -> list[Binding]:
+        """The one of a queue."""
+        is_queue = self.memo.get(destination.name) == (destination,)
+        return [Binding(self, destination, destination.name, {})] if is_queue else []
+
     def match(self, message: Message, keys: tuple[str, ...]) -> Sequence[Destination]:
         """The queues that have one of the keys as their name, or as their reply-to address."""
         found: list[Destination] = []
