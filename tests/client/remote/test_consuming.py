@@ -125,13 +125,13 @@ def test_without_consumers_draining_waits_for_what_other_threads_do(
 
     thread = threading.Thread(target=consume_and_delete)
     thread.start()
-    before = side.remote._wait
+    before = side.remote._wait_for_credit
 
     def wait(seconds: float) -> None:
         begun.set()
         before(10.0)
 
-    monkeypatch.setattr(side.remote, "_wait", wait)  # as the clock stands still
+    monkeypatch.setattr(side.remote, "_wait_for_credit", wait)  # as the clock stands still
     side.connection.drain(1)
     thread.join(10)
     assert side.cancelled == tags
