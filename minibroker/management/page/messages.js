@@ -126,8 +126,14 @@ export class Messages {
     return this.chosen.size ? { numbers: [...this.chosen] } : {};
   }
 
-  amount(messages) {
-    return this.chosen.size ? count(this.chosen.size, "message") : `all ${count(messages, "message")}`;
+  // A button that asks a question about so many messages: as many as there are at that moment.
+  asking(title, question, kind) {
+    const amount = async () => {
+      if (this.chosen.size) return count(this.chosen.size, "message");
+      return `all ${count((await call("GET", this.where)).messages, "message")}`;
+    };
+    const once = (said) => document.querySelector("dialog[open]") || question(said); // a double click
+    return button(title, () => amount().then(once, (error) => this.page.tell(error.message)), kind);
   }
 
   async act(verb, what, body = {}) {
@@ -137,10 +143,10 @@ export class Messages {
     this.look();
   }
 
-  send(verb, messages) {
+  send(verb, amount) {
     const stays = verb === "copy";
     ask({
-      title: `${stays ? "Copy" : "Move"} ${this.amount(messages)} of ${this.queue}`,
+      title: `${stays ? "Copy" : "Move"} ${amount} of ${this.queue}`,
       fields: [
         { name: "to", title: "To the queue" },
         { name: "exchange", title: "or exchange" },
@@ -155,8 +161,8 @@ export class Messages {
     });
   }
 
-  remove(messages) {
-    const text = `Delete ${this.amount(messages)} of ${this.queue}?`;
+  remove(amount) {
+    const text = `Delete ${amount} of ${this.queue}?`;
     confirm(text, "Delete", async () => {
       if (this.chosen.size) await this.act("delete", "deleted");
       else {
@@ -167,8 +173,8 @@ export class Messages {
     });
   }
 
-  requeue(messages) {
-    const text = `Send ${this.amount(messages)} back where they came from?`;
+  requeue(amount) {
+    const text = `Send ${amount} back where they came from?`;
     confirm(text, "Send back", () => this.act("requeue", "sent back"));
   }
 
@@ -233,11 +239,11 @@ export class Messages {
         ? h(
             "div",
             { class: "bar" },
-            button("Copy …", () => this.send("copy", messages)),
-            button("Move …", () => this.send("move", messages)),
+            this.asking("Copy …", (amount) => this.send("copy", amount)),
+            this.asking("Move …", (amount) => this.send("move", amount)),
             (this.found ?? []).some((each) => each.origin) &&
-              button("Send back …", () => this.requeue(messages)),
-            button(this.chosen.size ? "Delete …" : "Purge …", () => this.remove(messages), "danger"),
+              this.asking("Send back …", (amount) => this.requeue(amount)),
+            this.asking(this.chosen.size ? "Delete …" : "Purge …", (amount) => this.remove(amount), "danger"),
             h("span", { class: "quiet" }, this.chosen.size ? `${this.chosen.size} chosen` : "None chosen: all are meant."),
           )
         : h(
@@ -245,7 +251,7 @@ export class Messages {
             { class: "bar" },
             button("Look at the first messages", () => this.take().catch((error) => this.page.tell(error.message))),
             h("span", { class: "quiet" }, "RabbitMQ takes them out and puts them back: they are marked as redelivered."),
-            button("Purge …", () => this.remove(messages), "danger"),
+            this.asking("Purge …", (amount) => this.remove(amount), "danger"),
           ),
       (this.found || !this.peeks) &&
         table({

@@ -113,9 +113,10 @@ def test_chosen_messages_are_moved_and_deleted_after_one_question(
 def test_a_queue_is_purged_after_a_question_that_says_how_many(
     queue: Any, publish: Callable[..., None], broker: Broker
 ) -> None:
-    for _ in range(5):
+    publish("jobs", b"x")
+    expect(queue.get_by_role("button", name="Open")).to_have_count(1)
+    for _ in range(4):  # which the page does not show yet
         publish("jobs", b"x")
-    expect(queue.get_by_role("button", name="Open")).to_have_count(5)
     queue.get_by_role("button", name="Purge").click()
     dialog = queue.get_by_role("dialog", name="Delete all 5 messages of jobs?")
     dialog.get_by_role("button", name="Cancel").click()
