@@ -145,11 +145,16 @@ class AsyncioChannel(Channel):
         try:
             return self._connection.do(coroutine)
         except aiormq.exceptions.ChannelInvalidStateError:
-            closing = self._below.closing
-            error = closing.exception() if closing.done() and not closing.cancelled() else None
+            error = self._connection.do(self._why_closed())
             if error is None:
                 raise
             raise translated(error) from error
+
+    async def _why_closed(self) -> BaseException | None:
+        """The library refuses calls a few turns of its loop before it says why."""
+        closing = self._below.closing
+        await asyncio.wait([closing], timeout=TIMEOUT / 2)
+        return closing.exception() if closing.done() and not closing.cancelled() else None
 
     def _on_cancel(self, frame: Any) -> None:
         self.cancelled.append(frame.consumer_tag)
