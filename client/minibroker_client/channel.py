@@ -74,10 +74,10 @@ class Channel:
     """
 
     __slots__ = (
-        "__weakref__", "_unheard_returns",
-        "ack", "busy", "cancel_callbacks", "confirming", "connection", "consumers",
-        "current", "ended", "events", "given_back", "nack", "pool", "prefetch", "reject",
-        "returned", "returning", "send", "topology", "transactional", "unanswered",
+        "__weakref__", "_unheard_returns", "ack", "busy", "cancel_callbacks", "confirming",
+        "connection", "consumers", "current", "ended", "events", "given_back", "nack", "pool",
+        "prefetch", "reject", "returned", "returning", "send", "topology", "transactional",
+        "unanswered",
     )  # fmt: skip
 
     ack: Callable[..., None]

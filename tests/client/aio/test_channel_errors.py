@@ -16,7 +16,7 @@ from minibroker_client.exceptions import (
     RecoverableConnectionError,
 )
 
-from ..resilience.proxy import Proxy
+from ...proxy import Proxy
 from .running import Run, within
 
 

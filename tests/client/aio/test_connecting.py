@@ -13,7 +13,7 @@ from minibroker_client.exceptions import (
     NotAllowed,
 )
 
-from ..resilience.proxy import Proxy
+from ...proxy import Proxy
 from .running import within
 
 

@@ -18,10 +18,14 @@ from minibroker_client.exceptions import (
 )
 from minibroker_client.prefetching import FEW
 
-from ..resilience.proxy import Proxy
+from ...proxy import Proxy
 from .running import within
 
 QUICK = {"interval_start": 0, "interval_step": 0.05, "interval_max": 0.1}
+
+
+def recovering(proxy: Proxy, scheme: str) -> Any:
+    return aio.connect(proxy.url(scheme), recover=True, transport_options=QUICK)
 
 
 def test_a_lost_connection_is_raised_where_one_waits(proxy: Proxy, scheme: str) -> None:
@@ -113,7 +117,7 @@ def test_it_gives_up_after_as_many_tries_as_were_asked_for(proxy: Proxy, scheme:
 
 def test_closing_ends_attempts_to_connect(proxy: Proxy, scheme: str) -> None:
     async def test() -> None:
-        connection = await aio.connect(proxy.url(scheme), recover=True, transport_options=QUICK)
+        connection = await recovering(proxy, scheme)
         proxy.refusing = True
         proxy.cut()
         while connection.connected:
@@ -121,10 +125,6 @@ def test_closing_ends_attempts_to_connect(proxy: Proxy, scheme: str) -> None:
         await connection.close()
 
     within(test)
-
-
-def recovering(proxy: Proxy, scheme: str) -> Any:
-    return aio.connect(proxy.url(scheme), recover=True, transport_options=QUICK)
 
 
 def test_an_iterator_waits_for_a_queue_that_is_not_there_after_a_loss(

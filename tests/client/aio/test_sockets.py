@@ -25,7 +25,7 @@ from minibroker_client.exceptions import (
 from minibroker_client.protocol.shell import PendingAnswer
 from minibroker_client.resilience.recovery import resolve
 
-from ..resilience.proxy import Proxy, answering
+from ...proxy import Proxy, answering
 from ..transport.test_giving_up import Stopping
 from .running import within
 

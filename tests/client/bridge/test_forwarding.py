@@ -19,7 +19,7 @@ from minibroker_client.bridge.forwarding import Forwarder
 from minibroker_client.bridge.transforms import HOPS
 from minibroker_client.transport.memory import MemoryChannel
 
-from ..resilience.proxy import Proxy
+from ...proxy import Proxy
 from .conftest import MakeLink, Side, until
 
 NUMBERS = [b"%d" % number for number in range(300)]

@@ -9,7 +9,7 @@ from minibroker import Broker
 
 from ...interop.needed import missing
 from ...interop.servers import RABBITMQ, AmqpServer, MiniBrokerServer, RabbitMQServer
-from .proxy import Proxy
+from ...proxy import Proxy
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

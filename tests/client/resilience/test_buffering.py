@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from minibroker import Broker
 
-    from .proxy import Proxy
+    from ...proxy import Proxy
 
 SECONDS = 100.0
 QUICK = {"interval_start": 0, "interval_step": 0, "interval_max": 0}

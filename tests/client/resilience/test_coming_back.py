@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from minibroker import Broker
     from minibroker_client import Channel, Message
 
-    from .proxy import Proxy
+    from ...proxy import Proxy
 
 SECONDS = 100.0
 
@@ -258,7 +258,7 @@ def test_several_urls_are_failed_over_between(proxy: Proxy, scheme: str) -> None
 
 
 def test_a_consumer_goes_on_at_the_other_url(proxy: Proxy, scheme: str) -> None:
-    from .proxy import Proxy as Another  # noqa: PLC0415 -- a second one
+    from ...proxy import Proxy as Another  # noqa: PLC0415 -- a second one
 
     with Another(proxy.target) as second:
         urls = f"{proxy.url(scheme)};{second.url(scheme)}"

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from minibroker import Broker
     from minibroker_client import Message
 
-    from .proxy import Proxy
+    from ...proxy import Proxy
 
 SECONDS = 100.0
 JOBS = Queue("jobs")

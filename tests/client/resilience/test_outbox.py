@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
     from minibroker_client import Producer
 
-    from .proxy import Proxy
+    from ...proxy import Proxy
 
 SECONDS = 100.0
 QUICK = {"interval_start": 0, "interval_step": 0, "interval_max": 0}

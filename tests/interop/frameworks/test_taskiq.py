@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from ...proxy import Proxy
 from ..needed import needed_module
-from ..proxy import Proxy
 from .programs import Workers
 from .workers import until
 

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from ...proxy import Proxy
 from ..processes import ServerProcess
-from ..proxy import Proxy
 from ..servers import AmqpServer
 
 Command = Sequence[str | Path]

@@ -50,6 +50,9 @@ class Proxy:
             except OSError:
                 client.close()
                 continue
+            for each in (client, server):  # or a call after a publish waits 40 ms
+                with suppress(OSError):  # reset already
+                    each.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             with self._lock:
                 self._pairs.append((client, server))
             for source, sink, back in ((client, server, False), (server, client, True)):
