@@ -85,7 +85,3 @@ class ChannelPool(Resource[Channel]):
         if resource in self._used:
             resource.leave_all()
         super().release(resource)
-
-    def close_resource(self, resource: Channel) -> None:
-        """Close it."""
-        resource.close()

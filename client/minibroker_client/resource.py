@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Generic, Self, TypeVar, cast
 
 from minibroker.common.real_time import monotonic
 
@@ -43,8 +43,8 @@ class Resource(Generic[T]):
         """One came back: for subclasses."""
 
     def close_resource(self, resource: T) -> None:
-        """Close one for good: for subclasses."""
-        raise NotImplementedError
+        """Close one for good, by its own `close`."""
+        cast("Any", resource).close()
 
     def acquire(self, block: bool = False, timeout: float | None = None) -> T:
         """Take one; its `release()` gives it back.

@@ -187,6 +187,9 @@ def test_a_channel_that_was_closed_is_replaced(connection: Connection) -> None:
 class Thing:
     closed = False
 
+    def close(self) -> None:
+        self.closed = True
+
 
 class Things(Resource[Thing]):
     made = 0
@@ -200,9 +203,6 @@ class Things(Resource[Thing]):
         if self.broken:
             raise OSError("broken")
         return resource
-
-    def close_resource(self, resource: Thing) -> None:
-        resource.closed = True
 
 
 def test_what_is_released_is_handed_out_again_the_last_one_first() -> None:
@@ -341,6 +341,4 @@ def test_a_bare_pool_does_not_know_what_it_holds() -> None:
     pool = Resource[Thing](limit=1)
     with pytest.raises(NotImplementedError):
         pool.acquire()
-    with pytest.raises(NotImplementedError):
-        pool.replace(Thing())
     assert pool.prepare(Thing()) is not None
