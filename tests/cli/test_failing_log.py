@@ -17,11 +17,11 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 BREAKS = """
-from pathlib import Path
 from minibroker.storage.journal import Journal
 take = Journal.take
 def broken(journal):
-    if Path({file!r}).exists():
+    queues = [q for vhost in journal.clock.host.vhosts.values() for q in vhost.queues.values()]
+    if any(queue.entered > 3 for queue in queues):
         raise ZeroDivisionError("on purpose")
     return take(journal)
 Journal.take = broken
@@ -41,15 +41,14 @@ def blocked(ready: Path) -> str:
 
 @pytest.mark.parametrize("scheme", ["amqp", "minibroker"])
 def test_publishers_hear_at_once_why_and_consumers_go_on(tmp_path: Path, scheme: str) -> None:
-    broken, ready = tmp_path / "broken", tmp_path / "ready.json"
+    ready = tmp_path / "ready.json"
     options = "--data", str(tmp_path / "data"), "--ready-file", str(ready)
-    with Served(*options, first=BREAKS.format(file=str(broken))) as served:
+    with Served(*options, first=BREAKS) as served:
         url = json.loads(ready.read_text())["url" if scheme == "amqp" else "native_url"]
         with Connection(url) as connection, connection.SimpleQueue("q") as queue:
             for number in range(3):
                 queue.put(number)
             assert queue.get(timeout=100).payload == 0
-            broken.touch()
             queue.put(3)  # this one is in memory when the log ends
             assert "cannot be written any more" in served.line("the log")
             with Connection(url) as other:
