@@ -21,7 +21,7 @@ run: $(VENV)/run.stamp  ## Serve AMQP on port 5672 until Ctrl-C
 	@$(PY) -m minibroker serve
 
 test: $(VENV)/test.stamp  ## Run the tests for after each change: all that need only Python packages
-	$(PYTEST) -n $$($(PY) -c "import os; print(os.cpu_count() + 1)") -m "not integration"
+	$(PYTEST) -n $$($(PY) -c "import os; print(os.cpu_count() + 3)") -m "not integration"
 
 integration: $(VENV)/bench.stamp  ## Run those with real clients, other servers and killed processes, and try the benchmarks
 	$(PYTEST) -n $$($(PY) -c "import os; print(2 * os.cpu_count())") --dist worksteal \
