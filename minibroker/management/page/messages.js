@@ -126,11 +126,11 @@ export class Messages {
     return this.chosen.size ? { numbers: [...this.chosen] } : {};
   }
 
-  // A button that asks a question about so many messages: as many as there are at that moment.
+  // A button that asks a question about so many messages: as many as are ready at that moment.
   asking(title, question, kind) {
     const amount = async () => {
       if (this.chosen.size) return count(this.chosen.size, "message");
-      return `all ${count((await call("GET", this.where)).messages, "message")}`;
+      return `all ${count((await call("GET", this.where)).messages_ready, "message")}`;
     };
     const once = (said) => document.querySelector("dialog[open]") || question(said); // a double click
     return button(title, () => amount().then(once, (error) => this.page.tell(error.message)), kind);

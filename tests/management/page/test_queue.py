@@ -126,6 +126,16 @@ def test_a_queue_is_purged_after_a_question_that_says_how_many(
     expect(queue.get_by_text("No messages.")).to_be_visible()
 
 
+def test_the_question_does_not_count_what_consumers_hold(
+    queue: Any, publish: Callable[..., None], channel: Any
+) -> None:
+    for _ in range(3):
+        publish("jobs", b"x")
+    channel.get("jobs")
+    queue.get_by_role("button", name="Purge").click()
+    expect(queue.get_by_role("dialog", name="Delete all 2 messages of jobs?")).to_be_visible()
+
+
 def test_a_message_is_published_by_hand(queue: Any, channel: Any) -> None:
     queue.get_by_role("button", name="Publish").click()
     dialog = queue.get_by_role("dialog")
