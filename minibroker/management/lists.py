@@ -70,7 +70,7 @@ def _fields_of(rows: Sequence[Any]) -> Fields[Any]:
 
 
 def _number(text: str, name: str, most: int | None) -> int:
-    if not text.lstrip("-").isdecimal():
+    if not text.removeprefix("-").isdecimal():
         raise bad_request(f"{name} is a number, not {text!r:.100}")
     if int(text) >= 1 and (most is None or int(text) <= most):
         return int(text)

@@ -437,3 +437,8 @@ def test_a_preview_says_what_an_import_changes_also_of_guest(
         preview = ask("POST", "/definitions-preview", definitions).json
         assert preview == ask("POST", "/definitions?changes=true", definitions).json
         assert preview == {"created": created, "changed": [], "removed": [], "left_out": []}
+
+
+def test_a_download_may_have_a_name_in_any_script(ask):
+    saved = ask("GET", "/definitions?download=%E6%97%A5.json")
+    assert saved.headers["content-disposition"] == "attachment; filename*=utf-8''%E6%97%A5.json"

@@ -65,6 +65,7 @@ def test_a_name_filters_only_pages(ask):
     [
         ("page=0", "invalid_pagination_parameters"),
         ("page=x", "bad_request"),
+        ("page=--1", "bad_request"),
         ("page=1&page_size=501", "invalid_pagination_parameters"),
         ("page=3&page_size=5", "page_out_of_range"),
         ("page=1&name=(&use_regex=true", "bad_request"),

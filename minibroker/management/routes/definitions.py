@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import asdict
 from email import message_from_bytes
+from urllib.parse import quote
 
 from starlette.responses import JSONResponse
 
@@ -22,7 +23,8 @@ def _export(request: ApiRequest) -> object:
     if name is None:
         return found
     plain = "".join(each for each in name if each.isalnum() or each in " ._-")
-    return JSONResponse(found, headers={"content-disposition": f'attachment; filename="{plain}"'})
+    named = f'filename="{plain}"' if plain.isascii() else f"filename*=utf-8''{quote(plain)}"
+    return JSONResponse(found, headers={"content-disposition": f"attachment; {named}"})
 
 
 def _import(request: ApiRequest, dry_run: bool = False) -> object:
