@@ -59,7 +59,7 @@ def serve(
 
     Raises OSError when it cannot listen there, ImportError that says what to install.
     """
-    history, prefix = History(broker), prefix.rstrip("/")
+    history, prefix = History(broker), f"/{prefix.strip('/')}".rstrip("/")
 
     def application() -> Starlette:
         from .application import below, make  # noqa: PLC0415 -- an optional dependency

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import select
+import selectors
 import socket
 import threading
 from collections.abc import Callable
@@ -66,7 +66,7 @@ class HostedApp:
         ensure_installed()
         self._make = make
         self._failed = failed
-        self._beat = beat
+        self._beat = beat or (lambda: None)
         self._sockets = listening(host, port)
         self.urls = [url_of(each, tls=False, protocol="http") for each in self._sockets]
         """All addresses that it listens on."""
@@ -86,9 +86,10 @@ class HostedApp:
 
     def _run(self) -> None:
         try:
-            wait = None if self._beat is None else BEAT
-            while not select.select([*self._sockets, self._woken], [], [], wait)[0]:
-                if self._beat is not None:
+            with selectors.DefaultSelector() as waiting:
+                for each in (*self._sockets, self._woken):
+                    waiting.register(each, selectors.EVENT_READ)
+                while not waiting.select(BEAT):
                     self._beat()
             if not self.closing:
                 self._serve()
@@ -136,7 +137,7 @@ class HostedApp:
             beating.cancel()
 
     async def _go_on_beating(self) -> None:
-        while self._beat is not None:
+        while True:
             await asyncio.sleep(BEAT)
             await asyncio.to_thread(self._beat)
 

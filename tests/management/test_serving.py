@@ -106,11 +106,23 @@ def test_it_can_be_mounted_below_a_path_of_another_program(broker):
         assert ask.get("/queues/%2F/a%2Fb")["name"] == "a/b"
 
 
-def test_it_can_have_a_path_of_its_own_as_behind_a_proxy():
-    with Broker() as broker, serve(broker, "127.0.0.1", 0, prefix="/mq/") as api:
+@pytest.mark.parametrize("prefix", ["/mq/", "mq"])
+def test_it_can_have_a_path_of_its_own_as_behind_a_proxy(prefix):
+    with Broker() as broker, serve(broker, "127.0.0.1", 0, prefix=prefix) as api:
         assert api.url.endswith("/mq")
         assert ApiClient(api.url).get("/overview")["object_totals"]["queues"] == 0
         assert ApiClient(api.url.removesuffix("/mq"))("GET", "/overview").status == 404
         with urlopen(api.url.removesuffix("/mq")) as page:
             assert page.url == f"{api.url}/"
             assert b"MiniBroker" in page.read()
+
+
+def test_it_answers_in_a_program_with_more_than_a_thousand_open_files():
+    with Broker() as broker, ExitStack() as files:
+        try:
+            while files.enter_context(socket.socket()).fileno() < 1100:
+                pass
+        except OSError:
+            pytest.skip("a process may not have so many here")
+        with serve(broker, "127.0.0.1", 0) as api:
+            assert ApiClient(api.url).get("/version")
