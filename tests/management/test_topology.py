@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from minibroker.common.turns import in_turns
+
 
 def test_a_virtual_host_gives_its_queues_a_type(ask):
     said = {"description": "for tests", "tags": "a, b", "default_queue_type": "quorum"}
@@ -14,6 +16,30 @@ def test_a_virtual_host_gives_its_queues_a_type(ask):
     types = {each["name"]: each["type"] for each in ask.get("/queues/v")}
     assert types == {"lasting": "quorum", "passing": "classic"}
     assert ask("PUT", "/vhosts/v", {"default_queue_type": "tape"}).status == 400
+
+
+@pytest.mark.parametrize("said", [{"default_queue_type": "tape"}, {"description": 1}, {"tags": 1}])
+def test_a_virtual_host_that_is_refused_is_not_made(ask, broker, said):
+    assert ask("PUT", "/vhosts/v", said).status == 400
+    assert "v" not in broker.vhosts
+
+
+def test_a_virtual_host_can_be_put_as_it_was_shown(ask):
+    shown = ask.get("/vhosts/%2F")
+    assert ask("PUT", "/vhosts/%2F", shown).status == 204
+    assert ask.get("/vhosts/%2F") == shown
+
+
+def test_a_list_of_queues_outlasts_the_end_of_their_virtual_host(ask, broker, monkeypatch):
+    ask("PUT", "/vhosts/v", {})
+    ask("PUT", "/queues/v/q", {})
+
+    def after_its_end(guard, step):
+        broker.delete_vhost("v")
+        in_turns(guard, step)
+
+    monkeypatch.setattr("minibroker.management.lists.in_turns", after_its_end)
+    assert ask("GET", "/queues").status == 200
 
 
 def test_a_binding_is_found_by_where_it_was_made(ask):

@@ -29,15 +29,6 @@ def queue_fields(node: Node) -> Fields[BaseQueue]:
     """How a queue is shown in a list, for one request."""
     sizes = lru_cache(maxsize=1)(body_sizes)  # several fields in turn need those of one queue
 
-    def policy_name(queue: BaseQueue, operator: bool = False) -> str | None:
-        policies = node.broker.vhosts[queue.declaration.vhost].policies
-        policy = policies.match_queue(queue.name, queue.kind, operator)
-        return None if policy is None else policy.name
-
-    def policy_definition(queue: BaseQueue) -> object:
-        policies = node.broker.vhosts[queue.declaration.vhost].policies
-        return as_json(policies.definition(queue.name, queue.kind))
-
     def of_replicas(value: object) -> Callable[[BaseQueue], object]:
         return lambda queue: LEFT_OUT if queue.kind == "classic" else value
 
@@ -51,9 +42,11 @@ def queue_fields(node: Node) -> Fields[BaseQueue]:
         "arguments": lambda queue: as_json(queue.declaration.arguments),
         "node": lambda _: node.name,
         "state": lambda _: "running",
-        "policy": policy_name,
-        "operator_policy": lambda queue: policy_name(queue, operator=True),
-        "effective_policy_definition": policy_definition,
+        "policy": _policy_name,
+        "operator_policy": lambda queue: _policy_name(queue, operator=True),
+        "effective_policy_definition": lambda queue: as_json(
+            queue.vhost.policies.definition(queue.name, queue.kind)
+        ),
         "leader": of_replicas(node.name),
         "members": of_replicas([node.name]),
         "online": of_replicas([node.name]),
@@ -88,6 +81,11 @@ def queue_fields(node: Node) -> Fields[BaseQueue]:
             _identity(queue), {"publish": queue.entered, **queue_counts((queue,))}
         ),
     }
+
+
+def _policy_name(queue: BaseQueue, operator: bool = False) -> str | None:
+    policy = queue.vhost.policies.match_queue(queue.name, queue.kind, operator)
+    return None if policy is None else policy.name
 
 
 def _identity(queue: BaseQueue) -> tuple[str, str, str]:

@@ -69,8 +69,15 @@ def _put(request: ApiRequest) -> object:
     was_there = name in broker.vhosts
     broker.add_vhost(name)
     keys = body.fields.keys() & {"description", "tags", "default_queue_type"}
-    if keys:
-        broker.describe_vhost(name, **{key: body.fields[key] for key in keys})
+    said = {key: body.fields[key] for key in keys}
+    if said.get("default_queue_type") in ("", "undefined"):  # as one without is shown
+        del said["default_queue_type"]
+    try:
+        broker.describe_vhost(name, **said)
+    except (TypeError, ValueError):
+        if not was_there:
+            broker.delete_vhost(name)
+        raise
     if not was_there and request.login.name in broker.users.by_name:
         broker.set_permissions(request.login.name, name)  # as RabbitMQ does
     return put_response(was_there)
