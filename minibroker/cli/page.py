@@ -29,6 +29,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def _run(options: argparse.Namespace) -> int:
     try:
+        if not 0 <= options.port <= 65_535:
+            raise ValueError(f"--port {options.port}: 0 to 65535 is wanted")
         api = Api(options.url)
         hosted = HostedApp(lambda: _application(api), _tell, "127.0.0.1", options.port)
     except (ImportError, OSError, ValueError) as error:

@@ -10,7 +10,7 @@ from typing import Any
 
 from . import rabbitmq
 from .api import Api, NotThere, Refused
-from .objects import pairs
+from .objects import pairs, texts
 from .text import as_text, escaped, say, say_json, table, terminal_width
 
 PREVIEW_BYTES = 500
@@ -75,8 +75,8 @@ COLUMNS = {
     "body": "body",
 }
 """What stands in a table of messages, where any has it, by the titles."""
-USUAL = (None, "", "ready", False)
-"""What says nothing of a message."""
+USUAL = {"state": "ready", "redelivered": False, "delivery_count": 0, "message_count": 0}
+"""What says nothing of a message, like any field that is empty."""
 
 
 def _show(messages: Iterable[Any], full: bool) -> None:
@@ -90,7 +90,7 @@ def _show(messages: Iterable[Any], full: bool) -> None:
     kept = {
         title: name
         for title, name in COLUMNS.items()
-        if any(each.get(name) not in USUAL for each in found)
+        if any(each.get(name, "") != "" for each in found)
     }
     rows = [[each.get(name) for name in kept.values()] for each in found]
     say(*table(list(kept), rows, terminal_width()) if found else ["no messages"])
@@ -104,7 +104,9 @@ def _flat(message: Any) -> dict[str, Any]:
         del found[name]
     if "origin" in found:
         found["origin"] = found["origin"]["queue"]
-    found = {name: value for name, value in found.items() if value not in USUAL}
+    found = {
+        name: value for name, value in found.items() if value not in (None, "", USUAL.get(name))
+    }
     return {**found, "body": body}
 
 
@@ -115,11 +117,11 @@ def run_publish(api: Api, options: Namespace) -> int:
     if options.header:
         properties["headers"] = pairs(options.header)
     properties.setdefault("delivery_mode", 1 if options.transient else 2)
-    for name, value in properties.items():
-        if name in NUMBERS and not isinstance(value, int):
+    for name, text in texts(options.property).items():
+        if name in NUMBERS and not isinstance(properties[name], int):
             raise ValueError(f"{name} is a number")
-        if name not in {"headers", *NUMBERS}:
-            properties[name] = str(value)  # also where it looks like a number
+        if name not in {"headers", *NUMBERS} and not isinstance(properties[name], str):
+            properties[name] = text  # as it was typed, also where it looks like a number
     sent = {
         "routing_key": options.name,
         "payload": base64.b64encode(body).decode(),

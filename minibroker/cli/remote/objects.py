@@ -7,26 +7,30 @@ import json
 import sys
 from argparse import Namespace
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 from .api import IN_VHOSTS, Api, NotThere
 from .text import escaped, say
 
 
-def pairs(said: list[str] | None) -> dict[str, Any]:
-    """Values by name, of texts such as `x-max-length=5`: JSON where it is any, and else text.
-
-    Raises ValueError.
-    """
-    found: dict[str, Any] = {}
+def texts(said: list[str] | None) -> dict[str, str]:
+    """Texts by name, of words such as `content_type=text/plain`. Raises ValueError."""
+    found: dict[str, str] = {}
     for each in said or ():
         name, equals, value = each.partition("=")
         if not equals or not name:
             raise ValueError(f"NAME=VALUE is wanted, not {each!r}")
-        try:
-            found[name] = json.loads(value)
-        except ValueError:
-            found[name] = value
+        found[name] = value
+    return found
+
+
+def pairs(said: list[str] | None) -> dict[str, Any]:
+    """The same for words such as `x-max-length=5`: JSON where it is any, and else text."""
+    found: dict[str, Any] = texts(said)
+    for name, text in found.items():
+        with suppress(ValueError):
+            found[name] = json.loads(text)
     return found
 
 

@@ -57,3 +57,10 @@ def test_the_port_of_amqp_is_told_apart(capsys: pytest.CaptureFixture[str]) -> N
     said = capsys.readouterr().err
     assert "amqp:// is not the HTTP API" in said
     assert "hidden" not in said
+
+
+def test_a_page_on_a_port_that_there_is_not_is_wrong_usage(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    assert main(["page", "--port", "70000"]) == 2
+    assert capsys.readouterr().err == "minibroker page: --port 70000: 0 to 65535 is wanted\n"

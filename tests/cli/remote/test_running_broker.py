@@ -137,6 +137,19 @@ def test_status_tells_ours_from_a_rabbitmq(ours: Command) -> None:
     assert ours("status")[0].startswith(f"broker       MiniBroker {version}, as RabbitMQ ")
 
 
+@pytest.mark.parametrize("text", ["1.10", "1e3", "true", "null", '{"a":1}'])
+def test_a_property_that_is_a_text_is_sent_as_it_was_typed(ours: Command, text: str) -> None:
+    ours("declare", "queue", "q")
+    ours("publish", "q", "x", "--property", f"message_id={text}")
+    assert ours.json("get", "q")[0]["properties"]["message_id"] == text
+
+
+def test_the_word_ready_and_the_number_0_are_shown_like_any_other(ours: Command) -> None:
+    ours("declare", "queue", "ready", "--type", "stream")
+    ours("publish", "ready", "ready")
+    assert ours("peek", "ready")[1].split() == ["0", "ready", "5", "ready"]
+
+
 def test_dead_letters_are_sent_back_from_the_command_line(ours: Command) -> None:
     to_dead = (
         "--argument",
