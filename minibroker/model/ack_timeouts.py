@@ -35,12 +35,19 @@ class AckTimeouts:
         self.notes: deque[tuple[int, int]] = deque()
         self.step = 0
         self.timer: Timer | None = None
+        self.expected: int | None = None
+        """The shortest timeout of deliveries to come, which may be below those that are watched."""
         self._due = 0
 
     @property
     def running(self) -> bool:
         """Whether somebody looks at the deliveries every so often."""
         return bool(self.notes)
+
+    def expect(self, timeout: int | None) -> None:
+        """A delivery with this timeout may come."""
+        if timeout is not None and (self.expected is None or timeout < self.expected):
+            self.expected = timeout
 
     def watch(
         self, timers: Timers, now: int, last_tag: int, timeout: int, check: Callable[[int], None]

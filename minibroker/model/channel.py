@@ -83,7 +83,6 @@ class Channel:
     __slots__ = (
         "_beginning",
         "_passed",
-        "_unwatched",
         "acquire",
         "closed",
         "confirms",
@@ -166,8 +165,6 @@ class Channel:
         self.reply: ReplyQueue | None = None
         """The direct reply-to address of the channel."""
         self.timeouts = AckTimeouts()
-        self._unwatched: list[Consumer] = []
-        """Consumers whose timeouts may be shorter than those that are watched."""
         self.watches = True
         """Whether the channel wants to hear of each delivery."""
         self.plain = True
@@ -699,7 +696,7 @@ class Channel:
             self.had_consumers = acking or not no_ack, others or no_ack
             self.shared.place_last(consumer)
             self.watches = True
-            self._unwatched.append(consumer)
+            self.timeouts.expect(timeout_of(source, consumer))
             try:
                 source.subscribe(consumer)
             except InternalError:
@@ -1086,18 +1083,15 @@ class Channel:
 
     def _watch_timeouts(self, entry: Entry) -> None:
         """An entry was handed out: look every so often whether it is acked."""
-        timeouts = [timeout_of(entry.queue, entry.consumer)]
-        others = self._unwatched if self.timeouts.running else self.consumers.values()
-        timeouts += [timeout_of(other.queue, other) for other in others]
+        timeouts, vhost = self.timeouts, self.vhost
+        timeouts.expect(timeout_of(entry.queue, entry.consumer))
         if self.source is not None:
-            timeouts.append(timeout_of(self.source, None))
-        self._unwatched.clear()
-        shortest = min((each for each in timeouts if each is not None), default=None)
+            timeouts.expect(timeout_of(self.source, None))
+        for other in () if timeouts.running else self.consumers.values():
+            timeouts.expect(timeout_of(other.queue, other))
+        shortest, timeouts.expected = timeouts.expected, None
         if shortest is not None:
-            vhost = self.vhost
-            self.timeouts.watch(
-                vhost.timers, vhost.now(), self.last_tag, shortest, self._check_timeouts
-            )
+            timeouts.watch(vhost.timers, vhost.now(), self.last_tag, shortest, self._check_timeouts)
 
     def _check_timeouts(self, now: int) -> None:
         first = next(iter(self.unacked), None)

@@ -114,8 +114,8 @@ class Consumers:
 
     @property
     def exclusive(self) -> bool:
-        """Whether one of them has the queue to itself."""
-        return any(consumer.exclusive for consumer in self.all)
+        """Whether one has a classic queue to itself: then it is the only one."""
+        return bool(self.all) and self.all[0].exclusive
 
     def add(self, consumer: Consumer) -> None:
         """A new consumer: it takes turns at once, unless another one is the single active one."""
@@ -195,6 +195,8 @@ class Consumers:
             self.go_on()
         was_active, consumer.active, consumer.paused = consumer.active, False, False
         consumer.channel.shared.crowd.pop(consumer, None)
+        if not self.all:
+            consumer.channel.shared.starved.pop(consumer.place, None)
         if len(self.all) == 1 and self.mixed:
             self.mixed = False
             (alone,) = self.all
@@ -287,11 +289,11 @@ class Consumers:
         gone, self.all = self.all, []
         for consumer in gone:
             consumer.channel.shared.crowd.pop(consumer, None)
+            consumer.channel.shared.starved.pop(consumer.place, None)
+            consumer.active = consumer.paused = False
         self.waiting.clear()
         self.stopped.clear()
         self.several = self.mixed = False
-        for consumer in gone:
-            consumer.active = consumer.paused = False
         return gone
 
     def _check(self) -> None:

@@ -1,0 +1,32 @@
+"""What an object keeps alive, counted: unlike bytes it depends on no other thread or test."""
+
+import gc
+from collections import Counter
+from logging import Logger
+from types import CodeType, FrameType, FunctionType, ModuleType
+
+SHARED = (type, ModuleType, CodeType, FrameType, Logger)
+
+
+def references(root):
+    """How many references lead to each type, from `root` on; not through modules and classes."""
+    found, seen, waiting = Counter(), {id(root)}, [root]
+    for each in waiting:  # which grows meanwhile
+        is_function = isinstance(each, FunctionType)
+        for other in (each.__closure__ or ()) if is_function else gc.get_referents(each):
+            found[type(other).__name__] += 1
+            if id(other) not in seen and not isinstance(other, SHARED):
+                seen.add(id(other))
+                waiting.append(other)
+    return found
+
+
+def left_behind(root, cycle, times=40):
+    """The types of which `root` keeps more and more while `cycle(name)` is repeated."""
+    counts = []
+    for start in (0, times):
+        for number in range(start, start + times):
+            cycle(f"name-{number}")
+        counts.append(references(root))
+    before, after = counts
+    return {kind: more for kind, more in (after - before).items() if more >= times}
