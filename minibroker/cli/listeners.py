@@ -17,7 +17,7 @@ from ..server.settings import LISTEN, OPTIONS, OptionError
 from ..server.tls import ServerContext, reload_context, server_context
 
 if TYPE_CHECKING:
-    from ..management.routes.kit_control import Control  # it needs an optional dependency
+    from ..management.application import Control  # it needs an optional dependency
 
 DEFAULTS = {option.name: option.default for option in OPTIONS if option.name in LISTEN}
 HTTP_PORTS = {"management": 10_000, "metrics": 10_020}

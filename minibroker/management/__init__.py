@@ -12,13 +12,13 @@ from collections.abc import Collection
 from typing import TYPE_CHECKING
 
 from .hosted_app import HostedApp, ensure_installed
-from .stats.rates import History
+from .node import Node
 
 if TYPE_CHECKING:
     from starlette.applications import Starlette
 
     from ..broker.broker import Broker
-    from .routes.kit_control import Control
+    from .application import Control
 
 __all__ = ["HostedApp", "app", "serve", "serve_metrics"]
 
@@ -35,7 +35,7 @@ def app(broker: Broker, *, origins: Collection[str] = ()) -> Starlette:
     ensure_installed()
     from .application import make  # noqa: PLC0415 -- an optional dependency
 
-    return make(broker, History(broker), origins, None, lambda: False)
+    return make(Node(broker), origins, None, lambda: False)
 
 
 def serve(
@@ -59,15 +59,15 @@ def serve(
 
     Raises OSError when it cannot listen there, ImportError that says what to install.
     """
-    history, prefix = History(broker), f"/{prefix.strip('/')}".rstrip("/")
+    node, prefix = Node(broker), f"/{prefix.strip('/')}".rstrip("/")
 
     def application() -> Starlette:
         from .application import below, make  # noqa: PLC0415 -- an optional dependency
 
-        found = make(broker, history, origins, control, lambda: hosted.closing)
+        found = make(node, origins, control, lambda: hosted.closing)
         return below(prefix, found) if prefix else found
 
-    hosted = HostedApp(application, broker.host.failed, host, port, beat=history.look)
+    hosted = HostedApp(application, broker.host.failed, host, port, beat=node.history.look)
     hosted.urls = [f"{each}{prefix}" for each in hosted.urls]
     broker.listeners += hosted.listeners
     broker.on_close(hosted.close)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, cast
+from typing import TypeAlias, cast
 from urllib.parse import unquote
 
 from starlette.applications import Starlette
@@ -27,7 +27,6 @@ from .node import Node
 from .refusals import Refused, bad_request, not_found, refusal_of
 from .request import ApiRequest, Handler, Resource, json_response
 from .routes import (
-    bindings,
     cluster,
     connections,
     definitions,
@@ -37,54 +36,42 @@ from .routes import (
     metrics,
     nodes,
     overview,
-    parameters,
-    permissions,
     policies,
     queues,
-    user_accounts,
+    users,
     vhosts,
 )
 from .routes.event_stream import event_stream
-from .routes.kit_control import Control, control_resources
 from .routes.mqtt_websocket import MQTTWebSocket, subprotocol_of
 from .routes.page_files import is_open, page_routes, reference
-from .stats.rates import History
-
-if TYPE_CHECKING:
-    from ..broker.broker import Broker
 
 MODULES = (
-    overview, health, vhosts, queues, exchanges, bindings, messages, connections, user_accounts,
-    permissions, policies, parameters, nodes, cluster, definitions,
+    overview, health, vhosts, queues, exchanges, messages, connections, users, policies, nodes,
+    cluster, definitions,
 )  # fmt: skip
 """They have the `RESOURCES` below `/api`. Of two paths that match, the first one counts."""
 MAX_BODY = 20_000_000
 """Bytes, as in RabbitMQ (since 3.12.7)."""
 READING = {"GET", "HEAD"}
 
+Control: TypeAlias = Callable[[str, str, dict[str, object]], object]
+"""Called with a method, a path and fields, as the test kit's endpoint; raises Refused."""
+
 
 def make(
-    broker: Broker,
-    history: History,
-    origins: Collection[str],
-    control: Control | None,
-    is_closing: Callable[[], bool],
+    node: Node, origins: Collection[str], control: Control | None, is_closing: Callable[[], bool]
 ) -> Starlette:
     """The application of a broker. `is_closing` is whether answers that go on have to end."""
-    node = Node(broker, history)
     resources: list[Resource] = [each for module in MODULES for each in module.RESOURCES]
     if control is not None:
-        resources += control_resources(control)
+        resources += _passed_on(control)
     api = [Route(f"/api{each.path}", Endpoint(node, each, origins)) for each in resources]
     # Flower, whose `--broker_api` has no slash at its end, leaves `/api` out for its lists.
     beside_the_api = [*queues.LISTS, *metrics.resources(node)]
 
     async def live(request: Request) -> Response:
-        try:
-            ensure_own_page(request.headers, origins)
-            return await event_stream(request, partial(_get, api), is_closing)
-        except Refused as refused:
-            return _refusal(refused)
+        ensure_own_page(request.headers, origins)
+        return await event_stream(request, partial(_get, api), is_closing)
 
     async def mqtt(socket: WebSocket) -> None:
         try:
@@ -94,10 +81,10 @@ def make(
             await socket.send_denial_response(_refusal(refused))
             return
         await socket.accept(subprotocol)
-        await MQTTWebSocket(broker, socket).serve()
+        await MQTTWebSocket(node.broker, socket).serve()
 
     routes: list[BaseRoute] = [
-        *page_routes(lambda: is_open(broker), control is not None),
+        *page_routes(lambda: is_open(node.broker), control is not None),
         reference(resources),
         Route("/api/live", live),
         WebSocketRoute("/ws", mqtt),
@@ -107,10 +94,25 @@ def make(
     app = Starlette(
         routes=routes,
         middleware=[Middleware(_with_raw_path), Middleware(GZipMiddleware)],
-        exception_handlers={404: lambda *_: _refusal(not_found())},
+        exception_handlers={
+            404: lambda *_: _refusal(not_found()),
+            Refused: lambda _, refused: _refusal(refused),
+        },
     )
     app.router.redirect_slashes = False
     return app
+
+
+def _passed_on(control: Control) -> list[Resource]:
+    """`/api/test`: the clock and the faults of a broker under test. The test kit does the work."""
+
+    def pass_on(method: str, request: ApiRequest) -> object:
+        path = "/".join(["", *request.names.values()])
+        return control(method, path, {**request.query, **request.body.fields})
+
+    methods = {method: partial(pass_on, method) for method in ("GET", "POST", "DELETE")}
+    paths = "/test/{part}", "/test/{part}/{more}"
+    return [Resource(path, methods, "administrator") for path in paths]
 
 
 def below(prefix: str, app: Starlette) -> Starlette:
@@ -196,6 +198,8 @@ class Endpoint:
             login = log_in(self.node.broker, *credentials(headers.get("authorization")), from_here)
             login.ensure(self.resource.needs)
         names = {name: unquote(value) for name, value in request.path_params.items()}
+        if names.get("node", self.node.name) != self.node.name:
+            raise not_found()
         query = request.query_params
         try:
             found = handler(ApiRequest(self.node, login, names, query, headers, content, from_here))

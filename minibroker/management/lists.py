@@ -9,13 +9,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence
-from operator import itemgetter
+from functools import partial
 from typing import Any, TypeAlias, TypeVar
 
 from ..common.turns import in_turns
 from .refusals import Refused, bad_request
 from .request import ApiRequest
-from .to_json import LEFT_OUT, Fields, Row
+from .to_json import LEFT_OUT, Fields, Row, row_of
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -29,18 +29,17 @@ PAGE_SIZE, MAX_PAGE_SIZE = 100, 500
 
 def detailed(request: ApiRequest, found: T, fields: Fields[T] | None = None) -> Row:
     """One object, with the columns that are asked for, or all."""
-    return _rows(request, [found], fields or _fields_of([found]))[0]
+    return _rows(request, [found], fields)[0]
 
 
 def listed(request: ApiRequest, found: Sequence[T], fields: Fields[T] | None = None) -> list[Row]:
     """All of these objects, in the order that is asked for, or as they are."""
-    fields = fields or _fields_of(found)
     return _rows(request, _sorted(request, found, fields), fields)
 
 
 def paged(request: ApiRequest, found: Sequence[T], fields: Fields[T] | None = None) -> object:
     """As `listed`, or one page of them if the query asks for one. Raises Refused."""
-    query, fields = request.query, fields or _fields_of(found)
+    query = request.query
     if "page" not in query:
         return listed(request, found, fields)
     number = _number(query["page"], "page", None)
@@ -48,7 +47,8 @@ def paged(request: ApiRequest, found: Sequence[T], fields: Fields[T] | None = No
     meant = found
     if "name" in query:
         matches = _matcher(query["name"], request.asks_for("use_regex"))
-        meant = [each for each in found if matches(str(fields["name"](each)))]
+        name_of = _field(fields, "name")
+        meant = [each for each in found if matches(str(name_of(each)))]
     count = max(-(-len(meant) // size), 1)
     if number > count:
         reason = f"page {number} is out of range: there are {count} of {size}"
@@ -65,8 +65,11 @@ def paged(request: ApiRequest, found: Sequence[T], fields: Fields[T] | None = No
     }
 
 
-def _fields_of(rows: Sequence[Any]) -> Fields[Any]:
-    return {name: itemgetter(name) for name in rows[0]} if rows else {}
+def _field(fields: Fields[Any] | None, name: str) -> Callable[[Any], object]:
+    """What gives one field of an object, or LEFT_OUT."""
+    if fields is None:
+        return lambda row: row.get(name, LEFT_OUT)
+    return fields.get(name, lambda _: LEFT_OUT)
 
 
 def _number(text: str, name: str, most: int | None) -> int:
@@ -89,12 +92,12 @@ def _matcher(name: str, is_pattern: bool) -> Callable[[str], object]:
         raise bad_request(f"name: {name!r:.100} is no regular expression: {error}") from None
 
 
-def _sorted(request: ApiRequest, found: Sequence[T], fields: Fields[T]) -> Sequence[T]:
+def _sorted(request: ApiRequest, found: Sequence[T], fields: Fields[T] | None) -> Sequence[T]:
     """By a column, objects without it first; those that are alike stay in their order."""
     first, *inner = request.query.get("sort", "").split(".")
-    if first not in fields:
+    if not first:
         return found
-    values: list[Any] = _of_each(request, found, fields[first])
+    values: list[Any] = _of_each(request, found, _field(fields, first))
     if inner or set(map(type, values)) != {int}:  # numbers alone need no ranks
         values = [_rank(value, inner) for value in values]
     reverse = request.asks_for("sort_reverse")
@@ -111,17 +114,12 @@ def _rank(value: object, inner: Sequence[str]) -> tuple[int, Any]:
     return (1, value) if isinstance(value, int | float) else (2, str(value))
 
 
-def _rows(request: ApiRequest, found: Sequence[T], fields: Fields[T]) -> list[Row]:
-    columns = _columns(request.query.get("columns"))
-
-    def row(each: T) -> Row:
-        if columns is not None:
-            return _chosen(
-                {name: fields[name](each) for name in columns if name in fields}, columns
-            )
-        return {name: value for name, get in fields.items() if (value := get(each)) is not LEFT_OUT}
-
-    return _of_each(request, found, row)
+def _rows(request: ApiRequest, found: Sequence[Any], fields: Fields[Any] | None) -> list[Row]:
+    columns = _columns(request.query.get("columns", ""))
+    if fields is not None:
+        wanted = {name: fields[name] for name in columns or fields if name in fields}
+        found = _of_each(request, found, partial(row_of, wanted))
+    return [_chosen(row, columns) for row in found] if columns else list(found)
 
 
 def _of_each(request: ApiRequest, found: Sequence[T], look: Callable[[T], R]) -> list[R]:
@@ -137,11 +135,9 @@ def _of_each(request: ApiRequest, found: Sequence[T], look: Callable[[T], R]) ->
     return given
 
 
-def _columns(text: str | None) -> Columns | None:
-    if not text:
-        return None
+def _columns(text: str) -> Columns:
     found: Columns = {}
-    for column in text.split(","):
+    for column in text.split(",") if text else ():
         first, *inner = column.strip().split(".")
         level = found.setdefault(first, {} if inner else None)
         for depth, name in enumerate(inner, 1):

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, TypeVar
 from uuid import NAMESPACE_DNS, uuid5
 
 from ..model.counts import Counts
-from .stats.rates import History, Rates
+from .rates import History, Rates
 from .to_json import LEFT_OUT, Fields, Row
 
 if TYPE_CHECKING:
@@ -22,9 +22,9 @@ T = TypeVar("T")
 class Node:
     """What all requests to one broker share."""
 
-    def __init__(self, broker: Broker, history: History) -> None:
+    def __init__(self, broker: Broker) -> None:
         self.broker = broker
-        self.history = history
+        self.history = History(broker)
         self.rates = Rates()
         self.name = f"rabbit@{socket.gethostname().partition('.')[0]}"
         """Health checks build this name from that of the machine."""
@@ -47,10 +47,6 @@ class Node:
     def _parameter(self, name: str, default: str) -> str:
         found = self.broker.parameters("", vhost=None).get(("", name))
         return found if isinstance(found, str) else default
-
-    def uptime(self) -> int:
-        """Milliseconds since the broker was made."""
-        return self.broker.clock.now() - self.broker.since
 
     def contexts(self) -> list[Row]:
         """Where this API is, besides other programs that it is mounted in."""

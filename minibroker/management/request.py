@@ -20,7 +20,7 @@ from ..model.vhost import VHost
 from .from_json import JsonObject
 from .login import Login, Tag
 from .node import Node
-from .refusals import Refused, bad_request, not_authorised, not_found, or_not_found
+from .refusals import Refused, bad_request, not_authorised, or_not_found
 
 if TYPE_CHECKING:
     from ..broker.broker import Broker
@@ -63,11 +63,6 @@ class ApiRequest:
     def asks_for(self, name: str) -> bool:
         """Whether the query says `name=true`."""
         return self.query.get(name, "").lower() == "true"
-
-    def ensure_this_node(self) -> None:
-        """Raise Refused if the path names another node."""
-        if self.names.get("node", self.node.name) != self.node.name:
-            raise not_found()
 
     def vhost(self) -> VHost:
         """The virtual host of the path, if the user may see it."""
@@ -131,7 +126,10 @@ Raises Refused, ValueError for a body that is wrong, or any error of the broker.
 
 @dataclass(slots=True)
 class Resource:
-    """A path below `/api`, with names in braces that match one segment each."""
+    """A path below `/api`, with names in braces that match one segment each.
+
+    `{node}` matches only the name of this node.
+    """
 
     path: str
     methods: Mapping[str, Handler]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
+from ..model.exchanges import Binding, Exchange
 from ..model.passwords import algorithm_of
 from ..model.policy import Policy
 from ..model.users import User
@@ -27,6 +28,11 @@ VHOST_LIMITS = {"max-connections": "connections", "max-queues": "queues"}
 """RabbitMQ's names for the limits of a virtual host, and ours."""
 
 
+def row_of(fields: Fields[T], thing: T) -> Row:
+    """All of these fields that a thing has."""
+    return {name: value for name, get in fields.items() if (value := get(thing)) is not LEFT_OUT}
+
+
 def as_json(value: object) -> object:
     """A value of a table: times in seconds since 1970, bytes as text or else in base64."""
     return for_people(value, _text_or_base64, lambda time: int(time.timestamp()))
@@ -37,6 +43,18 @@ def _text_or_base64(value: bytes) -> str:
         return value.decode()
     except UnicodeDecodeError:
         return bytes_to_json(value)
+
+
+def binding_row(vhost: VHost, binding: Binding) -> Row:
+    """A binding, which does not know where it is."""
+    return {
+        "source": binding.source.name,
+        "vhost": vhost.name,
+        "destination": binding.destination.name,
+        "destination_type": "exchange" if isinstance(binding.destination, Exchange) else "queue",
+        "routing_key": binding.routing_key,
+        "arguments": as_json(binding.arguments),
+    }
 
 
 def user_row(broker: Broker, user: User) -> Row:

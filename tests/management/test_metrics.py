@@ -13,7 +13,6 @@ from prometheus_client.parser import text_string_to_metric_families
 from minibroker.management import serve_metrics
 from minibroker.management.node import Node
 from minibroker.management.routes.metrics import Metrics
-from minibroker.management.stats.rates import History
 from minibroker_client import Connection
 
 from .api_client import ApiClient
@@ -70,7 +69,7 @@ class Scrape:
 
 
 def metrics_of(broker: Broker) -> Metrics:
-    return Metrics(Node(broker, History(broker)))
+    return Metrics(Node(broker))
 
 
 @pytest.fixture

@@ -6,8 +6,7 @@ what is in them in each version.
 
 from __future__ import annotations
 
-from .changes import Changes
-from .exporting import export_definitions
+from .exporting import Changes, export_definitions
 from .importing import import_definitions
 from .reading import DefinitionsError, read_definitions
 

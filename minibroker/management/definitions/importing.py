@@ -22,8 +22,7 @@ from ...model.users import GUEST
 from ...model.vhost import VHost
 from ..from_json import JsonObject
 from ..to_json import VERBS
-from .changes import SECTIONS, Changes, difference
-from .exporting import export_definitions
+from .exporting import SECTIONS, Changes, difference, export_definitions
 from .reading import DefinitionsError, checked, items, misspelled
 
 if TYPE_CHECKING:
@@ -247,11 +246,8 @@ class _Importer:
         )
 
     def _parameter(self, item: JsonObject) -> None:
-        component, name, vhost = (
-            item.text("component"),
-            item.text("name"),
-            self._vhost_of(item).name,
-        )
+        component, name = item.text("component"), item.text("name")
+        vhost = self._vhost_of(item).name
         if component == "vhost-limits":
             self._limit(vhost, item.inner("value"))
         elif component == "operator_policy":

@@ -17,8 +17,9 @@ PLUGIN_LISTS = (
 )
 """They are always empty."""
 REPLICAS = "/queues/quorum/{vhost}/{queue}/replicas"
-REPLICAS_ON_NODE = "/queues/quorum/replicas/on/{node}"
+REPLICAS_ON = "/queues/quorum/replicas/on"
 ETS = ("ets", "ets/relative", "ets/{filter}", "ets/{filter}/relative")
+"""Erlang's tables in memory."""
 
 
 def _empty(request: ApiRequest) -> object:
@@ -90,9 +91,7 @@ def _shrink(_: ApiRequest) -> object:
     return Response(status_code=202)
 
 
-def _ets(request: ApiRequest) -> object:
-    """Erlang's tables in memory."""
-    request.ensure_this_node()
+def _ets(_: ApiRequest) -> object:
     return {"ets_tables_memory": "no_tables"}
 
 
@@ -106,8 +105,8 @@ RESOURCES = (
     Resource("/extensions", {"GET": _empty}),
     *(Resource(path + end, {"GET": _empty}) for path in PLUGIN_LISTS for end in ("", "/{vhost}")),
     Resource("/queues/quorum/{vhost}/{queue}/status", {"GET": _quorum_status}, "monitoring"),
-    Resource(f"{REPLICAS_ON_NODE}/grow", {"POST": ApiRequest.ensure_this_node}, "administrator"),
-    Resource(f"{REPLICAS_ON_NODE}/shrink", {"DELETE": _shrink}, "administrator"),
+    Resource(REPLICAS_ON + "/{node}/grow", {"POST": lambda _: None}, "administrator"),
+    Resource(REPLICAS_ON + "/{any_node}/shrink", {"DELETE": _shrink}, "administrator"),
     Resource(f"{REPLICAS}/add", {"POST": _add_replica}, "administrator"),
     Resource(f"{REPLICAS}/delete", {"DELETE": _delete_replica}, "administrator"),
     *(Resource("/nodes/{node}/memory/" + path, {"GET": _ets}, "monitoring") for path in ETS),

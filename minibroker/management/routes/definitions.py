@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import asdict
 from email import message_from_bytes
+from functools import partial
 from urllib.parse import quote
 
 from starlette.responses import JSONResponse
@@ -37,11 +38,6 @@ def _import(request: ApiRequest, dry_run: bool = False) -> object:
     return asdict(changes) if dry_run or request.asks_for("changes") else None
 
 
-def _preview(request: ApiRequest) -> object:
-    """What an import would change. RabbitMQ has no such path, and so imports nothing there."""
-    return _import(request, dry_run=True)
-
-
 def _file(request: ApiRequest) -> bytes:
     """The file in the body: as it is, or as a web page sends it from a form."""
     kind = request.headers.get("content-type", "")
@@ -56,10 +52,12 @@ def _file(request: ApiRequest) -> bytes:
     raise bad_request("the form has no field `file`")
 
 
+PREVIEW = {"POST": partial(_import, dry_run=True)}
+"""What an import would change. RabbitMQ has no such path, and so imports nothing there."""
 RESOURCES = (
     Resource("/definitions", {"GET": _export, "POST": _import}, "administrator"),
     Resource("/all-configuration", {"GET": _export, "POST": _import}, "administrator"),
     Resource("/definitions/{vhost}", {"GET": _export, "POST": _import}, "administrator"),
-    Resource("/definitions-preview", {"POST": _preview}, "administrator"),
-    Resource("/definitions-preview/{vhost}", {"POST": _preview}, "administrator"),
+    Resource("/definitions-preview", PREVIEW, "administrator"),
+    Resource("/definitions-preview/{vhost}", PREVIEW, "administrator"),
 )

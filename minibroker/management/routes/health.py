@@ -74,7 +74,7 @@ def _check(name: str, handler: Handler = lambda _: OK) -> Resource:
 RESOURCES = (
     Resource("/aliveness-test/{vhost}", {"GET": _aliveness}),
     Resource("/healthchecks/node", {"GET": _alarms}, "monitoring"),
-    Resource("/healthchecks/node/{node}", {"GET": _alarms}, "monitoring"),
+    Resource("/healthchecks/node/{any_node}", {"GET": _alarms}, "monitoring"),
     _check("alarms", _alarms),
     _check("local-alarms", _alarms),
     _check("virtual-hosts"),

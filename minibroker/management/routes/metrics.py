@@ -25,10 +25,10 @@ from ...model.queues import KINDS, BaseQueue
 from ...model.vhost import VHost
 from ..node import Node
 from ..request import ApiRequest, Resource
-from ..stats.rates import History
 from ..to_json import Fields
 from .connections import channel_fields, channel_name, channels_of, connection_fields
-from .nodes import login_attempts, node_fields
+from .nodes import login_attempts, node_row
+from .overview import object_totals
 from .queues import queue_fields
 
 if TYPE_CHECKING:
@@ -149,8 +149,6 @@ NODE = {
     "process_open_fds": "fd_used",
     "process_resident_memory_bytes": "mem_used",
     "resident_memory_limit_bytes": "mem_limit",
-}
-CHURN = {
     "connections_opened_total": "connection_created",
     "connections_closed_total": "connection_closed",
     "channels_opened_total": "channel_created",
@@ -245,21 +243,18 @@ class Metrics:
         return sample._replace(value=sample.value + self._gone[series])
 
     def _about_all(self, vhosts: list[VHost], counts: Counts) -> Iterator[Sample]:
-        broker, connections = self._broker, self._broker.connections()
-        channels = channels_of(connections)
-        yield Sample("connections", len(connections), {})
-        yield Sample("channels", len(channels), {})
-        yield Sample("consumers", sum(len(each.consumers) for each in channels), {})
-        yield Sample("queues", sum(len(each.queues) for each in vhosts), {})
-        yield Sample("erlang_uptime_seconds", self._node.uptime() / 1000, {})
-        fields: Mapping[str, Any] = node_fields(self._node)
-        for name, field in (NODE | CHURN).items():
-            yield Sample(name, int(fields[field](broker)), {})
+        broker, node, totals = self._broker, node_row(self._node), object_totals(vhosts)
+        for name in ("connections", "channels", "consumers", "queues"):
+            yield Sample(name, totals[name], {})
+        yield Sample("global_consumers", totals["consumers"], PROTOCOL)
+        yield Sample("erlang_uptime_seconds", node["uptime"] / 1000, {})
+        for name, field in NODE.items():
+            yield Sample(name, int(node[field]), {})
         yield from _identity(self._node)
         for row in login_attempts(broker):
             for name in ("auth_attempts", "auth_attempts_succeeded", "auth_attempts_failed"):
                 yield Sample(f"{name}_total", row[name], {"protocol": row["protocol"]})
-        yield from _by_protocol(vhosts, channels, counts)
+        yield from _by_protocol(vhosts, channels_of(broker.connections()), counts)
         yield from _deaths(broker)
         yield from _sizes(broker.host.sizes)
 
@@ -355,7 +350,7 @@ def _deliveries(queues: Iterable[BaseQueue], prefix: str) -> Iterator[Sample]:
 
 
 def _queue_labels(queue: BaseQueue) -> Labels:
-    return {"vhost": queue.declaration.vhost, "queue": queue.name}
+    return {"vhost": queue.vhost.name, "queue": queue.name}
 
 
 # -- what happened to messages since the broker began
@@ -382,7 +377,6 @@ def _shares(vhosts: list[VHost]) -> Iterator[Sample]:
 
 
 def _by_protocol(vhosts: list[VHost], channels: list[Channel], counts: Counts) -> Iterator[Sample]:
-    yield Sample("global_consumers", sum(len(each.consumers) for each in channels), PROTOCOL)
     yield Sample("global_publishers", sum(each.publishes for each in channels), PROTOCOL)
     yield Sample("global_messages_routed_total", _routed(vhosts), PROTOCOL)
     for name, count in GLOBAL_PUBLISHED.items():
@@ -449,7 +443,7 @@ PATHS: dict[str, Callable[[Metrics, QueryParams], str]] = {
 
 def app(broker: Broker) -> Starlette:
     """An application for a port of its own, where nobody logs in."""
-    metrics = Metrics(Node(broker, History(broker)))
+    metrics = Metrics(Node(broker))
 
     # No coroutine: Starlette calls it in a thread, as it waits for the broker.
     def answer(path: str, request: Request) -> Response:

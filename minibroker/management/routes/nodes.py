@@ -4,21 +4,24 @@ from __future__ import annotations
 
 import gc
 import os
+import shutil
 import threading
-from collections.abc import Callable
-from dataclasses import fields
-from operator import attrgetter
+from dataclasses import asdict
+from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ...model.counts import Churn
 from ...model.exchanges import TYPES
 from ...model.gate import DISK, MEMORY
 from ...version import __version__
 from ..lists import detailed, listed
 from ..node import Node
 from ..request import ApiRequest, Handler, Resource
-from ..stats import process
-from ..to_json import Fields, Row
+from ..to_json import Row
+
+try:
+    import resource
+except ImportError:  # pragma: no cover -- not a POSIX system
+    resource = None  # type: ignore[assignment]  # asked for below
 
 if TYPE_CHECKING:
     from ...broker.broker import Broker
@@ -35,65 +38,93 @@ MEMORY_PARTS = (
 """What an Erlang system divides its memory into."""
 
 
-def node_fields(node: Node) -> Fields[Broker]:
+def node_row(node: Node) -> Row:
     """How the node is shown."""
-
-    def with_rates(**numbers: Callable[[Broker], int]) -> Fields[Broker]:
-        return node.with_rates(lambda _: "node", numbers)
-
-    def memory_limit(broker: Broker) -> int:
-        alarm = broker.host.alarm
-        return process.machine_memory() if alarm is None else alarm.limit
-
+    broker, max_files = node.broker, _max_open_files()
+    alarm, alarms = broker.host.alarm, broker.host.gate.words or ""
+    numbers = {
+        "mem_used": _memory_used(),
+        "disk_free": shutil.disk_usage(broker.directory or Path.cwd()).free,
+        "fd_used": _open_files(),
+        "sockets_used": sum(each.served is not None for each in broker.connections()),
+        "proc_used": threading.active_count(),
+        **asdict(broker.host.churn),
+    }
+    with broker.host.guard:
+        with_rates = node.rates.of("node", numbers)
     return {
-        "name": lambda _: node.name,
-        "type": lambda broker: "ram" if broker.directory is None else "disc",
-        "running": lambda _: True,
-        "being_drained": lambda _: False,
-        "os_pid": lambda _: str(os.getpid()),
-        "uptime": lambda _: node.uptime(),
-        "processors": lambda _: os.cpu_count() or 1,
-        "run_queue": lambda _: 0,
-        **with_rates(mem_used=lambda _: process.memory_used()),
-        "mem_calculation_strategy": lambda _: "rss",
-        "mem_limit": memory_limit,
-        "mem_alarm": lambda broker: MEMORY in (broker.host.gate.words or ""),
-        **with_rates(disk_free=lambda broker: process.disk_free(broker.directory)),
-        "disk_free_limit": lambda _: DISK_FREE_LIMIT,
-        "disk_free_alarm": lambda broker: DISK in (broker.host.gate.words or ""),
-        **with_rates(fd_used=lambda _: process.open_files()),
-        "fd_total": lambda _: process.max_open_files(),
-        **with_rates(sockets_used=_sockets),
-        "sockets_total": lambda _: process.max_open_files(),
-        **with_rates(proc_used=lambda _: threading.active_count()),
-        "proc_total": lambda _: process.max_open_files(),
-        "rates_mode": lambda _: "basic",
-        "partitions": lambda _: [],
-        "cluster_links": lambda _: [],
-        "enabled_plugins": lambda _: ["rabbitmq_management"],
-        "applications": lambda _: [
+        "name": node.name,
+        "type": "ram" if broker.directory is None else "disc",
+        "running": True,
+        "being_drained": False,
+        "os_pid": str(os.getpid()),
+        "uptime": broker.clock.now() - broker.since,
+        "processors": os.cpu_count() or 1,
+        "run_queue": 0,
+        **with_rates,
+        "mem_calculation_strategy": "rss",
+        "mem_limit": _machine_memory() if alarm is None else alarm.limit,
+        "mem_alarm": MEMORY in alarms,
+        "disk_free_limit": DISK_FREE_LIMIT,
+        "disk_free_alarm": DISK in alarms,
+        "fd_total": max_files,
+        "sockets_total": max_files,
+        "proc_total": max_files,
+        "rates_mode": "basic",
+        "partitions": [],
+        "cluster_links": [],
+        "enabled_plugins": ["rabbitmq_management"],
+        "applications": [
             {"name": "minibroker", "description": "MiniBroker", "version": __version__}
         ],
-        "auth_mechanisms": lambda _: [
+        "auth_mechanisms": [
             {"name": name, "description": f"SASL {name}", "enabled": True}
             for name in ("PLAIN", "AMQPLAIN")
         ],
-        "exchange_types": lambda _: exchange_types(),
-        "contexts": lambda _: node.contexts(),
-        "log_files": lambda _: [],
-        "config_files": lambda _: [],
-        "db_dir": lambda broker: broker.directory or "",
-        "rabbitmq_version": lambda broker: broker.profile.version,
-        "erlang_version": lambda _: node.python,
-        **with_rates(
-            **{each.name: attrgetter(f"host.churn.{each.name}") for each in fields(Churn)}
-        ),
-        "gc_num": lambda _: sum(each["collections"] for each in gc.get_stats()),
+        "exchange_types": exchange_types(),
+        "contexts": node.contexts(),
+        "log_files": [],
+        "config_files": [],
+        "db_dir": broker.directory or "",
+        "rabbitmq_version": broker.profile.version,
+        "erlang_version": node.python,
+        "gc_num": sum(each["collections"] for each in gc.get_stats()),
     }
 
 
-def _sockets(broker: Broker) -> int:
-    return sum(each.served is not None for each in broker.connections())
+def _memory_used() -> int:
+    """Bytes of memory that the process has; where only that is known, the most that it ever had."""
+    try:
+        pages = Path("/proc/self/statm").read_text(encoding="ascii").split()[1]
+    except OSError:
+        if resource is None:  # pragma: no cover -- not a POSIX system
+            return 0
+        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+    return int(pages) * os.sysconf("SC_PAGE_SIZE")
+
+
+def _machine_memory() -> int:
+    """Bytes of memory of the machine; 0 where that is not known."""
+    try:
+        return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    except (AttributeError, ValueError, OSError):  # pragma: no cover -- not a POSIX system
+        return 0
+
+
+def _open_files() -> int:
+    """How many files and sockets are open; 0 where that is not known."""
+    try:
+        return len(list(Path("/proc/self/fd").iterdir()))
+    except OSError:
+        return 0
+
+
+def _max_open_files() -> int:
+    """How many may be open; 0 for any number."""
+    if resource is None:  # pragma: no cover -- not a POSIX system
+        return 0
+    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    return 0 if limit == resource.RLIM_INFINITY else limit
 
 
 def exchange_types() -> list[Row]:
@@ -104,25 +135,22 @@ def exchange_types() -> list[Row]:
 
 
 def _nodes(request: ApiRequest) -> object:
-    return listed(request, [request.broker], node_fields(request.node))
+    return listed(request, [node_row(request.node)])
 
 
 def _node(request: ApiRequest) -> object:
-    request.ensure_this_node()
-    return detailed(request, request.broker, node_fields(request.node))
+    return detailed(request, node_row(request.node))
 
 
-def _memory(request: ApiRequest) -> object:
+def _memory(_: ApiRequest) -> object:
     """The memory of the process. Python does not say which part is for what."""
-    request.ensure_this_node()
-    used = process.memory_used()
-    parts = {**dict.fromkeys(MEMORY_PARTS, 0), "other_proc": used}
+    used = _memory_used()
     total = {"rss": used, "allocated": used, "erlang": used}
+    parts = {**dict.fromkeys(MEMORY_PARTS, 0), "other_proc": used}
     return {"memory": {**parts, "strategy": "rss", "total": total}}
 
 
-def _relative_memory(request: ApiRequest) -> object:
-    request.ensure_this_node()
+def _relative_memory(_: ApiRequest) -> object:
     return {"memory": {**dict.fromkeys(MEMORY_PARTS, 0), "other_proc": 100}}
 
 
@@ -140,28 +168,20 @@ def login_attempts(broker: Broker) -> list[Row]:
     ]
 
 
-def _attempts(request: ApiRequest) -> object:
-    request.ensure_this_node()
-    return login_attempts(request.broker)
-
-
-def _attempts_by_source(request: ApiRequest) -> object:
-    """RabbitMQ counts these only where `track_auth_attempt_source` is set."""
-    request.ensure_this_node()
-    return []
-
-
 def _forget_attempts(request: ApiRequest) -> None:
-    request.ensure_this_node()
     request.broker.users.attempts.clear()
 
 
-ATTEMPTS: dict[str, Handler] = {"GET": _attempts, "DELETE": _forget_attempts}
+ATTEMPTS: dict[str, Handler] = {
+    "GET": lambda it: login_attempts(it.broker),
+    "DELETE": _forget_attempts,
+}
 RESOURCES = (
     Resource("/nodes", {"GET": _nodes}, "monitoring"),
     Resource("/nodes/{node}", {"GET": _node}, "monitoring"),
     Resource("/nodes/{node}/memory", {"GET": _memory}, "monitoring"),
     Resource("/nodes/{node}/memory/relative", {"GET": _relative_memory}, "monitoring"),
     Resource("/auth/attempts/{node}", ATTEMPTS, "monitoring"),
-    Resource("/auth/attempts/{node}/source", ATTEMPTS | {"GET": _attempts_by_source}, "monitoring"),
+    # RabbitMQ counts these only where `track_auth_attempt_source` is set.
+    Resource("/auth/attempts/{node}/source", ATTEMPTS | {"GET": lambda _: []}, "monitoring"),
 )

@@ -14,53 +14,54 @@ from ...model.vhost import VHost
 from ...version import __version__
 from ..lists import detailed
 from ..login import log_in
-from ..node import Node
+from ..rates import message_totals
 from ..request import ApiRequest, Resource
-from ..stats.rates import message_totals
-from ..to_json import Fields
+from ..to_json import Row
 from .connections import channels_of
 from .nodes import exchange_types
 
-FOR_MONITORING = ("node", "listeners", "contexts")
-"""The fields that only users with that tag see."""
 LISTENER_KEYS = {"amqp": "listeners.tcp", "amqp/ssl": "listeners.ssl"}
 PORT_KEYS = {"http": "management.tcp.port", "http/prometheus": "prometheus.tcp.port"}
 
 
-def _fields(node: Node) -> Fields[Sequence[VHost]]:
-    profile = node.broker.profile
-    return {
-        "minibroker_version": lambda _: __version__,
-        "management_version": lambda _: profile.version,
-        "rates_mode": lambda _: "basic",
-        "exchange_types": lambda _: exchange_types(),
-        "product_version": lambda _: profile.version,
-        "product_name": lambda _: profile.product,
-        "rabbitmq_version": lambda _: profile.version,
-        "cluster_name": lambda _: node.cluster_name,
-        "erlang_version": lambda _: node.python,
-        "erlang_full_version": lambda _: node.python,
-        "disable_stats": lambda _: False,
-        "enable_queue_totals": lambda _: False,
-        "message_stats": lambda vhosts: node.message_stats(
-            ("overview", len(vhosts)), add_up(map(vhost_counts, vhosts)), none={}
-        ),
-        "churn_rates": lambda _: node.rates.of("churn", asdict(node.broker.host.churn)),
-        "queue_totals": lambda vhosts: node.rates.of(
-            ("overview", len(vhosts)), message_totals(vhosts)
-        ),
-        "object_totals": _object_totals,
-        "statistics_db_event_queue": lambda _: 0,
-        "node": lambda _: node.name,
-        "listeners": lambda _: [
-            {"node": node.name, "protocol": it.protocol, "ip_address": it.address, "port": it.port}
-            for it in node.broker.listeners
-        ],
-        "contexts": lambda _: node.contexts(),
+def _overview(request: ApiRequest) -> object:
+    node, vhosts, profile = request.node, request.vhosts(), request.broker.profile
+    row: Row = {
+        "minibroker_version": __version__,
+        "management_version": profile.version,
+        "rates_mode": "basic",
+        "exchange_types": exchange_types(),
+        "product_version": profile.version,
+        "product_name": profile.product,
+        "rabbitmq_version": profile.version,
+        "cluster_name": node.cluster_name,
+        "erlang_version": node.python,
+        "erlang_full_version": node.python,
+        "disable_stats": False,
+        "enable_queue_totals": False,
+        "statistics_db_event_queue": 0,
     }
+    with request.broker.host.guard:
+        identity, counts = ("overview", len(vhosts)), add_up(map(vhost_counts, vhosts))
+        row["message_stats"] = node.message_stats(identity, counts, none={})
+        row["churn_rates"] = node.rates.of("churn", asdict(request.broker.host.churn))
+        row["queue_totals"] = node.rates.of(identity, message_totals(vhosts))
+        row["object_totals"] = object_totals(vhosts)
+    if not request.login.has("monitoring"):
+        return detailed(request, row)
+    listeners = [
+        {"node": node.name, "protocol": it.protocol, "ip_address": it.address, "port": it.port}
+        for it in request.broker.listeners
+    ]
+    row |= {"node": node.name, "listeners": listeners, "contexts": node.contexts()}
+    row = detailed(request, row)
+    with request.broker.host.guard:
+        node.history.add_samples(row, request.query)
+    return row
 
 
-def _object_totals(vhosts: Sequence[VHost]) -> dict[str, int]:
+def object_totals(vhosts: Sequence[VHost]) -> dict[str, int]:
+    """How many things there are in virtual hosts. Called under the broker's lock."""
     connections = [each for vhost in vhosts for each in vhost.connections if each.listed]
     channels = channels_of(connections)
     return {
@@ -70,16 +71,6 @@ def _object_totals(vhosts: Sequence[VHost]) -> dict[str, int]:
         "exchanges": sum(len(each.exchanges) for each in vhosts),
         "queues": sum(len(each.queues) for each in vhosts),
     }
-
-
-def _overview(request: ApiRequest) -> object:
-    fields = _fields(request.node)
-    if not request.login.has("monitoring"):
-        allowed = {name: get for name, get in fields.items() if name not in FOR_MONITORING}
-        return detailed(request, request.vhosts(), allowed)
-    row = detailed(request, request.vhosts(), fields)
-    request.node.history.add_samples(row, request.query)
-    return row
 
 
 def _whoami(request: ApiRequest) -> object:
@@ -123,7 +114,6 @@ def _effective_config(request: ApiRequest) -> Response:
 
 def _reset(request: ApiRequest) -> None:
     """Forget earlier looks, from which rates and samples are made."""
-    request.ensure_this_node()
     with request.broker.host.guard:
         request.node.rates.clear()
         request.node.history.clear()

@@ -13,9 +13,9 @@ from ...model.vhost import VHost
 from ...server.sasl import Peer
 from ..lists import detailed, paged
 from ..node import Node
+from ..rates import message_totals
 from ..refusals import Refused, bad_request
-from ..request import ApiRequest, Resource, put_response
-from ..stats.rates import message_totals
+from ..request import ApiRequest, Handler, Resource, put_response
 from ..to_json import VHOST_LIMITS, Fields, Row, vhost_limits
 
 
@@ -91,7 +91,7 @@ def _delete(request: ApiRequest) -> None:
         raise Refused(412, "precondition_failed", str(error)) from None
 
 
-def _protect(request: ApiRequest, protected: bool) -> None:
+def _protect(request: ApiRequest, protected: bool = True) -> None:
     request.broker.describe_vhost(request.vhost().name, protected=protected)
 
 
@@ -118,15 +118,12 @@ def _set_limit(request: ApiRequest, value: int = -1) -> None:
     request.broker.set_limits(vhost.name, **limits)
 
 
+PROTECTION: dict[str, Handler] = {"POST": _protect, "DELETE": partial(_protect, protected=False)}
 RESOURCES = (
     Resource("/vhosts", {"GET": _vhosts}),
     Resource("/vhosts/{vhost}", {"GET": _vhost, "PUT": _put, "DELETE": _delete}),
-    Resource("/vhosts/{vhost}/start/{node}", {"POST": _start}, "administrator"),
-    Resource(
-        "/vhosts/{vhost}/deletion/protection",
-        {"POST": partial(_protect, protected=True), "DELETE": partial(_protect, protected=False)},
-        "administrator",
-    ),
+    Resource("/vhosts/{vhost}/start/{any_node}", {"POST": _start}, "administrator"),
+    Resource("/vhosts/{vhost}/deletion/protection", PROTECTION, "administrator"),
     Resource("/vhost-limits", {"GET": _limits}),
     Resource("/vhost-limits/{vhost}", {"GET": _limits}),
     Resource("/vhost-limits/{vhost}/{limit}", {"PUT": _put_limit, "DELETE": _set_limit}),

@@ -7,11 +7,11 @@ from collections import deque
 from collections.abc import Hashable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
-from ...model.counts import add_up, vhost_counts
-from ...model.vhost import VHost
+from ..model.counts import add_up, vhost_counts
+from ..model.vhost import VHost
 
 if TYPE_CHECKING:
-    from ...broker.broker import Broker
+    from ..broker.broker import Broker
 
 INTERVAL = 5_000
 """Milliseconds between two samples, as in RabbitMQ. A rate is taken over at least as long, if there
@@ -116,7 +116,10 @@ class History:
         self._looks.clear()
 
     def add_samples(self, overview: dict[str, Any], query: Mapping[str, str]) -> None:
-        """Put into the details of an overview's numbers what they were, if a query asks for it."""
+        """Put into the details of an overview's numbers what they were, if a query asks for it.
+
+        Called under the broker's lock.
+        """
         self.look()
         for group, name in GROUPS.items():
             age, step = query.get(f"{name}_age", ""), query.get(f"{name}_incr", "")
@@ -129,11 +132,9 @@ class History:
 
     def _spaced(self, age: int, step: int) -> list[tuple[int, dict[str, int]]]:
         """The looks up to an age, newest first, with a distance of about a step, at least."""
-        chosen: list[tuple[int, dict[str, int]]] = []
-        for at, numbers in reversed(list(self._looks)):
-            if at < self._looks[-1][0] - age:
-                break
-            if not chosen or chosen[-1][0] - at > step * 0.9:
+        chosen = [self._looks[-1]]
+        for at, numbers in reversed(self._looks):
+            if chosen[0][0] - at <= age and chosen[-1][0] - at > step * 0.9:
                 chosen.append((at, numbers))
         return chosen
 

@@ -1,0 +1,203 @@
+"""`/api/users`, their limits, and their permissions in virtual hosts and for topics.
+
+While a broker has no user, `guest` may do everything. It is shown as a user, and becomes a real one
+when the API changes users, so that whoever does that as `guest` can go on (decision 45).
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable
+
+from ...model.passwords import SALT_SIZE, hash_password
+from ...model.users import User
+from ..lists import detailed, listed, paged
+from ..refusals import bad_request, not_found
+from ..request import ApiRequest, Handler, Resource, put_response
+from ..to_json import VERBS, Row, permission_rows, topic_permission_rows, user_row
+
+
+def _users_of(request: ApiRequest) -> list[User]:
+    """The user of the path, or all if it names none. Raises Refused."""
+    name = request.names.get("user")
+    found = [user for user in request.broker.accounts() if name in {None, user.name}]
+    if not found:
+        raise not_found()
+    return found
+
+
+def _users(request: ApiRequest) -> object:
+    return paged(request, [user_row(request.broker, user) for user in _users_of(request)])
+
+
+def _without_permissions(request: ApiRequest) -> object:
+    found = [user for user in _users_of(request) if not user.permissions]
+    return listed(request, [user_row(request.broker, user) for user in found])
+
+
+def _user(request: ApiRequest) -> object:
+    (user,) = _users_of(request)
+    return detailed(request, user_row(request.broker, user))
+
+
+def _put(request: ApiRequest) -> object:
+    name, body, broker = request.names["user"], request.body, request.broker
+    if "tags" not in body.fields:
+        raise bad_request("tags_not_present")
+    broker.keep_guest()
+    was_there = name in broker.users.by_name
+    password, hashed = body.text("password", ""), body.text("password_hash", "")
+    limits = broker.user_limits(name) if was_there else {}
+    broker.add_user(
+        name,
+        body.fields["tags"],
+        limits.get("max-connections"),
+        channels=limits.get("max-channels"),
+        password=password or None,
+        password_hash=None if password else hashed or None,
+    )
+    if not password and not hashed:
+        broker.change_password(name, None)
+    return put_response(was_there)
+
+
+def _delete(request: ApiRequest) -> None:
+    (user,) = _users_of(request)
+    request.broker.keep_guest()
+    request.broker.delete_user(user.name)
+
+
+def _delete_several(request: ApiRequest) -> None:
+    names = request.body.fields.get("users")
+    if not isinstance(names, list):
+        raise bad_request("users: a list of names is wanted")
+    request.broker.keep_guest()
+    for name in names:
+        if name in request.broker.users.by_name:
+            request.broker.delete_user(name)
+
+
+def _hash(request: ApiRequest) -> object:
+    """What would be kept of a password: for files of definitions."""
+    return {"ok": hash_password(request.names["password"], secrets.token_bytes(SALT_SIZE))}
+
+
+def _limits(request: ApiRequest) -> object:
+    limits = {user.name: request.broker.user_limits(user.name) for user in _users_of(request)}
+    return [{"user": name, "value": value} for name, value in limits.items() if value]
+
+
+def _put_limit(request: ApiRequest) -> None:
+    _set_limit(request, request.body.number("value"))
+
+
+def _set_limit(request: ApiRequest, value: int = -1) -> None:
+    """A negative value is no limit."""
+    (user,), name, broker = _users_of(request), request.names["limit"], request.broker
+    if name not in {"max-connections", "max-channels"}:
+        raise bad_request(f"there is no limit {name!r} of a user")
+    broker.keep_guest()
+    limits = {**broker.user_limits(user.name), name: None if value < 0 else value}
+    connections, channels = limits.get("max-connections"), limits.get("max-channels")
+    broker.add_user(user.name, user.tags, connections, channels=channels)
+
+
+# -- permissions
+
+
+def _granted(request: ApiRequest, rows_of: Callable[[list[User]], list[Row]]) -> list[Row]:
+    """Those of the user and the virtual host of the path, as far as it names them."""
+    rows = rows_of(_users_of(request))
+    if "vhost" not in request.names:
+        return rows
+    vhost = request.vhost().name
+    return [row for row in rows if row["vhost"] == vhost]
+
+
+def _user_to_change(request: ApiRequest) -> User:
+    request.broker.keep_guest()
+    user = request.broker.users.by_name.get(request.names["user"])
+    if user is None or request.names["vhost"] not in request.broker.vhosts:
+        raise bad_request("vhost_or_user_not_found")
+    return user
+
+
+def _permissions(request: ApiRequest) -> object:
+    return listed(request, _granted(request, permission_rows))
+
+
+def _permission(request: ApiRequest) -> object:
+    if rows := _granted(request, permission_rows):
+        return detailed(request, rows[0])
+    raise not_found()
+
+
+def _put_permission(request: ApiRequest) -> object:
+    request.body.ensure_keys(*VERBS)
+    user, vhost = _user_to_change(request), request.names["vhost"]
+    was_there = vhost in user.permissions
+    patterns = {verb: request.body.text(verb) for verb in VERBS}
+    request.broker.set_permissions(user.name, vhost, topics=user.topics.get(vhost, ()), **patterns)
+    return put_response(was_there)
+
+
+def _delete_permission(request: ApiRequest) -> None:
+    _permission(request)  # 404 without one
+    request.broker.keep_guest()
+    request.broker.clear_permissions(request.names["user"], request.names["vhost"])
+
+
+def _topics(request: ApiRequest) -> object:
+    return listed(request, _granted(request, topic_permission_rows))
+
+
+def _topics_of_one(request: ApiRequest) -> object:
+    if rows := _topics(request):
+        return rows
+    raise not_found()
+
+
+def _put_topic(request: ApiRequest) -> object:
+    request.body.ensure_keys("exchange", "write", "read")
+    user, vhost = _user_to_change(request), request.names["vhost"]
+    exchange, write, read = (request.body.text(name) for name in ("exchange", "write", "read"))
+    was_there = any(each.exchange == exchange for each in user.topics.get(vhost, ()))
+    request.broker.set_topic_permissions(user.name, vhost, exchange, write=write, read=read)
+    return put_response(was_there)
+
+
+def _delete_topics(request: ApiRequest) -> None:
+    exchange, rows = request.names.get("exchange"), _granted(request, topic_permission_rows)
+    if not any(exchange in {None, row["exchange"]} for row in rows):
+        raise not_found()
+    request.broker.clear_topic_permissions(request.names["user"], request.names["vhost"], exchange)
+
+
+ROUTES: dict[str, dict[str, Handler]] = {
+    "/users": {"GET": _users},
+    "/users/without-permissions": {"GET": _without_permissions},
+    "/users/bulk-delete": {"POST": _delete_several},
+    "/users/{user}": {"GET": _user, "PUT": _put, "DELETE": _delete},
+    "/auth/hash_password/{password}": {"GET": _hash},
+    "/user-limits": {"GET": _limits},
+    "/user-limits/{user}": {"GET": _limits},
+    "/user-limits/{user}/{limit}": {"PUT": _put_limit, "DELETE": _set_limit},
+    "/permissions": {"GET": _permissions},
+    "/users/{user}/permissions": {"GET": _permissions},
+    "/vhosts/{vhost}/permissions": {"GET": _permissions},
+    "/permissions/{vhost}/{user}": {
+        "GET": _permission,
+        "PUT": _put_permission,
+        "DELETE": _delete_permission,
+    },
+    "/topic-permissions": {"GET": _topics},
+    "/users/{user}/topic-permissions": {"GET": _topics},
+    "/vhosts/{vhost}/topic-permissions": {"GET": _topics},
+    "/topic-permissions/{vhost}/{user}": {
+        "GET": _topics_of_one,
+        "PUT": _put_topic,
+        "DELETE": _delete_topics,
+    },
+    "/topic-permissions/{vhost}/{user}/{exchange}": {"DELETE": _delete_topics},
+}
+RESOURCES = [Resource(path, methods, "administrator") for path, methods in ROUTES.items()]
