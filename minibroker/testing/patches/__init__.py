@@ -1,1 +1,1 @@
-"""What the kit changes in the process of a test: the time, where connections lead, and pika."""
+"""What the kit changes in the process of a test: the time, and where connections lead."""

@@ -9,7 +9,7 @@ import socket
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from functools import wraps
+from functools import cache, wraps
 from importlib import import_module
 from importlib.util import find_spec
 from itertools import count
@@ -76,10 +76,9 @@ def _target(host: object, port: object) -> int | None:
     return None
 
 
+@cache
 def _install() -> None:
     """Look at the connections of this process from now on. Twice does nothing."""
-    if hasattr(threading.Thread.start, "__wrapped__"):
-        return
     kind: Any = socket.socket
     thread: Any = threading.Thread
     kind.connect, kind.connect_ex = _leading(kind.connect), _leading(kind.connect_ex)

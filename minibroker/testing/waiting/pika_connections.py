@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import sys
 import threading
-from functools import wraps
+from functools import cache, wraps
 from typing import Any
 
 from .deadline import Deadline
@@ -25,10 +25,13 @@ _made: list[Any] = []
 
 def track_connections() -> None:
     """From now on know each `pika.Connection` that this process makes. Twice does nothing."""
-    module: Any = sys.modules.get(MODULE)
-    if module is None or hasattr(module.Connection.__init__, "__wrapped__"):
-        return
-    begin = module.Connection.__init__
+    if MODULE in sys.modules:
+        _track(sys.modules[MODULE].Connection)
+
+
+@cache
+def _track(kind: Any) -> None:
+    begin = kind.__init__
 
     @wraps(begin)
     def first(self: Any, *args: Any, **kwargs: Any) -> None:
@@ -38,7 +41,7 @@ def track_connections() -> None:
         finally:
             _made.append(self)
 
-    module.Connection.__init__ = first
+    kind.__init__ = first
     if hasattr(os, "register_at_fork"):
         # A child shares the poller of its parent, which must not hear that a socket is closed.
         os.register_at_fork(after_in_child=_made.clear)

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import subprocess
+import sys
 import threading
 from collections.abc import Callable, Iterator
 
@@ -166,3 +168,21 @@ def test_an_address_with_tls_is_refused_by_name() -> None:
         broker.instead_of("amqps://rabbitmq.invalid"),
     ):
         pass
+
+
+WRAPPED = """
+import functools, socket, threading
+from minibroker.testing.patches.addresses import redirected
+
+start = threading.Thread.start
+threading.Thread.start = functools.wraps(start)(lambda self: start(self))
+free = ("127.0.0.1", 0)
+with socket.create_server(free) as other, socket.create_server(free) as ours:
+    with redirected(*other.getsockname(), ours.getsockname()[1]):
+        with socket.create_connection(other.getsockname()) as client:
+            assert client.getpeername() == ours.getsockname()
+"""
+
+
+def test_connections_are_led_also_where_another_library_has_wrapped_the_start_of_threads() -> None:
+    subprocess.run([sys.executable, "-c", WRAPPED], check=True)
