@@ -62,7 +62,7 @@ class SentError:
     opened: int = 0
     """How many channels that connection had opened by then."""
     later: list[Connection] = field(default_factory=list)
-    """Connections that came after it was closed."""
+    """Connections that came after it was closed, and may yet tell that they are of its client."""
 
     @property
     def unhandled(self) -> bool:
@@ -107,8 +107,8 @@ class ErrorLog:
     def connected(self, connection: Connection) -> None:
         """Somebody has connected: maybe one who lost a connection by an error."""
         for each in self._sent:
-            if each.connection is not None and each.connection.closed:
-                each.later.append(connection)
+            if each.connection is not None and each.connection.closed and each.unhandled:
+                each.later = [other for other in each.later if not other.closed] + [connection]
 
     def on_channel(self, channel: Channel, error: AMQPError, awaited: bool) -> SentError:
         """A channel is closed by an error, or would be over a socket."""

@@ -141,3 +141,19 @@ def test_other_virtual_hosts_and_what_was_before_a_reset_are_another_matter(brok
     assert len(broker.errors()) == 1
     broker.reset()
     assert broker.errors() == []
+
+
+def test_an_error_does_not_keep_all_connections_that_come_after_it(broker):
+    with broker.connect() as failed:
+        failed.name += " (worker)"
+        with pytest.raises(AMQPError):
+            failed.channel().declare_queue("nothing", passive=True)
+    for _ in range(20):
+        broker.connect().close()
+    (error,) = broker.errors()
+    assert error.unhandled
+    assert len(error.later) == 1
+    with broker.connect() as again:
+        again.name += " (worker)"
+    broker.connect().close()
+    assert not error.unhandled
