@@ -165,8 +165,8 @@ class RecordingWatcher:
         """An exchange was deleted that held messages."""
         for message in held:
             trail = self.recorder.trail(message, vhost)
-            if trail.published is not None:
-                trail.published.held = False
+            if (sent := trail.published or trail.death) is not None:
+                sent.held = False
             text = f"gone with {exchange_name(exchange)}, which held it and was deleted"
             self.recorder.add(trail, "removed", text)
 

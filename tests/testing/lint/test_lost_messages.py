@@ -175,3 +175,13 @@ def test_a_message_that_comes_back_ten_times_is_a_loop(channel: Channel, found: 
         "requeue-loop: message 'm1' with routing key 'q' was requeued 10 times: who cannot take it "
         "should reject it without requeue, into a dead-letter exchange"
     ]
+
+
+def test_a_dead_letter_that_was_deleted_with_its_exchange_is_held_no_more(broker, channel) -> None:
+    channel.declare_exchange("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
+    channel.declare_queue("q", arguments={"x-dead-letter-exchange": "later", "x-max-length": 0})
+    channel.publish("", "q", b"1", Properties(headers={"x-delay": 1000}))
+    (death,) = broker.dead_letters()
+    assert death.held
+    channel.delete_exchange("later")
+    assert "dead-letter-unroutable" in [each.code for each in broker.lint()]
