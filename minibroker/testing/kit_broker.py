@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from ..broker.broker import Broker
 from ..broker.local import LocalConnection
 from ..clock import Clock, ManualClock
+from ..common.advice import warn_at
 from ..common.urls import read_url
 from ..errors import AccessRefused, ConnectionForced
 from ..model.access import Access
@@ -387,7 +388,7 @@ class TestBroker(Broker, Questions):
         if unused and self.strict:
             raise AssertionError(describe_unused(unused))
         for each in unused:
-            each.warn()
+            warn_at(each.text, each.line)
 
     def __exit__(
         self,

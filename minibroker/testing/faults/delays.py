@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from itertools import count
-
 from ...clock import Duration, parse_duration
 from ...events import Confirmed
 from ...model.gate import DISK, MEMORY
@@ -20,41 +18,37 @@ class LateConfirms:
 
     def __init__(self, host: Host) -> None:
         self._host = host
-        self._numbers = count()
-        self._held: dict[int, tuple[Confirmed, Timer | None]] = {}
+        self._held: dict[Timer, Confirmed] = {}
+        """Each by its timer, which is not set for one that waits for `release`."""
 
     def hold(self, event: Confirmed, delay: int | None) -> None:
         """Tell a confirm after so many milliseconds of the broker's clock; None: at `release`."""
-        number = next(self._numbers)
-        if delay is None:
-            self._held[number] = (event, None)
-            return
-        timer = self._host.timers.new(lambda _: self._tell(number))
-        self._held[number] = (event, timer)
-        timer.set(self._host.now() + delay)
+        timer: Timer = self._host.timers.new(lambda _: self._tell(timer))
+        self._held[timer] = event
+        if delay is not None:
+            timer.set(self._host.now() + delay)
 
     def release(self) -> None:
         """Tell all of them, in the order of their publishes."""
-        for number, (_, timer) in list(self._held.items()):
-            if timer is not None:
-                timer.clear()
-            self._tell(number)
+        for timer in list(self._held):
+            timer.clear()
+            self._tell(timer)
 
-    def _tell(self, number: int) -> None:
-        event, _ = self._held.pop(number)
+    def _tell(self, timer: Timer) -> None:
+        event = self._held.pop(timer)
         if not event.channel.closed:
             event.channel.connection.send(event)
 
     def reasons(self) -> list[str]:
         """Which are held for a channel that is open, each in a sentence."""
         with self._host.guard:
-            held = [each for each in self._held.values() if not each[0].channel.closed]
-            return [_shown(event, timer) for event, timer in held]
+            held = self._held.items()
+            return [_shown(event, timer) for timer, event in held if not event.channel.closed]
 
 
-def _shown(event: Confirmed, timer: Timer | None) -> str:
+def _shown(event: Confirmed, timer: Timer) -> str:
     name = f"the confirm of publish {event.tag} on {name_of_channel(event.channel)}"
-    if timer is None or timer.when is None:
+    if timer.when is None:
         return f"{name} is held until faults.release()"
     return f"{name} is delayed until {shown_time(timer.when)}"
 

@@ -7,11 +7,12 @@ import threading
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from ... import errors
 from ...clock import Duration, parse_duration
 from ...common.advice import line_of_caller
 from ...errors import AMQPError, ChannelException, ConnectionException, ConnectionForced
-from .case import TEXT, Action, Case, ConfirmOutcome, Kind
+from ..watching.client_errors import KINDS_OF_ERRORS
+from .case import KINDS, TEXT, Action, Case, ConfirmOutcome, Kind
+from .faulty_socket import cut
 from .kill import check_kill, die
 from .trigger import Trigger
 
@@ -19,16 +20,11 @@ if TYPE_CHECKING:
     from .faults import Faults
 
 
-def _by_code(base: type[AMQPError]) -> dict[int, type[AMQPError]]:
-    found = (getattr(errors, name) for name in errors.__all__)
-    own = (each for each in found if "reply_code" in vars(each))  # not kinds of such errors
-    return {each.reply_code: each for each in own if issubclass(each, base) and each.reply_code}
-
-
 ERRORS = {
-    "connection": _by_code(ConnectionException),
-    "channel": _by_code(ChannelException),
+    what: {each.reply_code: each for each in KINDS_OF_ERRORS if issubclass(each, base)}
+    for what, base in (("connection", ConnectionException), ("channel", ChannelException))
 }
+"""Those that close each of the two, by their reply codes."""
 
 
 def error_of(what: str, code: int, text: str = "") -> AMQPError:
@@ -70,7 +66,6 @@ def _on_confirm(text: str, early: Callable[[Case], None]) -> Action:
 ANY: tuple[Kind, ...] = ("publish", "delivery", "ack", "get", "declare", "connect")
 """What can be answered with the end of a connection."""
 ON_A_CHANNEL = ANY[:-1]
-EVERYTHING: tuple[Kind, ...] = (*ANY, "requeue")
 
 
 class Fault:
@@ -132,7 +127,7 @@ class Fault:
         """Cut the socket without a goodbye; a connection within this process is lost as well."""
 
         def late(case: Case) -> None:
-            self._faults.clients.cut(case.connection)
+            cut(case.connection)
             case.error = ConnectionForced(TEXT)
 
         return self._do(Action("abort()", _lose_confirm, late), ANY)
@@ -144,11 +139,8 @@ class Fault:
 
         Raises ValueError, when it is hit, for a connection without a socket.
         """
-
-        def late(case: Case) -> None:
-            self._faults.clients.freeze(case.connection)
-
-        return self._do(Action("half_open()", late=late), ANY)
+        freeze = self._faults.clients.freeze
+        return self._do(Action("half_open()", late=lambda case: freeze(case.connection)), ANY)
 
     def kill(self, keep: bool = True) -> Fault:
         """Kill the broker, as `TestBroker.kill` does; the test starts it again with `restart`.
@@ -167,11 +159,8 @@ class Fault:
     def block(self, duration: Duration) -> Fault:
         """Let publishers wait for so long, by the broker's clock; see `Faults.block`."""
         parse_duration(duration)
-
-        def late(_: Case) -> None:
-            self._faults.block(duration)
-
-        return self._do(Action(f"block({duration!r})", late=late), EVERYTHING)
+        action = Action(f"block({duration!r})", late=lambda _: self._faults.block(duration))
+        return self._do(action, KINDS)
 
     # -- publishes
 
@@ -257,7 +246,7 @@ class Fault:
                 self._faults.caller = before
 
         name = getattr(function, "__name__", repr(function))
-        return self._do(Action(f"call({name})", late=late), EVERYTHING)
+        return self._do(Action(f"call({name})", late=late), KINDS)
 
     def _do(self, action: Action, kinds: tuple[Kind, ...]) -> Fault:
         kind = self.trigger.kind

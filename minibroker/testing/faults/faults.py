@@ -22,7 +22,7 @@ from ..watching.messages import original_of
 from .case import KINDS, Case, Kind
 from .delays import Block, LateConfirms
 from .fault import Fault, error_of
-from .faulty_socket import ClientSockets
+from .faulty_socket import ClientSockets, cut
 from .transport import Split
 from .trigger import Filters, Trigger, UnusedFault, checked_kind, is_of, why_unused
 
@@ -79,7 +79,7 @@ class Faults:
         self.guard = host.guard
         self.at: dict[Kind, list[Fault]] = {kind: [] for kind in KINDS}
         """Those that may still happen."""
-        self.clients = ClientSockets(host.guard)
+        self.clients = ClientSockets()
         self.late_confirms = LateConfirms(host)
         self.copies: set[tuple[BaseQueue, Message]] = set()
         """Messages that are there because they were to be delivered twice."""
@@ -133,16 +133,7 @@ class Faults:
         Raises ValueError unless there is exactly one kind, with a number of at least 1; and for a
         filter by what such a thing does not have.
         """
-        given = {
-            "publish": publish,
-            "delivery": delivery,
-            "ack": ack,
-            "get": get,
-            "declare": declare,
-            "requeue": requeue,
-            "connect": connect,
-        }
-        kind, number = _only_one(given)
+        kind, number = _only_one(publish, delivery, ack, get, declare, requeue, connect)
         filters = Filters(exchange, queue, routing_key, connection, vhost)
         trigger = Trigger(kind, filters, number, number if every else 0, None if every else 1)
         return self._add(trigger, f"after({kind}={number}{filters}{', every=True' * every})")
@@ -319,13 +310,13 @@ class Faults:
 
     # -- what channels, outboxes and actions ask
 
-    def hit(self, case: Case) -> bool:
-        """Ask all faults about something that happens, and prepare it if one is hit.
+    def hit(self, case: Case) -> Case:
+        """Something is about to happen: it gets the actions of all faults that hit it.
 
-        While the broker is being killed nothing happens any more. Called under the broker's lock.
+        While the broker is being killed none does any more. Called under the broker's lock.
         """
         if self.clients.down:
-            return False
+            return case
         faults = self.at[case.kind]
         for fault in [each for each in faults if each.trigger.hits(case)]:
             actions = [action for action in fault.actions if action.applies(case)]
@@ -334,17 +325,14 @@ class Faults:
                 self.awaited.pop(fault, None)
             if fault.trigger.left == 0:
                 faults.remove(fault)
-        if not case.actions:
-            return False
         for action in case.actions:
             self.note(action.what, f"{action.text} at {case}")
-        if case.message is not None:
+        if case.actions and case.message is not None:
             done = ", ".join(action.text for action in case.actions)
             text = f"a fault of the test at its {case.kind}: {done}"
             message = case.message if case.entry is None else original_of(case.entry)
             self.broker.recorder.note(message, case.connection.vhost.name, "fault", text)
-        case.prepare()
-        return True
+        return case.prepare()
 
     def died(self, keep: bool) -> None:
         """The broker was killed: nobody is told anything any more. Under the broker's lock."""
@@ -358,9 +346,7 @@ class Faults:
 
         Raises what a fault answers it with.
         """
-        case = Case("connect", connection)
-        if self.hit(case):
-            case.finish()
+        self.hit(Case("connect", connection)).finish()
 
     def refuses(self, user: str) -> bool:
         """Whether a login is to be refused; it counts. Called under the broker's lock."""
@@ -398,7 +384,7 @@ class ChosenConnections:
         """Cut their sockets without a goodbye."""
         with self._faults.guard:
             for each in self._connections("abort()"):
-                self._faults.clients.cut(each)
+                cut(each)
 
     def half_open(self) -> None:
         """Let nothing through their sockets any more, which stay open.
@@ -410,11 +396,7 @@ class ChosenConnections:
                 self._faults.clients.freeze(each)
 
     def _connections(self, text: str) -> list[Connection]:
-        there = [
-            connection
-            for vhost in self._faults.broker.vhosts.values()
-            for connection in vhost.connections
-        ]
+        there = list(self._faults.broker._connections())
         found = [each for each in there if is_of(self._wanted, each)]
         if not found:
             names = ", ".join(sorted(map(name_of_connection, there))) or "none"
@@ -437,12 +419,13 @@ class RefusingUsers(Users):
         return not self._refuses(name) and super().verify(name, password)
 
 
-def _only_one(given: dict[str, int | None]) -> tuple[Kind, int]:
-    asked = {kind: number for kind, number in given.items() if number is not None}
+def _only_one(*numbers: int | None) -> tuple[Kind, int]:
+    """The one kind that has a number, and that; they are in the order of `KINDS`."""
+    asked = {kind: each for kind, each in zip(KINDS, numbers, strict=True) if each is not None}
     if len(asked) != 1:
         named = " and ".join(asked) or "nothing"
-        raise ValueError(f"after({named}): name one of {', '.join(given)}, with a number")
+        raise ValueError(f"after({named}): name one of {', '.join(KINDS)}, with a number")
     ((kind, number),) = asked.items()
     if number < 1:
         raise ValueError(f"after({kind}={number}): the first one is number 1")
-    return checked_kind(kind), number
+    return kind, number

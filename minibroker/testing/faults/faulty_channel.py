@@ -23,6 +23,7 @@ from ..watching import RecordingWatcher, tells_errors
 from ..watching.messages import original_of
 from .case import Case, ConfirmOutcome
 from .faults import Faults
+from .faulty_socket import socket_of
 
 
 def reordered(queue: Queue, entries: Sequence[Entry], order: Sequence[int]) -> list[Entry]:
@@ -77,10 +78,7 @@ class FaultyChannel(Channel):
             return super().put(message, queues, mandatory)
         if self.confirms and case.fate is not None:
             self.fates[self.published + 1] = case
-        if case.dropped:
-            tag = super().put(message, (), mandatory=False)
-        else:
-            tag = super().put(message, queues, mandatory)
+        tag = super().put(message, () if case.dropped else queues, mandatory and not case.dropped)
         self._finish(case, message, queues)
         return tag
 
@@ -111,9 +109,7 @@ class FaultyChannel(Channel):
             return None
         names = tuple(queue.name for queue in queues)
         route = message.exchange, message.routing_key
-        case = Case("publish", self.connection, self, *route, names, message)
-        if not self.faults.hit(case):
-            return None
+        case = self.faults.hit(Case("publish", self.connection, self, *route, names, message))
         if case.dropped:
             how = "refused" if case.fate is ConfirmOutcome.NACKED else "lost"
             self.watcher.dropped(message, self.vhost.name, how)
@@ -121,12 +117,17 @@ class FaultyChannel(Channel):
 
     def _finish(self, case: Case, message: Message, queues: tuple[BaseQueue, ...]) -> None:
         if case.twice:
-            again = copied(message)
-            self.recorder.name(self.recorder.trail(message, self.vhost.name), again)
+            again = self._copy_of(message)
             text = "published once more by a fault of the test"
             self.recorder.note(again, self.vhost.name, "published", text)
             self.vhost.dead_letters.deliver(again, queues)
         case.finish()
+
+    def _copy_of(self, message: Message) -> Message:
+        """The same message once more, on the same trail."""
+        again = copied(message)
+        self.recorder.name(self.recorder.trail(message, self.vhost.name), again)
+        return again
 
     # -- confirms
 
@@ -164,7 +165,7 @@ class FaultyChannel(Channel):
             finally:
                 self.watcher.getter = None
             if got is not None and self.faults.at["get"]:
-                self._happened(self._about("get", got.entry))
+                self.faults.hit(self._about("get", got.entry)).finish()
             return got
 
     def _cancel_overdue(self, consumer: Consumer) -> None:
@@ -195,8 +196,7 @@ class FaultyChannel(Channel):
         if entry is None or not self.faults.at["ack"]:
             settle()
             return
-        case = self._about("ack", entry)
-        self.faults.hit(case)
+        case = self.faults.hit(self._about("ack", entry))
         if not case.dropped:
             settle()
         case.finish()
@@ -239,8 +239,7 @@ class FaultyChannel(Channel):
             case.finish()
 
     def _goes_back(self, queue: BaseQueue, entries: list[Entry]) -> Case:
-        case = Case("requeue", self.connection, self, queues=(queue.name,))
-        self.faults.hit(case)
+        case = self.faults.hit(Case("requeue", self.connection, self, queues=(queue.name,)))
         if case.shuffle is not None and isinstance(queue, Queue):
             entries[:] = reordered(queue, entries, case.shuffle(len(entries)))
         return case
@@ -258,15 +257,13 @@ class FaultyChannel(Channel):
             if not fields.get("passive"):
                 self.faults.broker.check_stock(type, fields.get("arguments") or {})
             super().declare_exchange(name, type, **fields)
-            if self.faults.at["declare"]:
-                self._happened(Case("declare", self.connection, self, name))
+            self.faults.hit(Case("declare", self.connection, self, name)).finish()
 
     def declare_queue(self, name: str = "", **fields: Any) -> DeclareOk:
         """Make a queue, or see that it is there."""
         with self.guard:
             done = super().declare_queue(name, **fields)
-            if self.faults.at["declare"]:
-                self._happened(Case("declare", self.connection, self, queues=(done.queue,)))
+            self.faults.hit(Case("declare", self.connection, self, queues=(done.queue,))).finish()
             return done
 
     def delete_exchange(self, name: str, if_unused: bool = False) -> None:
@@ -276,10 +273,6 @@ class FaultyChannel(Channel):
             held = exchange.all_held() if isinstance(exchange, DelayedExchange) else []
             super().delete_exchange(name, if_unused)
             self.watcher.lost(self.vhost.name, name, [message for _, _, message in held])
-
-    def _happened(self, case: Case) -> None:
-        if self.faults.hit(case):
-            case.finish()
 
 
 class FaultyOutbox(deque["Entry | Event"]):
@@ -295,7 +288,6 @@ class FaultyOutbox(deque["Entry | Event"]):
         self.faults = faults
         self._watcher = cast("RecordingWatcher", connection.vhost.watcher)
         self._recorder = self._watcher.recorder
-        self._connection = connection
         self._hit: dict[Entry, Case] = {}
         """Deliveries that have not been taken."""
 
@@ -322,7 +314,7 @@ class FaultyOutbox(deque["Entry | Event"]):
         channel = cast("FaultyChannel", consumer.channel)
         case = channel._about("delivery", entry)
         case.repeated = (entry.queue, original_of(entry)) in self.faults.copies
-        if self.faults.hit(case):
+        if self.faults.hit(case).actions:
             if case.twice and not consumer.no_ack:
                 channel.again.add(entry.tag)
             self._hit[entry] = case
@@ -330,20 +322,16 @@ class FaultyOutbox(deque["Entry | Event"]):
     def popleft(self) -> Entry | Event:
         """The next delivery or event. Raises IndexError when there is none."""
         item = super().popleft()
-        if self._hit and isinstance(item, Entry):
-            case = self._hit.pop(item, None)
-            if case is not None:
-                self._taken(case, item)
+        if self._hit and isinstance(item, Entry) and (case := self._hit.pop(item, None)):
+            self._taken(case, item)
         return item
 
     def _taken(self, case: Case, entry: Entry) -> None:
         with self.faults.guard:
             if case.twice and entry.consumer is not None and entry.consumer.no_ack:
-                message = original_of(entry)
-                again: Message = copied(message)
-                self._recorder.name(self._recorder.trail(message, entry.queue.vhost.name), again)
+                again = cast("FaultyChannel", case.channel)._copy_of(original_of(entry))
                 self.faults.copies.add((entry.queue, again))
                 entry.queue.push(again)
             case.finish()
-            if self._connection.closed:
-                self.faults.clients.wake(self._connection)
+            if case.connection.closed and (socket := socket_of(case.connection)) is not None:
+                socket.woken()  # its server was looking at it already

@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
 from itertools import count
 from typing import cast
+from weakref import WeakSet
 
 from ...errors import ConnectionForced
 from ...model.connection import Connection
-from ...model.host import Guard
 from ...model.naming import name_of_connection
 from ...server.listener import Server, _Socket
 from ..watching.client_errors import ErrorLog
@@ -45,7 +42,6 @@ class FaultySocket(_Socket):
             inner, self.server.loop, next(clients.numbers), lambda: clients.split
         )
         super().connection_made(self.wire)
-        clients.add(self)
         if clients.down:  # it was accepted just before the broker was killed
             self.wire.abort()
 
@@ -69,87 +65,47 @@ class FaultySocket(_Socket):
 
     def buffer_updated(self, nbytes: int) -> None:
         """Bytes came."""
-        if self.half_open:
-            return
-        with self._clients.reading(self):
+        if not self.half_open:
             super().buffer_updated(nbytes)
 
-    def connection_lost(self, exc: Exception | None) -> None:
-        """The socket is gone."""
-        self._clients.remove(self)
-        super().connection_lost(exc)
+
+def socket_of(connection: Connection) -> FaultySocket | None:
+    """The socket of a connection; None for one within this process."""
+    outlet = None if connection.served is None else connection.served.outlet
+    return outlet if isinstance(outlet, FaultySocket) else None
+
+
+def cut(connection: Connection, text: str = TEXT) -> None:
+    """Lose a connection without a goodbye. Called under the broker's lock."""
+    socket = socket_of(connection)
+    if socket is not None:
+        socket.protocol.abort(text)
+    connection.close(ConnectionForced(text))
 
 
 class ClientSockets:
-    """The sockets of all clients of one broker. Thread-safe."""
+    """What holds for the sockets of all clients of one broker. Called under its lock."""
 
-    def __init__(self, guard: Guard) -> None:
-        self._guard = guard
-        self.sockets: dict[FaultySocket, None] = {}
-        """In the order in which they came."""
+    def __init__(self) -> None:
         self.split: Split | None = None
         """How writes are cut."""
         self.down = False
         """Whether the broker is killed: whoever comes is cut."""
-        self._reading: dict[int, FaultySocket] = {}
-        """The socket that a thread reads from just now."""
         self.numbers = count(1)
         """One for each socket."""
-
-    def add(self, socket: FaultySocket) -> None:
-        """There is a client."""
-        with self._guard:
-            self.sockets[socket] = None
-
-    def remove(self, socket: FaultySocket) -> None:
-        """It is gone."""
-        with self._guard:
-            self.sockets.pop(socket, None)
-
-    @contextmanager
-    def reading(self, socket: FaultySocket) -> Iterator[None]:
-        """What happens meanwhile in this thread is what this client asked for."""
-        thread = threading.get_ident()
-        self._reading[thread] = socket
-        try:
-            yield
-        finally:
-            del self._reading[thread]
-
-    def socket_of(self, connection: Connection) -> FaultySocket | None:
-        """The socket of a connection; None for one within this process.
-
-        Called under the broker's lock, as those below.
-        """
-        for socket in self.sockets:
-            if socket.protocol.model is connection:
-                return socket
-        if connection in connection.vhost.connections:
-            return None
-        return self._reading.get(threading.get_ident())  # it is just being opened
-
-    def wake(self, connection: Connection) -> None:
-        """Let its server look at a connection that was closed while it looked already."""
-        socket = self.socket_of(connection)
-        if socket is not None:
-            socket.woken()
-
-    def cut(self, connection: Connection, text: str = TEXT) -> None:
-        """Lose a connection without a goodbye."""
-        socket = self.socket_of(connection)
-        if socket is not None:
-            socket.protocol.abort(text)
-        connection.close(ConnectionForced(text))
-
-    def cut_half_open(self) -> None:
-        """Lose those who cannot be told of anything any more."""
-        for socket in [each for each in self.sockets if each.half_open]:
-            socket.protocol.abort(TEXT)
+        self._half_open: WeakSet[FaultySocket] = WeakSet()
 
     def freeze(self, connection: Connection) -> None:
         """Make its socket half open. Raises ValueError for a connection without one."""
-        socket = self.socket_of(connection)
+        socket = socket_of(connection)
         if socket is None:
             name = name_of_connection(connection)
             raise ValueError(f"{name} is within this process: it has no socket to be half open")
         socket.wire.die()
+        self._half_open.add(socket)
+
+    def cut_half_open(self) -> None:
+        """Lose those who cannot be told of anything any more."""
+        for socket in list(self._half_open):
+            socket.protocol.abort(TEXT)
+        self._half_open.clear()

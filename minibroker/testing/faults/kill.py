@@ -11,8 +11,9 @@ from ...common.unix_sockets import AF_UNIX
 from ...model.vhost import VHost
 from ...server import HostedServer, Server
 from ...storage.commit import DurabilityOptions
-from ..snapshots import Snapshot, after_restart, apply, take
+from ..snapshots import after_restart, apply, take
 from ..watching.recorder import set_back
+from .faulty_socket import cut
 
 if TYPE_CHECKING:
     from ..kit_broker import TestBroker
@@ -55,10 +56,12 @@ def die(broker: TestBroker, keep: bool) -> None:
         if broker.killed:
             return
         logged = broker.host.journal is not None
-        snapshot = None if logged else _left_over(broker, keep)
+        snapshot = None
+        if not logged:
+            snapshot = after_restart(take(broker)) if keep else take(broker).emptied()
         broker.faults.clients.down = True
         for connection in list(broker._connections()):
-            broker.faults.clients.cut(connection, KILLED)
+            cut(connection, KILLED)
         broker.faults.died(keep)
         if snapshot is not None:
             with set_back(broker, broker.recorder, KILLED):
@@ -90,14 +93,6 @@ def _listen_again(hosted: HostedServer) -> None:
         asyncio.run_coroutine_threadsafe(server.listen_again(), server.loop).result(ANSWER)
 
 
-# -- what is left
-
-
-def _left_over(broker: TestBroker, keep: bool) -> Snapshot:
-    """What the next process of a broker without a log finds."""
-    return after_restart(take(broker)) if keep else take(broker).emptied()
-
-
 def _reopen(broker: TestBroker) -> None:
     """Close the log, and fill the broker from it, as its next process would."""
     assert broker._durability is not None
@@ -111,9 +106,6 @@ def _reopen(broker: TestBroker) -> None:
         broker.vhosts["/"] = VHost("/", host)
         broker._open(broker.data, OPTIONS)
         broker.log_is_open = False
-
-
-# -- its sockets
 
 
 def _keep_ports(server: Server) -> list[socket.socket]:

@@ -56,7 +56,6 @@ class FaultyTransport(asyncio.Transport):
         self._cut_by: Split | None = None
         self._generator = random.Random(0)
         self._pieces: deque[bytes] = deque()
-        self._sending = False
         self._closing = False
 
     def die(self) -> None:
@@ -78,12 +77,12 @@ class FaultyTransport(asyncio.Transport):
         if self.dead:
             return
         split = self._split()
-        if split is None and not self._pieces:
+        if self._pieces:  # they are being sent
+            self._pieces.extend(self._cut(bytes(data), split))
+        elif split is None:
             self._inner.write(data)
-            return
-        self._pieces.extend(self._cut(bytes(data), split))
-        if not self._sending:
-            self._sending = True
+        else:
+            self._pieces.extend(self._cut(bytes(data), split))
             self._send()
 
     def _cut(self, data: bytes, split: Split | None) -> Iterable[bytes]:
@@ -101,15 +100,8 @@ class FaultyTransport(asyncio.Transport):
             self._inner.write(self._pieces.popleft())
         if self._pieces:
             self._loop.call_soon(self._send)
-            return
-        self._sending = False
-        if self._closing:
+        elif self._closing:
             self.close()
-
-    def writelines(self, list_of_data: Iterable[bytes | bytearray | memoryview]) -> None:
-        """Write each part as `write` does."""
-        for data in list_of_data:
-            self.write(data)
 
     def get_write_buffer_size(self) -> int:
         """Bytes that wait, also those of pieces."""

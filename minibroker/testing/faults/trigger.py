@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, fields
 from typing import TypeAlias
 
-from ...common.advice import nearest, warn_at
+from ...common.advice import nearest
 from ...model.connection import Connection
 from ...model.naming import name_of_connection
 from ...model.vhost import VHost
@@ -72,21 +72,17 @@ class Filters:
 
     def check(self, kind: Kind) -> None:
         """Raise ValueError for a filter by what such a thing does not have."""
-        for name in ("exchange", "routing_key", "queue"):
-            if getattr(self, name) is not ANYTHING and name not in HAS[kind]:
+        for name in LACKS.get(kind, ()):
+            if getattr(self, name) is not ANYTHING:
                 raise ValueError(f"a {kind} has no {name}, so it cannot be told by it")
 
 
-HAS: dict[Kind, tuple[str, ...]] = {
-    "publish": ("exchange", "routing_key", "queue"),
-    "delivery": ("exchange", "routing_key", "queue"),
-    "ack": ("exchange", "routing_key", "queue"),
-    "get": ("exchange", "routing_key", "queue"),
-    "declare": ("exchange", "queue"),
-    "requeue": ("queue",),
-    "connect": (),
+LACKS: dict[Kind, tuple[str, ...]] = {
+    "declare": ("routing_key",),
+    "requeue": ("exchange", "routing_key"),
+    "connect": ("exchange", "routing_key", "queue"),
 }
-"""What there is to tell each kind by, besides its connection and virtual host."""
+"""The filters by which a kind cannot be told."""
 
 
 def is_of(wanted: object, connection: Connection) -> bool:
@@ -154,18 +150,10 @@ class UnusedFault:
     line: tuple[str, int]
     """File and line that asked for it."""
 
-    def warn(self) -> None:
-        """Warn at that line; what fails a test for this is `strict`."""
-        warn_at(self.text, self.line)
-
-    def __str__(self) -> str:
-        file, number = self.line
-        return f"{file}:{number}: {self.text}"
-
 
 def describe_unused(unused: Iterable[UnusedFault]) -> str:
     """All of them in a text, with what to do where it is meant to be so."""
-    lines = [str(each) for each in unused]
+    lines = [f"{each.line[0]}:{each.line[1]}: {each.text}" for each in unused]
     return "\n".join([*lines, "what need not happen: .optional()"] if lines else [])
 
 

@@ -23,11 +23,13 @@ from ..texts import shown_time
 
 MOST = 1000
 """How many errors are remembered."""
-CODES = {
-    each.reply_name: each.reply_code
+KINDS_OF_ERRORS = [
+    each
     for each in vars(errors).values()
-    if isinstance(each, type) and issubclass(each, AMQPError) and "reply_code" in vars(each)
-}
+    if isinstance(each, type) and issubclass(each, AMQPError) and vars(each).get("reply_code")
+]
+"""One class for each reply code."""
+CODES = {each.reply_name: each.reply_code for each in KINDS_OF_ERRORS}
 UNANSWERED = ("publish", "ack", "nack", "reject")
 """The methods of a channel for which a client waits for no answer."""
 ANSWERED = (

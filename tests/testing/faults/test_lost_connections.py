@@ -13,8 +13,8 @@ import pytest
 
 from minibroker.server import Server
 from minibroker.testing import TestBroker
-from minibroker.testing.faults import Case, Faults
-from minibroker.testing.faults.faulty_socket import FaultySocket
+from minibroker.testing.faults import Faults
+from minibroker.testing.faults.faulty_socket import FaultySocket, cut, socket_of
 from minibroker.testing.faults.transport import FaultyTransport
 from minibroker_client import Connection as Client
 from minibroker_client.exceptions import ConnectionLost
@@ -25,11 +25,9 @@ def test_a_broker_under_test_has_sockets_that_fail(broker: TestBroker, dial: Any
     (made,) = broker.server.ask(lambda server: list(server.connections))
     assert isinstance(made, FaultySocket)
     assert isinstance(made.transport, FaultyTransport)
-    assert list(broker.faults.clients.sockets) == [made]
     connection.close()
     broker.settle()
     assert broker.server.ask(lambda server: len(server.connections)) == 0
-    assert not broker.faults.clients.sockets
 
 
 def test_nothing_that_comes_through_a_half_open_socket_is_read(
@@ -94,20 +92,15 @@ def test_a_server_in_the_loop_of_a_test_cuts_its_clients_as_well(broker: TestBro
 def test_a_connection_is_found_by_its_socket_from_the_first_moment_on(
     broker: TestBroker, faults: Faults, dial: Callable[..., Any]
 ) -> None:
-    clients = faults.clients
     found: list[object] = []
-
-    def look(case: Case) -> None:
-        found.append(clients.socket_of(case.connection))
-
-    faults.on("connect").call(look)
+    faults.on("connect").call(lambda case: found.append(socket_of(case.connection)))
     dial()
-    (here,) = clients.sockets
+    (here,) = broker.server.ask(lambda server: list(server.connections))
     local = broker.connect()
     dial()
-    assert found[:2] == [here, None]
-    assert [clients.socket_of(each) for each in (here.protocol.model, local)] == [here, None]  # type: ignore[arg-type]  # it is open
-    assert found[2] is list(clients.sockets)[1]
+    (second,) = broker.server.ask(lambda server: server.connections - {here})
+    assert found == [here, None, second]
+    assert [socket_of(each) for each in (here.protocol.model, local)] == [here, None]
 
 
 def test_a_client_of_the_native_protocol_has_a_socket_as_well(
@@ -116,7 +109,7 @@ def test_a_client_of_the_native_protocol_has_a_socket_as_well(
     with Client(broker.server.native_url) as connection:
         connection.connect()
         (model,) = broker.vhosts["/"].connections
-        assert faults.clients.socket_of(model) is next(iter(faults.clients.sockets))
+        assert [socket_of(model)] == broker.server.ask(lambda server: list(server.connections))
         faults.now().abort()
         with pytest.raises(ConnectionLost):
             connection.SimpleQueue("q").get(timeout=20)
@@ -128,13 +121,13 @@ def test_a_connection_that_is_cut_is_lost_on_both_sides(
     connection = dial()
     (model,) = broker.vhosts["/"].connections
     with faults.guard:
-        faults.clients.cut(model)
+        cut(model)
     assert model.closed
     with pytest.raises(pika.exceptions.StreamLostError):
         connection.process_data_events(20)
     local = broker.connect()
     with faults.guard:
-        faults.clients.cut(local)
+        cut(local)
     assert local.closed
 
 

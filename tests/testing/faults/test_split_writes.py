@@ -8,6 +8,8 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from random import Random
 
+import pytest
+
 from minibroker.testing.faults.transport import FaultyTransport, Split
 
 
@@ -113,7 +115,7 @@ def test_a_dead_wire_lets_nothing_through_and_stays_open() -> None:
     asyncio.run(dead())
 
 
-def test_a_wire_that_dies_or_is_cut_with_pieces_unsent_forgets_them() -> None:
+def test_a_wire_that_dies_or_is_cut_with_pieces_unsent_forgets_them(monkeypatch) -> None:
     async def forgotten(end: str) -> None:
         async with wired(Split(1, None)) as (wire, _, far):
             wire.write(b"123456")
@@ -122,7 +124,9 @@ def test_a_wire_that_dies_or_is_cut_with_pieces_unsent_forgets_them() -> None:
             for _ in range(3):
                 await asyncio.sleep(0)
             assert wire.get_write_buffer_size() == 0
-            assert not wire._sending, "it does not go round for ever"
+            monkeypatch.setattr(wire, "_send", pytest.fail)  # it does not go round for ever
+            for _ in range(3):
+                await asyncio.sleep(0)
 
     asyncio.run(forgotten("die"))
     asyncio.run(forgotten("abort"))
