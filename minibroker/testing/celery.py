@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from functools import partial
 from heapq import heappop, heappush
 from importlib import import_module
 from itertools import count
@@ -65,7 +65,8 @@ def follow_clock(app: Any, broker: TestBroker, timeout: float | None = None) -> 
         raise ValueError(
             f"follow_clock needs a broker with a ManualClock, which a test moves, not {clock!r}"
         )
-    waiting = WaitingTasks(lambda: _wait_for_tasks(app, broker, waiting.has, timeout))
+    waiting = WaitingTasks()
+    pause = partial(_wait_for_tasks, app, broker, waiting, timeout)
     step = type("ClockStep", (ClockStep,), {"clock": clock, "waiting": waiting})
 
     def now() -> datetime:
@@ -80,6 +81,8 @@ def follow_clock(app: Any, broker: TestBroker, timeout: float | None = None) -> 
         stack.callback(steps.discard, step)
         clock.attach(waiting)
         stack.callback(clock.detach, waiting)
+        clock.pauses.append(pause)
+        stack.callback(clock.pauses.remove, pause)
         stack.enter_context(broker.settler.knowing(waiting.has, lambda: _running_tasks(app)))
         yield
 
@@ -170,45 +173,47 @@ class Task:
 
 
 class WaitingTasks:
-    """What a `ManualClock` drives: each task begins when its time has come. Thread-safe.
+    """What a `ManualClock` drives: each task begins when its time has come. Thread-safe."""
 
-    `pause` is called before each step of the clock. It waits for what was begun.
-    """
-
-    def __init__(self, pause: Callable[[], None]) -> None:
-        self._pause = pause
+    def __init__(self) -> None:
         self._lock = threading.Lock()
         self._tasks: list[tuple[int, int, Task]] = []
+        self._by_id: dict[str, set[Task]] = {}
         self._numbers = count()
 
     def add(self, due: int, task: Task) -> None:
         """Let a task wait until `due`, in milliseconds since the epoch."""
         with self._lock:
             heappush(self._tasks, (due, next(self._numbers), task))
+            self._by_id.setdefault(task.id, set()).add(task)
+
+    def _take_first(self) -> Task:
+        _, _, task = heappop(self._tasks)
+        self._by_id[task.id].remove(task)
+        if not self._by_id[task.id]:
+            del self._by_id[task.id]
+        return task
 
     def next_deadline(self) -> int | None:
-        """When the next task is due, once those that were begun have ended."""
-        self._pause()
+        """When the next task is due."""
         with self._lock:
             while self._tasks and self._tasks[0][2].canceled():
-                heappop(self._tasks)
+                self._take_first()
             return self._tasks[0][0] if self._tasks else None
 
     def run_due(self, now: int) -> None:
         """Begin the tasks that are due."""
         with self._lock:
-            due = []
             while self._tasks and self._tasks[0][0] <= now:
-                due.append(heappop(self._tasks)[2])
-        for task in due:
-            if not task.canceled():
-                task.begin()
+                task = self._take_first()
+                if not task.canceled():
+                    task.begin()
 
     def has(self, entry: Entry) -> bool:
         """Whether a delivery is that of a task that waits."""
         with self._lock:
-            ids = {task.id for _, _, task in self._tasks if not task.canceled()}
-        return bool(ids) and entry.message.headers.get("id") in ids
+            tasks = self._by_id.get(str(entry.message.headers.get("id")), ())
+            return any(not task.canceled() for task in tasks)
 
 
 def _running_tasks(app: Any) -> list[str]:
@@ -221,27 +226,26 @@ def _running_tasks(app: Any) -> list[str]:
 
 
 def _wait_for_tasks(
-    app: Any, broker: TestBroker, waits: Callable[[Entry], bool], timeout: float | None
-) -> None:
-    """Return when no task is under way but those that wait for their time.
+    app: Any, broker: TestBroker, waiting: WaitingTasks, timeout: float | None
+) -> bool:
+    """Return when no task is under way but those that wait for their time; whether there was one.
 
     Raises NotSettled after `timeout` seconds, with what they are.
     """
-    if broker.settler.looking:  # it waits by itself
-        return
-    deadline = Deadline(timeout)
-    while reasons := _unacked_tasks(broker, waits) + _running_tasks(app) + unread_by(broker.hosted):
-        if not deadline.left:
+    deadline, waited = Deadline(timeout), False
+    while reasons := _unacked(broker, waiting) + _running_tasks(app) + unread_by(broker.hosted):
+        if not deadline.pause(PAUSE):
             still = f"after {deadline.seconds} seconds there are still"
             raise NotSettled("\n".join(section(f"the clock waits for tasks, and {still}", reasons)))
-        time.sleep(PAUSE)
+        waited = True
+    return waited
 
 
-def _unacked_tasks(broker: TestBroker, waits: Callable[[Entry], bool]) -> list[str]:
+def _unacked(broker: TestBroker, waiting: WaitingTasks) -> list[str]:
     with broker.host.guard:
         return [
             f"task {entry.message.headers['task']!r} is unacked"
             for vhost in broker.vhosts.values()
             for entry in vhost.handed_out()
-            if "task" in entry.message.headers and not waits(entry)
+            if "task" in entry.message.headers and not waiting.has(entry)
         ]

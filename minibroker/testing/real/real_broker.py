@@ -174,7 +174,7 @@ class RealBroker(Assertions):
         deadline = Deadline(timeout)
         while reasons := self._in_flight(consumed):
             if not deadline.left:
-                raise not_settled(deadline, reasons, filter(None, [blocked_loop_hint()]))
+                raise not_settled(deadline, reasons, blocked_loop_hint())
             if drive is not None:
                 drive()
             else:
@@ -191,7 +191,7 @@ class RealBroker(Assertions):
         deadline = Deadline(timeout)
         while reasons := await asyncio.to_thread(self._in_flight, consumed):
             if not deadline.left:
-                raise not_settled(deadline, reasons, ())
+                raise not_settled(deadline, reasons)
             await asyncio.sleep(LOOK)
 
     def _in_flight(self, consumed: Collection[str]) -> list[str]:

@@ -18,7 +18,7 @@ from ...model.queues import Entry
 from .deadline import Deadline
 from .settling import blocked_loop_hint
 from .threads import Place, busy_places, has_unstarted_task, wait_for_rest
-from .unread_bytes import unread_by_clients
+from .unread_bytes import outsiders, unread_by_clients
 
 if TYPE_CHECKING:
     from ..kit_broker import TestBroker
@@ -131,8 +131,8 @@ class ClockWaits:
         """Whether these may yet be settled by somebody, although all threads are at rest."""
         if not held:
             return False
-        outsiders = self._settler.outsiders()
-        if any(channel.connection in outsiders for channel in held):
+        outside = outsiders(self._broker.hosted)
+        if any(channel.connection in outside for channel in held):
             if grace.left:
                 return True
             self._left.update(held)

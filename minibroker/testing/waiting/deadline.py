@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import sys
+import time
 
 from ...common.real_time import monotonic
-from .threads import callers, current_frames
+from .threads import callers, current_frames, module_of
 
 PATIENCE = 5.0
 """Seconds that each wait may last where its call says nothing."""
+PAUSE = 0.005
+"""Seconds between two looks."""
 MOMENT = 0.001
 """Seconds that are left for the last look."""
 AGAIN = 1.0
@@ -61,20 +64,19 @@ class Deadline:
         was_over, self._was_over = self._was_over, True
         return 0.0 if was_over else MOMENT
 
+    def pause(self, seconds: float = PAUSE) -> bool:
+        """Sleep until the next look; False, at once, when there is none any more."""
+        if not self.left:
+            return False
+        time.sleep(seconds)
+        return True
+
 
 def is_debugged() -> bool:
     """Whether a debugger follows this thread, or has stopped another one."""
     monitoring = getattr(sys, "monitoring", None)
     if monitoring is not None and monitoring.get_tool(monitoring.DEBUGGER_ID) is not None:
         return True
-    if _package(getattr(sys.gettrace(), "__module__", None)) in DEBUGGERS:
-        return True
-    return any(
-        _package(frame.f_globals.get("__name__")) in DEBUGGERS
-        for thread in current_frames().values()
-        for frame in callers(thread)
-    )
-
-
-def _package(module: str | None) -> str:
-    return (module or "").partition(".")[0]
+    frames = (frame for thread in current_frames().values() for frame in callers(thread))
+    modules = [getattr(sys.gettrace(), "__module__", None) or "", *map(module_of, frames)]
+    return any(module.partition(".")[0] in DEBUGGERS for module in modules)

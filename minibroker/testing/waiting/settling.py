@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING
 
 from ...clock import ManualClock
 from ...model.channel import Channel
-from ...model.connection import Connection
 from ...model.naming import name_of_channel, name_of_connection, name_of_consumer
 from ...model.queues import Entry
 from ...model.vhost import VHost
@@ -41,10 +40,10 @@ class NotSettled(AssertionError, TimeoutError):
     """There was still something in flight when the time was over; the text says who holds what."""
 
 
-def not_settled(deadline: Deadline, reasons: Iterable[str], more: Iterable[str]) -> NotSettled:
-    """The error for a wait that ended for these reasons; `more` are lines below them."""
-    head = f"not settled within {deadline.seconds} seconds:"
-    return NotSettled("\n".join((head, *(f"  {reason}" for reason in reasons), *more)))
+def not_settled(deadline: Deadline, reasons: Iterable[str], *more: str) -> NotSettled:
+    """The error for a wait that ended for these reasons; `more` are lines below them, or empty."""
+    lines = section(f"not settled within {deadline.seconds} seconds", reasons)
+    return NotSettled("\n".join([*lines, *filter(None, more)]))
 
 
 class Settler:
@@ -54,10 +53,7 @@ class Settler:
         self.broker = broker
         self._extra: list[Callable[[], list[str]]] = [broker.faults.late_confirms.reasons]
         self._parked: list[Callable[[Entry], bool]] = []
-        self._outside: dict[object, bool] = {}
         self._patience = BUSY
-        self.looking = False
-        """Whether the clock is asked what is due only to know whether all is settled."""
         self._changed = broker.recorder.activity
 
     @contextmanager
@@ -82,7 +78,7 @@ class Settler:
         waited for, but what lies in a socket is read. A thread that holds the broker's lock, as
         what a fault calls, does not wait: they could not go on.
         """
-        if self.looking or self.holds_lock():
+        if self.holds_lock():
             return False
         advancing = getattr(self.broker.clock, "advancing", None)
         if advancing not in {None, threading.get_ident()}:
@@ -90,14 +86,10 @@ class Settler:
         else:
             resting = is_alone() or wait_for_rest(self._patience)
             self._patience = BUSY if resting else self._patience / 2
-        changes = self.broker.recorder.changes
+        changes, hosted = self.broker.recorder.changes, self.broker.hosted
         # What comes in pieces has come, but from other processes.
-        wait_until_read(self.broker.hosted, quiet=1 if resting and not self.outsiders() else QUIET)
+        wait_until_read(hosted, quiet=1 if resting and not outsiders(hosted) else QUIET)
         return resting and self.broker.recorder.changes == changes
-
-    def outsiders(self) -> set[Connection]:
-        """The connections of clients in other processes."""
-        return outsiders(self.broker.hosted, self._outside)
 
     def holds_lock(self) -> bool:
         """Whether this thread holds the broker's lock."""
@@ -120,7 +112,7 @@ class Settler:
         while not self._is_settled(vhosts(), consumed):
             left = deadline.left
             if not left:
-                self._give_up(vhosts(), deadline, consumed, blocked_loop_hint())
+                raise self._not_settled(vhosts(), deadline, consumed, blocked_loop_hint())
             if drive is not None:
                 drive()
             else:
@@ -137,7 +129,7 @@ class Settler:
         self.catch_up()
         while not self._is_settled(vhosts(), consumed):
             if not deadline.left:
-                self._give_up(vhosts(), deadline, consumed)
+                raise self._not_settled(vhosts(), deadline, consumed)
             await asyncio.sleep(SOON)
 
     def wait_for_change(self) -> None:
@@ -151,13 +143,8 @@ class Settler:
             self._changed.wait(seconds if held else min(seconds, SOON))
 
     def _is_settled(self, vhosts: list[VHost], consumed: Collection[str]) -> bool:
-        clock = self.broker.clock
-        if isinstance(clock, ManualClock):
-            self.looking = True
-            try:
-                clock.catch_up()
-            finally:
-                self.looking = False
+        if isinstance(self.broker.clock, ManualClock):
+            self.broker.clock.catch_up()
         before = self.broker.recorder.changes
         if self._reasons(vhosts, consumed) or unread_by(self.broker.hosted):
             return False
@@ -212,10 +199,9 @@ class Settler:
     def _is_parked(self, entry: Entry) -> bool:
         return any(parks(entry) for parks in self._parked)
 
-    def _give_up(
+    def _not_settled(
         self, vhosts: list[VHost], deadline: Deadline, consumed: Collection[str], hint: str = ""
-    ) -> None:
-        __tracebackhide__ = True
+    ) -> NotSettled:
         reasons = [*self._reasons(vhosts, consumed), *unread_by(self.broker.hosted)]
         reasons = reasons or [
             "messages go round without end, or something new happens all the time"
@@ -231,9 +217,7 @@ class Settler:
         if message is not None and times > 1:
             lines.append(f"given back most often: {MessageView(message)}{requeued_text(times)}")
         lines += section("faults of the test", self.broker.faults.happened[-LATEST:])
-        if hint:
-            lines.append(hint)
-        raise not_settled(deadline, reasons, lines)
+        return not_settled(deadline, reasons, *lines, hint)
 
 
 def blocked_loop_hint(called: str = "settle()", instead: str = "settle_async()") -> str:

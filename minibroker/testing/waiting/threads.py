@@ -175,13 +175,14 @@ def callers(frame: FrameType | None) -> Iterator[FrameType]:
         frame = frame.f_back
 
 
-def _module(frame: FrameType) -> str:
+def module_of(frame: FrameType) -> str:
+    """The name of the module whose code a call runs."""
     return str(frame.f_globals.get("__name__", ""))
 
 
 def _is_at_work(frames: Iterable[FrameType]) -> bool:
     """From where it stands, innermost first, whether this is neither a client nor idle."""
-    modules = [_module(frame) for frame in frames]
+    modules = [module_of(frame) for frame in frames]
     if not modules or modules[0] in WAITS:
         return False
     packages = (module.partition(".")[0] for module in modules)
@@ -191,7 +192,7 @@ def _is_at_work(frames: Iterable[FrameType]) -> bool:
 
 def _loop_of(frame: FrameType) -> asyncio.AbstractEventLoop | None:
     """The event loop that this call runs, if it does."""
-    if not _module(frame).startswith("asyncio."):
+    if not module_of(frame).startswith("asyncio."):
         return None
     runs = frame.f_locals.get("self")
     loop = getattr(runs, "_loop", runs)  # of an asyncio.Runner, under which uvloop shows no frame

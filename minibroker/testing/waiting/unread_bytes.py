@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
+from weakref import WeakKeyDictionary
 
 from ...common.real_time import monotonic
 from ...model.connection import Connection
@@ -32,6 +33,9 @@ PATIENCE = 1.0
 """Seconds after which a client that sends all the time is not listened to any longer."""
 ANSWER = 2.0
 """Seconds that a server has to say what it has not read."""
+
+_is_outside: WeakKeyDictionary[_Socket, bool] = WeakKeyDictionary()
+"""Whether the client of a socket is in another process, once that is known."""
 
 
 def clients_of(servers: Iterable[HostedServer]) -> Iterator[_Socket]:
@@ -93,19 +97,19 @@ def readable(numbers: list[int]) -> list[int]:
     return [number for number, _ in poll.poll(0)]
 
 
-def outsiders(servers: Iterable[HostedServer], known: dict[object, bool]) -> set[Connection]:
+def outsiders(servers: Iterable[HostedServer]) -> set[Connection]:
     """The connections to these servers whose clients are in other processes.
 
-    `known` remembers which sockets are. Where a process cannot list its own, nobody is outside.
+    Where a process cannot list its own, nobody is outside.
     """
     found = set()
     ours: set[object] | None = None
     for each in clients_of(servers):
-        peer = each.transport.get_extra_info("peername")
-        if peer not in known:
+        if each not in _is_outside:
             ours = set(_own_sockets(lambda own: own.getsockname())) if ours is None else ours
-            known[peer] = bool(peer) and bool(ours) and peer not in ours
-        if known[peer] and each.protocol.model is not None:
+            peer = each.transport.get_extra_info("peername")
+            _is_outside[each] = bool(peer) and bool(ours) and peer not in ours
+        if _is_outside[each] and each.protocol.model is not None:
             found.add(each.protocol.model)
     return found
 

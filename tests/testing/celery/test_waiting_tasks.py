@@ -7,7 +7,7 @@ from minibroker.testing.celery import Task, WaitingTasks
 
 
 def test_tasks_begin_at_their_times_and_those_of_one_time_in_their_order() -> None:
-    clock, waiting = ManualClock(0), WaitingTasks(lambda: None)
+    clock, waiting = ManualClock(0), WaitingTasks()
     clock.attach(waiting)
     begun: list[tuple[str, int]] = []
 
@@ -26,7 +26,7 @@ def test_tasks_begin_at_their_times_and_those_of_one_time_in_their_order() -> No
 
 
 def test_what_was_given_up_does_not_begin_and_is_not_waited_for() -> None:
-    waiting, begun, canceled = WaitingTasks(lambda: None), [], False
+    waiting, begun, canceled = WaitingTasks(), [], False
     waiting.add(1, Task("a", lambda: begun.append("a"), lambda: canceled))
     waiting.add(2, Task("b", lambda: begun.append("b"), lambda: False))
     canceled = True
@@ -36,7 +36,7 @@ def test_what_was_given_up_does_not_begin_and_is_not_waited_for() -> None:
 
 
 def test_the_delivery_of_a_task_is_known_by_its_id() -> None:
-    waiting = WaitingTasks(lambda: None)
+    waiting = WaitingTasks()
     with Broker() as broker, broker.connect() as connection:
         channel = connection.channel()
         channel.declare_queue("q")
@@ -48,3 +48,15 @@ def test_the_delivery_of_a_task_is_known_by_its_id() -> None:
         assert [waiting.has(entry) for entry in entries] == [True, False]
         waiting.run_due(1)
         assert [waiting.has(entry) for entry in entries] == [False, False]
+
+
+def test_to_know_one_delivery_no_other_task_is_looked_at() -> None:
+    waiting, asked = WaitingTasks(), []
+    for name in map(str, range(100)):
+        waiting.add(1, Task(name, lambda: None, lambda name=name: bool(asked.append(name))))
+    with Broker() as broker, broker.connect() as connection:
+        channel = connection.channel()
+        channel.declare_queue("q")
+        channel.publish("", "q", b"", Properties(headers={"id": "7"}))
+        assert waiting.has(channel.get("q").entry)
+    assert asked == ["7"]
