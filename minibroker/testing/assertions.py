@@ -2,25 +2,23 @@
 
 from __future__ import annotations
 
-import difflib
-import time
 import warnings
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, TypeVar
 
+from ..common.advice import meant
 from ..wire.properties import FIELDS
 from .matching import ANYTHING, difference, differs, matches
-from .texts import listed
+from .texts import counted, listed
 from .waiting.deadline import Deadline
 from .watching.messages import DeadMessage, MessageView, PublishedMessage, QueuedMessage
 from .watching.watcher import WAYS
 
 T = TypeVar("T")
 PROPERTIES = frozenset(FIELDS) - {"headers"} | {"mandatory"}
-PAUSE = 0.005
-"""Seconds between two looks, where an assertion may yet come true."""
 NEAREST = 3
 """Of how many messages the difference is shown."""
 
@@ -116,31 +114,8 @@ class Assertions(ABC):
         was published instead, when it is not so `within` that many real seconds.
         """
         __tracebackhide__ = True
-        if within:
-            _refuse_none(times, within)
-            return _come_true(
-                within,
-                lambda: self.assert_published(
-                    exchange, routing_key, body, headers, times, 0, **properties
-                ),
-            )
-        if times == 0:
-            self.assert_not_published(exchange, routing_key, body, headers, **properties)
-            return None
         asked = description(exchange, routing_key, body, headers, properties)
-        everything = self._all_published()
-        found = [each for each in everything if not _missed(asked, each)]
-        gap = self._gap()
-        if found and (times is None or (times == len(found) and not gap)):
-            return found[0]
-        said = wanted(asked)
-        if times is not None and found:
-            than = f"not {times}" if len(found) != times else "but perhaps more"
-            lines = [f"{_count(len(found))} published{said}, {than}:", *listed(found)]
-        else:
-            lines = [f"no message was published{said}"]
-            lines += _published_instead(asked, everything)
-        raise AssertionError("\n".join([*lines, gap] if gap else lines))
+        return _come_true(partial(self._assert_published, asked, times), within, times)
 
     def assert_not_published(
         self,
@@ -155,14 +130,27 @@ class Assertions(ABC):
         Raises AssertionError that shows those that were.
         """
         __tracebackhide__ = True
-        asked = description(exchange, routing_key, body, headers, properties)
-        found = self._published_as(asked)
-        if not found and (gap := self._gap()):
-            raise AssertionError(f"nobody knows whether one was published{wanted(asked)}\n{gap}")
-        if found:
-            count = "a message was" if len(found) == 1 else f"{len(found)} messages were"
-            lines = [f"{count} published{wanted(asked)}:", *listed(found)]
-            raise AssertionError("\n".join(lines))
+        self._assert_published(description(exchange, routing_key, body, headers, properties), 0)
+
+    def _assert_published(
+        self, asked: Mapping[str, object], times: int | None
+    ) -> PublishedMessage | None:
+        __tracebackhide__ = True
+        everything = self._all_published()
+        found = [each for each in everything if not _missed(asked, each)]
+        gap, said = self._gap(), wanted(asked)
+        if _is_as_often(found, times, gap):
+            return found[0] if found else None
+        if times == 0 and found:
+            count = "a message was" if len(found) == 1 else _were(found)
+            raise _failure([f"{count} published{said}:", *listed(found)])
+        if times == 0:
+            lines = [f"nobody knows whether one was published{said}"]
+        elif found:
+            lines = [f"{_were(found)} published{said}{_than(found, times)}:", *listed(found)]
+        else:
+            lines = [f"no message was published{said}", *_published_instead(asked, everything)]
+        raise _failure(lines, gap)
 
     # -- what is in the queues
 
@@ -198,15 +186,11 @@ class Assertions(ABC):
         real seconds.
         """
         __tracebackhide__ = True
-        if within:
-            _come_true(
-                within,
-                lambda: self.assert_queue(
-                    name, ready=ready, unacked=unacked, consumers=consumers, bodies=bodies
-                ),
-            )
-            return
         asked = {"ready": ready, "unacked": unacked, "consumers": consumers}
+        _come_true(partial(self._assert_queue, name, asked, bodies), within)
+
+    def _assert_queue(self, name: str, asked: Mapping[str, object], bodies: object) -> None:
+        __tracebackhide__ = True
         count = len(bodies) if isinstance(bodies, list | tuple) else ANYTHING
 
         def has_the_numbers() -> bool:
@@ -226,12 +210,9 @@ class Assertions(ABC):
                 wrong.append(f"     one body where a list is wanted: bodies=[{bodies!r}]")
             elif isinstance(bodies, list | tuple):
                 wrong += _left_out_content_type(bodies, there)
-        if not wrong:
-            return
-        lines = [f"queue {name!r} is not as expected", *wrong]
-        if there:
-            lines += [f"ready in {name!r}, {len(there)}:", *listed(there)]
-        raise AssertionError("\n".join(lines))
+        if wrong:
+            ready = [f"ready in {name!r}, {len(there)}:", *listed(there)] if there else []
+            raise _failure([f"queue {name!r} is not as expected", *wrong, *ready])
 
     # -- what was given up
 
@@ -281,52 +262,53 @@ class Assertions(ABC):
         shows what was given up instead, when it is not so `within` that many real seconds.
         """
         __tracebackhide__ = True
-        if within:
-            _refuse_none(times, within)
-            return _come_true(
-                within, lambda: self.assert_dead_lettered(queue, reason, body, to, times)
-            )
-        least = 1 if times is None else times
-        self._catch_up_with(lambda: len(self._given_up_as(queue, reason, body, to)) >= least)
-        found = [each for each in self._given_up_as(queue, reason, body, to) if each.dead_lettered]
-        gap = self._gap()
-        if (found or times == 0) and (times is None or (times == len(found) and not gap)):
-            return found[0] if found else None
+        given_up = partial(self._given_up_as, queue, reason, body, to)
         asked = {"queue": queue, "reason": reason, "body": body}
         if to is not None:
             asked["to"] = to
-        count = _count(len(found)) if found else "no message was"
-        than = ""
-        if found or times == 0:
-            than = f", not {times}" if len(found) != times else ", but perhaps more"
-        lines = [f"{count} dead-lettered{wanted(asked)}{than}"]
-        everything = self._all_given_up()
-        lines += ["given up were:", *listed(everything)] if everything else ["none was given up"]
-        if not found:
-            lines += _left_out_content_type([body], everything)
-        raise AssertionError("\n".join([*lines, gap] if gap else lines))
+
+        def look() -> DeadMessage | None:
+            __tracebackhide__ = True
+            self._catch_up_with(lambda: len(given_up()) >= (1 if times is None else times))
+            found = [each for each in given_up() if each.dead_lettered]
+            gap = self._gap()
+            if _is_as_often(found, times, gap):
+                return found[0] if found else None
+            than = _than(found, times) if found or times == 0 else ""
+            lines = [f"{_were(found)} dead-lettered{wanted(asked)}{than}"]
+            dead = self._all_given_up()
+            lines += ["given up were:", *listed(dead)] if dead else ["none was given up"]
+            if not found:
+                lines += _left_out_content_type([body], dead)
+            raise _failure(lines, gap)
+
+        return _come_true(look, within, times)
 
 
-def _come_true(within: float, assertion: Callable[[], T]) -> T:
+def _come_true(assertion: Callable[[], T], within: float, times: int | None = None) -> T:
     """What an assertion returns as soon as it holds; after `within` seconds it may fail."""
     __tracebackhide__ = True
-    deadline = Deadline(within)
-    while True:
-        try:
-            return assertion()
-        except AssertionError:
-            if not deadline.left:
-                raise
-        time.sleep(PAUSE)
-
-
-def _refuse_none(times: int | None, within: float) -> None:
-    """That there is none yet proves nothing for the time to come."""
-    if times == 0:
+    if within and times == 0:
         raise ValueError(
             f"times=0 is true before anything happens, so within={within} would wait for nothing: "
             "settle() first, and then assert it without `within`"
         )
+    deadline = Deadline(within or 0)
+    while True:
+        try:
+            return assertion()
+        except AssertionError:
+            if not deadline.pause():
+                raise
+
+
+def _is_as_often(found: Sequence[MessageView], times: int | None, gap: str) -> bool:
+    """Whether there are so many for sure; for None, whether there are any."""
+    return bool(found) if times is None else len(found) == times and not gap
+
+
+def _failure(lines: list[str], gap: str = "") -> AssertionError:
+    return AssertionError("\n".join([*lines, gap] if gap else lines))
 
 
 def _warn_of(gap: str) -> None:
@@ -334,8 +316,12 @@ def _warn_of(gap: str) -> None:
         warnings.warn(gap, stacklevel=3)
 
 
-def _count(number: int) -> str:
-    return "1 message was" if number == 1 else f"{number} messages were"
+def _were(found: Sequence[MessageView]) -> str:
+    return counted(found, "message was", "messages were") if found else "no message was"
+
+
+def _than(found: Sequence[MessageView], times: int | None) -> str:
+    return f", not {times}" if len(found) != times else ", but perhaps more"
 
 
 def description(
@@ -348,15 +334,14 @@ def description(
     """What a message is expected to have, by name. Raises TypeError for what no message has."""
     for name in properties:
         if name not in PROPERTIES:
-            hint = _did_you_mean(name, [*PROPERTIES, "exchange", "routing_key"])
+            hint = meant(name, [*PROPERTIES, "exchange", "routing_key"])
             raise TypeError(f"a message has no property {name!r}{hint}")
     asked = {"exchange": exchange, "routing_key": routing_key, "body": body}
     if headers is not None:
         if not isinstance(headers, Mapping):
             raise TypeError(f"headers={headers!r} is no mapping of names to values")
         asked["headers"] = headers
-    asked.update(properties)
-    return asked
+    return {**asked, **properties}
 
 
 def _missed(asked: Mapping[str, object], message: MessageView) -> list[str]:
@@ -449,10 +434,5 @@ def wanted(fields: Mapping[str, object]) -> str:
 def no_queue(name: str, known: Iterable[str], these: str = "the queues are") -> str:
     """That there is no queue of this name, and which ones `these` are."""
     names = sorted(known)
-    hint = _did_you_mean(name, names)
+    hint = meant(name, names)
     return f"there is no queue {name!r}{hint}\n{these}: {', '.join(map(repr, names)) or 'none'}"
-
-
-def _did_you_mean(name: str, known: Iterable[str]) -> str:
-    near = difflib.get_close_matches(name, known, 1)
-    return f"; did you mean {near[0]!r}?" if near else ""

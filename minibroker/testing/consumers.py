@@ -5,20 +5,16 @@ from __future__ import annotations
 import asyncio
 import inspect
 import threading
-import time
 import traceback
 from collections.abc import Callable, Collection, Coroutine, Hashable
-from collections.abc import Set as AbstractSet
 from typing import Any, Protocol, Self
 
 from ..errors import ConnectionForced
 from ..model.vhost import VHost
 from .matching import a_list
-from .waiting.deadline import Deadline
+from .waiting.deadline import PAUSE, Deadline
 from .waiting.threads import current_frames
 
-PAUSE = 0.005
-"""Seconds between two looks."""
 CLIENTS = frozenset({
     "aio_pika", "aiormq", "amqp", "amqpstorm", "kombu", "minibroker", "minibroker_client", "pamqp",
     "pika", "rabbitpy",
@@ -29,19 +25,15 @@ CLIENTS = frozenset({
 class Clients(Protocol):
     """The connections of a broker, or of one virtual host, as a test sees them."""
 
-    def connections(self) -> AbstractSet[Hashable]:
-        """Those that are open."""
-        ...
-
-    def consume(self, connections: AbstractSet[Hashable]) -> bool:
-        """Whether one of these has a consumer."""
+    def connections(self) -> dict[Hashable, bool]:
+        """Those that are open, and whether each has a consumer."""
         ...
 
     def unconsumed(self, queues: Collection[str]) -> list[str]:
         """Which of these queues nobody consumes."""
         ...
 
-    def end(self, connections: AbstractSet[Hashable]) -> None:
+    def end(self, connections: Collection[Hashable]) -> None:
         """Close these, as a broker does that is shut down."""
         ...
 
@@ -52,20 +44,13 @@ class OwnClients:
     def __init__(self, vhost: VHost) -> None:
         self._vhost = vhost
 
-    def connections(self) -> AbstractSet[Hashable]:
-        """The connections that are open."""
+    def connections(self) -> dict[Hashable, bool]:
+        """The connections that are open, and whether each has a consumer."""
         with self._vhost.guard:
-            return set(self._vhost.connections)
-
-    def consume(self, connections: AbstractSet[Hashable]) -> bool:
-        """Whether one of these has a consumer."""
-        with self._vhost.guard:
-            return any(
-                channel.consumers
-                for connection in self._vhost.connections
-                if connection in connections
-                for channel in connection.channels
-            )
+            return {
+                each: any(channel.consumers for channel in each.channels)
+                for each in self._vhost.connections
+            }
 
     def unconsumed(self, queues: Collection[str]) -> list[str]:
         """Which of these queues nobody consumes."""
@@ -73,7 +58,7 @@ class OwnClients:
             there = self._vhost.queues
             return [name for name in queues if name not in there or not there[name].consumers]
 
-    def end(self, connections: AbstractSet[Hashable]) -> None:
+    def end(self, connections: Collection[Hashable]) -> None:
         """Close these with 320."""
         with self._vhost.guard:
             for connection in list(self._vhost.connections):
@@ -117,19 +102,18 @@ class Consumers:
 
     def _await(self, started: ConsumerThread, queues: Collection[str]) -> None:
         deadline = Deadline(None)
-        while not started.consumes() or self._clients.unconsumed(queues):
+        while not any(started.connections().values()) or self._clients.unconsumed(queues):
             if not started.is_alive():
                 started.join()  # raises its error
                 raise RuntimeError(
                     f"{started} has ended, and nobody saw it consume; consumes=False does not wait"
                 )
-            if not deadline.left:
+            if not deadline.pause():
                 what = " and ".join(map(repr, self._clients.unconsumed(queues))) or "any queue"
                 raise TimeoutError(
                     f"{started} does not consume {what} within {deadline.seconds:g} seconds; "
                     f"consumes=False is for one that polls\n{started.stands()}"
                 )
-            time.sleep(PAUSE)
         started.keep_connections()
 
     def __enter__(self) -> Self:
@@ -162,9 +146,9 @@ class ConsumerThread:
         self.error: BaseException | None = None
         """What it raised, until `stop` has raised it."""
         self._clients = clients
-        self._before = clients.connections()
-        self._connections: AbstractSet[Hashable] | None = None
-        """Its own, when they are known; until then all that came since it began."""
+        self._before = set(clients.connections())
+        self._own: set[Hashable] | None = None
+        """Its connections, when they are known."""
         self._stop = stop
         self._ending = False
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -188,13 +172,14 @@ class ConsumerThread:
         self._task, self._loop = asyncio.current_task(), asyncio.get_running_loop()
         await work
 
-    def consumes(self) -> bool:
-        """Whether it has a consumer by now."""
-        return self._clients.consume(self._clients.connections() - self._before)
+    def connections(self) -> dict[Hashable, bool]:
+        """Those that came since it began, and whether each has a consumer."""
+        there = self._clients.connections()
+        return {each: consumes for each, consumes in there.items() if each not in self._before}
 
     def keep_connections(self) -> None:
         """Those that came so far are its own, and those that come from now on are not."""
-        self._connections = self._clients.connections() - self._before
+        self._own = set(self.connections())
 
     def is_alive(self) -> bool:
         """Whether it is still at work."""
@@ -206,7 +191,7 @@ class ConsumerThread:
         Raises TimeoutError, with where it stands, if it goes on; None is the time of all waits.
         """
         deadline = Deadline(timeout)
-        self._await_end(deadline, lambda: None, f"after {deadline.seconds:g} seconds")
+        self._await_end(deadline, f"after {deadline.seconds:g} seconds")
 
     def stop(self) -> None:
         """Stop it, and return when it has ended. Raises what it raised, once.
@@ -219,13 +204,12 @@ class ConsumerThread:
             if self._stop is not None:
                 self._stop()
         hint = "" if self._stop else "; one that goes on without a connection needs stop=..."
-        end = self._end if self._stop is None else lambda: None
-        self._await_end(deadline, end, f"{deadline.seconds:g} seconds after it was stopped{hint}")
+        self._await_end(deadline, f"{deadline.seconds:g} seconds after it was stopped{hint}")
 
-    def _await_end(self, deadline: Deadline, end: Callable[[], None], since: str) -> None:
-        """Call `end` until it has ended, and raise what it raised."""
+    def _await_end(self, deadline: Deadline, since: str) -> None:
         while self._thread.is_alive():
-            end()
+            if self._ending and self._stop is None:
+                self._end()
             self._thread.join(PAUSE)
             if not deadline.left and self._thread.is_alive():
                 raise TimeoutError(f"{self} goes on {since}\n{self.stands()}")
@@ -236,8 +220,7 @@ class ConsumerThread:
     def _end(self) -> None:
         loop, task = self._loop, self._task
         if loop is None or task is None:
-            mine = self._connections
-            self._clients.end(self._clients.connections() - self._before if mine is None else mine)
+            self._clients.end(self.connections() if self._own is None else self._own)
         elif not loop.is_closed() and not task.cancelling():
             loop.call_soon_threadsafe(task.cancel)
 

@@ -122,7 +122,7 @@ def judge(request: pytest.FixtureRequest, asked: Questions, has_passed: bool) ->
 
     A test that has failed already is left alone: its failure explains what it left behind.
     """
-    broker, _ = asked._place()
+    broker = asked._broker
     unused = broker.faults.take_unused()
     if not has_passed:
         return

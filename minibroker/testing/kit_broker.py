@@ -101,6 +101,7 @@ class TestBroker(Broker, Questions):
             raise ValueError("a broker with a log (data=...) cannot begin with a state")
         if profile is None:
             profile = DEFAULT if state is None else state.profile
+        self._broker, self._vhost_name = self, "/"
         self._numbers = count(1)
         self._waits: ClockWaits | None = None
         self.data = data
@@ -135,9 +136,6 @@ class TestBroker(Broker, Questions):
         self.faults = Faults(self, self.host)
         """What goes wrong on purpose, and what has gone wrong so far."""
         self.host.users = RefusingUsers(self.faults.refuses)
-
-    def _place(self) -> tuple[TestBroker, str]:
-        return self, "/"
 
     # -- connections
 

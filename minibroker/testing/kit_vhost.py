@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from abc import abstractmethod
-from collections.abc import Callable, Collection, Iterable
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Self
 from urllib.parse import quote
 
@@ -21,7 +20,7 @@ from .faults import Faults
 from .lint import Finding, lint
 from .matching import ANYTHING, a_list, matches
 from .reports import Journey, journeys, summary
-from .watching import Recorder, SentError
+from .watching import SentError
 from .watching.messages import (
     DeadMessage,
     PublishedMessage,
@@ -37,82 +36,79 @@ if TYPE_CHECKING:
 class Questions(Assertions):
     """What a test can ask and assert about one virtual host. Thread-safe."""
 
-    @abstractmethod
-    def _place(self) -> tuple[TestBroker, str]:
-        """The broker that is asked, and the name of the virtual host."""
-
-    def _scope(self) -> tuple[VHost, Recorder]:
-        """The virtual host, and who recorded what happened. Raises KeyError if it is gone."""
-        broker, name = self._place()
-        return broker.vhosts[name], broker.recorder
+    _broker: TestBroker
+    _vhost_name: str
 
     # -- where the answers come from
 
-    def _current(self) -> tuple[VHost, Recorder]:
-        """As `_scope`, after the servers have read what clients sent: a publish has no answer, so
-        it may still lie in a socket when the test asks.
+    @contextmanager
+    def _current(self) -> Iterator[VHost]:
+        """The virtual host, under the broker's lock. Raises KeyError if it is gone.
+
+        The servers first read what clients sent: a publish has no answer, so it may still lie in a
+        socket when the test asks.
         """
-        self._place()[0].settler.catch_up()
-        return self._scope()
+        self._broker.settler.catch_up()
+        with self._broker.host.guard:
+            yield self._broker.vhosts[self._vhost_name]
 
     def _all_published(self) -> list[PublishedMessage]:
-        vhost, recorder = self._current()
-        with vhost.guard:
-            return recorder.publications(vhost.name)
+        with self._current() as vhost:
+            return self._broker.recorder.publications(vhost.name)
 
     def _all_given_up(self) -> list[DeadMessage]:
-        vhost, recorder = self._current()
-        with vhost.guard:
-            return recorder.dead_letters(vhost.name)
+        with self._current() as vhost:
+            return self._broker.recorder.dead_letters(vhost.name)
 
     def _summary(self) -> str:
-        return summary(self._place()[0], self._current()[0])
+        with self._current() as vhost:
+            return summary(self._broker, vhost)
 
     def _gap(self) -> str:
-        vhost, recorder = self._scope()
-        return recorder.gap(vhost.name)
+        return self._broker.recorder.gap(self._vhost_name)
 
     def _state(self, queue: str) -> QueueState:
         __tracebackhide__ = True
-        vhost, recorder = self._current()
-        with vhost.guard:
-            found = self._looked_at(queue)
-            there = [_queued(entry, recorder) for entry in ready_entries(found)]
+        with self._current() as vhost:
+            found = self._looked_at(vhost, queue)
+            there = [self._queued(entry) for entry in ready_entries(found)]
             return QueueState(len(there), found.unacked, len(found.consumers), lambda: there)
 
     def unacked(self, queue: str) -> list[QueuedMessage]:
         """What consumers of a queue hold and have not acked."""
         __tracebackhide__ = True
-        vhost, recorder = self._current()
-        with vhost.guard:
-            found = self._looked_at(queue)
-            return [_queued(each, recorder) for each in vhost.handed_out() if each.queue is found]
+        with self._current() as vhost:
+            found = self._looked_at(vhost, queue)
+            return [self._queued(each) for each in vhost.handed_out() if each.queue is found]
 
-    def _looked_at(self, name: str) -> BaseQueue:
+    def _looked_at(self, vhost: VHost, name: str) -> BaseQueue:
         """A queue that the test asks about; from now on the lint does not call it unread."""
         __tracebackhide__ = True
-        vhost, recorder = self._scope()
-        queue = vhost.queues.get(name)
-        if queue is None:
+        if name not in vhost.queues:
             raise AssertionError(no_queue(name, vhost.queues))
-        recorder.looked_at.add((vhost.name, name))
-        return queue
+        self._broker.recorder.looked_at.add((vhost.name, name))
+        return vhost.queues[name]
+
+    def _queued(self, entry: Entry) -> QueuedMessage:
+        trail = self._broker.recorder.known_in(entry)
+        requeued = None if trail is None else trail.count("requeued")
+        return QueuedMessage(original_of(entry), entry.redelivered, entry.expires, requeued)
 
     # -- where it is
 
     @property
     def url(self) -> str:
         """Its AMQP URL, on a free port of 127.0.0.1; no socket is open before this is asked."""
-        return self._at(self._place()[0].server.url)
+        return self._at(self._broker.server.url)
 
     @property
     def native_url(self) -> str:
         """The same for MiniBroker's own client and protocol."""
-        return self._at(self._place()[0].server.native_url)
+        return self._at(self._broker.server.native_url)
 
     def _at(self, url: str) -> str:
         scheme, _, rest = url.partition("://")
-        return f"{scheme}://guest:guest@{rest}/{quote(self._place()[1], safe='')}"
+        return f"{scheme}://guest:guest@{rest}/{quote(self._vhost_name, safe='')}"
 
     # -- waiting
 
@@ -136,9 +132,8 @@ class Questions(Assertions):
         Raises NotSettled, which is an AssertionError and a TimeoutError, with who holds what.
         """
         __tracebackhide__ = True
-        settler = self._place()[0].settler
-        settler.catch_up()
-        settler.settle(self._settling, timeout, drive, a_list("consumed", consumed))
+        self._broker.settler.catch_up()
+        self._broker.settler.settle(self._settling, timeout, drive, a_list("consumed", consumed))
 
     async def settle_async(
         self,
@@ -148,11 +143,10 @@ class Questions(Assertions):
     ) -> None:
         """As `settle`, in a coroutine: the loop goes on meanwhile."""
         consumed = a_list("consumed", consumed)
-        await self._place()[0].settler.settle_async(self._settling, timeout, consumed)
+        await self._broker.settler.settle_async(self._settling, timeout, consumed)
 
     def _settling(self) -> list[VHost]:
-        broker, name = self._place()
-        vhost = broker.vhosts.get(name)
+        vhost = self._broker.vhosts.get(self._vhost_name)
         return [] if vhost is None else [vhost]
 
     # -- consumers of the code under test
@@ -161,7 +155,7 @@ class Questions(Assertions):
         """Runs consumers in threads for as long as its context lasts: `with broker.consumers() as
         run: run(work, url)`. The fixture `broker_consumer` is that; see there.
         """
-        return Consumers(OwnClients(self._scope()[0]))
+        return Consumers(OwnClients(self._broker.vhosts[self._vhost_name]))
 
     # -- between two tests
 
@@ -175,19 +169,19 @@ class Questions(Assertions):
         keeps for their time stay with it.
         """
         __tracebackhide__ = True
-        broker, name = self._place()
+        broker = self._broker
         unused = broker.faults.take_unused()
         broker.faults.clear()
         self._purge()
         self.settle(timeout)
         self._purge()  # what they have published meanwhile
         broker.faults.forget()
-        broker.recorder.forget(name)
+        with broker.host.guard:
+            broker.recorder.forget(self._vhost_name)
         broker.report_unused(unused)
 
     def _purge(self) -> None:
-        vhost, recorder = self._current()
-        with vhost.guard, recorder.aside():
+        with self._current() as vhost, self._broker.recorder.aside():
             for exchange in vhost.exchanges.values():
                 if isinstance(exchange, DelayedExchange):
                     exchange.delete()  # what it holds: it stays
@@ -202,9 +196,9 @@ class Questions(Assertions):
         Each has `code`, `text` and `to`, the channel or connection that was closed. What a test
         asked for is no finding of the lint any more.
         """
-        vhost, recorder = self._current()
-        with vhost.guard:
-            found = [each for each in recorder.errors.of(vhost.name) if matches(code, each.code)]
+        with self._current() as vhost:
+            sent = self._broker.recorder.errors.of(vhost.name)
+            found = [each for each in sent if matches(code, each.code)]
             for each in found:
                 each.looked_at = True
             return found
@@ -221,8 +215,7 @@ class Questions(Assertions):
         Nothing is published. `str` of the result is for reading; what would be refused is told in
         it, too.
         """
-        vhost, _ = self._scope()
-        with vhost.guard:
+        with self._current() as vhost:
             return explain(vhost, exchange, routing_key, headers, properties)
 
     def lint(self, ignore: Iterable[str] = (), also: Iterable[str] = ()) -> list[Finding]:
@@ -232,9 +225,8 @@ class Questions(Assertions):
         for some queues; `also` codes of rules that are asked only then. Raises ValueError for a
         code that there is not. What clients have sent is read before.
         """
-        vhost, recorder = self._current()
-        with vhost.guard:
-            return lint(vhost, recorder, ignore, also, self._place()[0].plugins)
+        with self._current() as vhost:
+            return lint(vhost, self._broker.recorder, ignore, also, self._broker.plugins)
 
     def journey(self, message_id: object, **properties: object) -> Journey:
         """What became of the messages with this `message_id`: every step, in order.
@@ -242,17 +234,10 @@ class Questions(Assertions):
         Other properties find messages, too: `journey(ANY, correlation_id="7")`. `str` of the
         result is for reading. Raises LookupError when there is no such message.
         """
-        vhost, recorder = self._scope()
         asked = {"message_id": message_id, **properties}
         found = self._published_as(description(ANYTHING, ANYTHING, ANYTHING, None, asked))
-        with vhost.guard:
-            return journeys(recorder, vhost.name, found, asked)
-
-
-def _queued(entry: Entry, recorder: Recorder) -> QueuedMessage:
-    trail = recorder.known_in(entry)
-    requeued = None if trail is None else trail.count("requeued")
-    return QueuedMessage(original_of(entry), entry, requeued)
+        with self._broker.host.guard:
+            return journeys(self._broker.recorder, self._vhost_name, found, asked)
 
 
 class TestVHost(Questions):
@@ -261,11 +246,8 @@ class TestVHost(Questions):
     __test__ = False  # pytest: no class of tests
 
     def __init__(self, broker: TestBroker, name: str) -> None:
-        self.broker = broker
-        self.name = name
-
-    def _place(self) -> tuple[TestBroker, str]:
-        return self.broker, self.name
+        self.broker = self._broker = broker
+        self.name = self._vhost_name = name
 
     @property
     def faults(self) -> Faults:
@@ -281,7 +263,8 @@ class TestVHost(Questions):
         self.faults.clear()
         with suppress(KeyError):
             self.broker.delete_vhost(self.name)
-            self.broker.recorder.forget(self.name)
+            with self.broker.host.guard:
+                self.broker.recorder.forget(self.name)
 
     def __enter__(self) -> Self:
         return self

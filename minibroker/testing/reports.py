@@ -96,27 +96,27 @@ def _known(recorder: Recorder, vhost: str, message_id: object) -> str:
 
 
 def summary(broker: TestBroker, vhost: VHost) -> str:
-    """Queues, the latest publishes, what was given up and what is in flight; empty for nothing."""
+    """Queues, the latest publishes, what was given up and what is in flight; empty for nothing.
+
+    Called under the broker's lock.
+    """
     recorder, faults = broker.recorder, broker.faults
-    with vhost.guard:
-        lines = latest_published(
-            recorder.publications(vhost.name), lambda each: _route(each, recorder)
-        )
-        if dead := recorder.dead_letters(vhost.name):
-            lines += [f"given up, {len(dead)}:", *listed(dead)]
-        errors = recorder.errors.of(vhost.name)
-        lines += section(f"errors that clients got, {len(errors)}", errors[-LATEST:])
-        lines += section("queues", (_state(vhost.queues[name]) for name in sorted(vhost.queues)))
-        if held := section("in flight", in_flight(vhost)):
-            lines += [*held, *broker.settler.celery_hint([vhost])]
-        clock: Clock = broker.clock
-        if isinstance(clock, ManualClock) and _waits_for_time(vhost):
-            now = shown_time(clock.now())
-            lines.append(f"the clock stands at {now} until `broker.clock.advance` moves it")
-        lines += section("faults of the test", faults.happened[-LATEST:])
-        lines += section("faults that have not happened", faults.not_happened)
-        if gap := recorder.gap(vhost.name):
-            lines.append(gap)
+    lines = latest_published(recorder.publications(vhost.name), lambda each: _route(each, recorder))
+    if dead := recorder.dead_letters(vhost.name):
+        lines += [f"given up, {len(dead)}:", *listed(dead)]
+    errors = recorder.errors.of(vhost.name)
+    lines += section(f"errors that clients got, {len(errors)}", errors[-LATEST:])
+    lines += section("queues", (_state(vhost.queues[name]) for name in sorted(vhost.queues)))
+    if held := section("in flight", in_flight(vhost)):
+        lines += [*held, *broker.settler.celery_hint([vhost])]
+    clock: Clock = broker.clock
+    if isinstance(clock, ManualClock) and _waits_for_time(vhost):
+        now = shown_time(clock.now())
+        lines.append(f"the clock stands at {now} until `broker.clock.advance` moves it")
+    lines += section("faults of the test", faults.happened[-LATEST:])
+    lines += section("faults that have not happened", faults.not_happened)
+    if gap := recorder.gap(vhost.name):
+        lines.append(gap)
     return "\n".join(lines)
 
 
@@ -148,4 +148,5 @@ def _route(message: PublishedMessage, recorder: Recorder) -> str:
     taken = ", ".join(map(repr, message.queues))
     where = "; ".join(filter(None, [taken, *dict.fromkeys(message.refusals.values())]))
     nowhere = "no queue" if message.unroutable else "held by an exchange for later"
-    return f"{message} -> {where or nowhere}{requeued_text(recorder.requeued(message.message))}"
+    requeued = requeued_text(recorder.count(message.message, "requeued"))
+    return f"{message} -> {where or nowhere}{requeued}"

@@ -81,3 +81,12 @@ def test_faults_are_taken_back(broker: TestBroker, application: LocalConnection)
         test.channel().publish("", "wait", b"6")
     broker.assert_queue("wait", ready=1)
     assert broker.faults.happened == []
+
+
+def test_what_happened_is_forgotten_under_the_lock_of_other_clients(broker, monkeypatch) -> None:
+    held = []
+    holds = broker.settler.holds_lock
+    monkeypatch.setattr(broker.recorder, "forget", lambda _: held.append(holds()))
+    broker.empty()
+    broker.at("other").close()
+    assert held == [True, True]

@@ -49,11 +49,6 @@ class Usage:
         recorder = self.recorder
         return bool(queue.consumers.all) or place in recorder.read or place in recorder.looked_at
 
-    def steps(self, published: PublishedMessage, what: str) -> int:
-        """How often this happened to a message that was published."""
-        trail = self.recorder.known(published.message)
-        return 0 if trail is None else trail.count(what)
-
 
 Check = Callable[[Usage], Findings]
 
@@ -152,7 +147,7 @@ def refused_without_confirms(usage: Usage) -> Findings:
     """A full queue refused a message, and the publisher did not ask for confirms."""
     lost: Counter[str] = Counter()
     for each in usage.publications:
-        if not each.heard and usage.steps(each, "refused"):
+        if not each.heard and usage.recorder.count(each.message, "refused"):
             lost.update(each.refused)
     for name, number in lost.items():
         text = f"queue {name!r} was full and refused {counted(number, 'message')}"
@@ -192,7 +187,7 @@ def _unroutable(usage: Usage) -> Iterator[PublishedMessage]:
     for each in usage.publications:
         message = each.message
         is_reply = not message.exchange and is_reply_address(message.routing_key)
-        if each.unroutable and not is_reply and not usage.steps(each, "returned"):
+        if each.unroutable and not is_reply and not usage.recorder.count(each.message, "returned"):
             yield each
 
 
@@ -319,7 +314,7 @@ def dead_letter_unroutable(usage: Usage) -> Findings:
 def requeue_loop(usage: Usage) -> Findings:
     """A message was requeued ten times or more."""
     for each in usage.publications:
-        times = usage.steps(each, "requeued")
+        times = usage.recorder.count(each.message, "requeued")
         if times >= LOOP:
             queue = each.queues[0] if each.queues else ""
             name = each.message.properties.message_id

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
-from typing import Any, NoReturn
+from typing import Any
 
 from minibroker_client import Connection
 from minibroker_client.exceptions import (
@@ -19,36 +17,17 @@ from minibroker_client.exceptions import (
 )
 from minibroker_client.transport.base import Listener, TransportChannel
 
+from ...model.access import Kind
 from ...model.message import Message
-from ...wire.amqp.spec import (
-    ExchangeDeclare,
-    ExchangeDelete,
-    QueueDeclare,
-    QueueDeclareOk,
-    QueueDelete,
-    QueuePurge,
-)
+from ...wire.amqp import spec
 from ..waiting.deadline import Deadline
 from ..watching.messages import QueuedMessage
-from .skips import skip
-
-
-@dataclass(slots=True, eq=False)
-class FetchedEntry:
-    """A place in a queue, as somebody sees it who fetches the message."""
-
-    redelivered: bool
-
-    @property
-    def expires(self) -> NoReturn:
-        """Skips the test: a real broker does not tell."""
-        __tracebackhide__ = True
-        skip("QueuedMessage.expires")
-
+from .skips import FetchedMessage
 
 PATIENCE = 10.0
 """Seconds that the broker has to let go of a queue whose connection was cut."""
-PAUSE = 0.01
+DECLARE = {"queue": spec.QueueDeclare, "exchange": spec.ExchangeDeclare}
+DELETE = {"queue": spec.QueueDelete, "exchange": spec.ExchangeDelete}
 
 
 class ControlConnection:
@@ -87,18 +66,20 @@ class ControlConnection:
             said = link.protocol.server_properties
             return f"{said.get('product', 'a broker')} {said.get('version', '')}".strip()
 
-    # -- queues and exchanges
+    def call(self, method: spec.MethodRecord) -> Any:
+        """The broker's answer to a method. Raises the ChannelException that it refuses it with."""
+        with self._asking() as channel:
+            return channel.call(method)
 
-    def state(self, queue: str) -> QueueDeclareOk:
+    def state(self, queue: str) -> spec.QueueDeclareOk:
         """How many messages are ready, and how many consumers there are.
 
         Raises NotFound, and ResourceLocked for a queue that another connection has to itself.
         """
-        with self._asking() as channel:
-            declared: QueueDeclareOk = channel.call(QueueDeclare(queue, passive=True))
-            return declared
+        declared: spec.QueueDeclareOk = self.call(spec.QueueDeclare(queue, passive=True))
+        return declared
 
-    def states(self, queues: Iterable[str]) -> dict[str, QueueDeclareOk]:
+    def states(self, queues: Iterable[str]) -> dict[str, spec.QueueDeclareOk]:
         """The same of several queues, without those that are gone or exclusive."""
         found = {}
         for name in list(queues):
@@ -106,23 +87,14 @@ class ControlConnection:
                 found[name] = self.state(name)
         return found
 
-    def has_queue(self, name: str) -> bool:
-        """Whether there is such a queue."""
+    def has(self, kind: Kind, name: str) -> bool:
+        """Whether there is such a queue or exchange."""
         try:
             with suppress(ResourceLocked):
-                self.state(name)
+                self.call(DECLARE[kind](name, passive=True))
         except NotFound:
             return False
         return True
-
-    def has_exchange(self, name: str) -> bool:
-        """Whether there is such an exchange."""
-        with self._asking() as channel:
-            try:
-                channel.call(ExchangeDeclare(name, passive=True))
-            except NotFound:
-                return False
-            return True
 
     def look(self, queue: str) -> list[QueuedMessage]:
         """What is ready, in order. It is fetched and given back, which makes it redelivered.
@@ -130,47 +102,34 @@ class ControlConnection:
         Raises as `state`, and what else the broker has against `basic.get`.
         """
         with self._asking() as channel:
-            there = channel.call(QueueDeclare(queue, passive=True)).message_count
+            there = self.state(queue).message_count
             found: list[QueuedMessage] = []
             last = 0
             try:
                 while len(found) < there and (fetched := channel.get(queue)) is not None:
-                    delivery = fetched.delivery
-                    last = delivery.tag
-                    found.append(_queued(delivery))
+                    last = fetched.delivery.tag
+                    found.append(_queued(fetched.delivery))
             finally:
                 if last and not channel.closed:
                     channel.nack(last, multiple=True, requeue=True)
-                    channel.call(QueueDeclare(queue, passive=True))  # now they are back
+                    self.state(queue)  # now they are back
             return found
 
-    def purge(self, queue: str) -> None:
-        """Remove what is ready. Raises as `state`."""
-        with self._asking() as channel:
-            channel.call(QueuePurge(queue))
+    def delete(self, kind: Kind, name: str) -> None:
+        """Delete a queue or exchange, if it is there.
 
-    def delete_queue(self, name: str) -> None:
-        """Delete a queue, if it is there.
-
-        One whose only connection was cut goes by itself, and is waited for. Raises ResourceLocked
-        when that takes too long.
+        A queue whose only connection was cut goes by itself, and is waited for. Raises
+        ResourceLocked when that takes too long.
         """
         deadline = Deadline(PATIENCE)
         while True:
             try:
-                with self._asking() as channel, suppress(NotFound):
-                    channel.call(QueueDelete(name))
-            except ResourceLocked:
-                if not deadline.left:
-                    raise
-                time.sleep(PAUSE)
-            else:
+                with suppress(NotFound):
+                    self.call(DELETE[kind](name))
                 return
-
-    def delete_exchange(self, name: str) -> None:
-        """Delete an exchange, if it is there."""
-        with self._asking() as channel, suppress(NotFound):
-            channel.call(ExchangeDelete(name))
+            except ResourceLocked:
+                if not deadline.pause():
+                    raise
 
     def close(self) -> None:
         """Close the connection."""
@@ -181,4 +140,4 @@ class ControlConnection:
 def _queued(delivery: Any) -> QueuedMessage:
     message = delivery.message
     copy = Message(message.exchange, message.routing_key, message.properties, bytes(message.body))
-    return QueuedMessage(copy, FetchedEntry(delivery.redelivered))
+    return FetchedMessage(copy, delivery.redelivered)

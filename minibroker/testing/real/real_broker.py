@@ -6,23 +6,25 @@ What cannot be had skips the test; see `skips`.
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from typing import Any, NoReturn, Self
 
 from minibroker_client.exceptions import ChannelException, NotFound, ResourceLocked
 
+from ...wire.amqp.spec import QueuePurge
 from ..assertions import Assertions, QueueState, no_queue
 from ..consumers import Consumers
 from ..kit_broker import TestBroker
+from ..matching import a_list
 from ..texts import latest_published, section
 from ..waiting.deadline import Deadline
 from ..waiting.pika_connections import close_loops, track_connections
 from ..waiting.settling import blocked_loop_hint, not_settled
 from ..watching.messages import DeadMessage, PublishedMessage, QueuedMessage
 from .dead_letters import given_up
-from .server import ClientProxy, RealServer
+from .real_proxy import RealProxy
+from .server import RealServer
 from .skips import RealClock, skip
 
 FIELDS = frozenset({
@@ -54,7 +56,7 @@ class RealBroker(Assertions):
         self.clock = RealClock()
         self._server = server
         self._control = server.control
-        self._proxy = ClientProxy(server)
+        self._proxy = RealProxy(server)
         self._traffic = self._proxy.traffic
         self._looked: dict[str, tuple[int, int]] = {}
 
@@ -62,7 +64,7 @@ class RealBroker(Assertions):
     def url(self) -> str:
         """The AMQP URL of its proxy, on a free port of 127.0.0.1, for the user guest."""
         track_connections()
-        return self._proxy.url
+        return self._proxy.guest_url
 
     def begin_with(self, topology: Callable[[RealBroker], object]) -> None:
         """Let a function declare what is there when the test begins, and is not its doing."""
@@ -136,15 +138,14 @@ class RealBroker(Assertions):
             ]
             lines += section("queues", queues)
         lines += section("in flight", traffic.in_flight())
-        preexisting = self._proxy.created.preexisting
+        preexisting = self._proxy.preexisting
         lines += section("there before the test, and not deleted behind it", preexisting)
         return "\n".join(lines)
 
     def _catch_up_with(self, holds: Callable[[], bool]) -> None:
         __tracebackhide__ = True
         deadline, pause = Deadline(PATIENCE), 0.01
-        while not holds() and deadline.left:
-            time.sleep(pause)
+        while not holds() and deadline.pause(pause):
             pause *= 2
 
     # -- questions and waiting
@@ -203,7 +204,8 @@ class RealBroker(Assertions):
             for name, state in self._control.states(self._traffic.queues).items()
             if state.message_count and state.consumer_count
         ]
-        reasons += [f"nobody consumes queue {name!r}" for name in self._proxy.unconsumed(consumed)]
+        unconsumed = self._proxy.unconsumed(a_list("consumed", consumed))
+        reasons += [f"nobody consumes queue {name!r}" for name in unconsumed]
         if not reasons and self._traffic.idle() < QUIET:
             return ["something new happens all the time"]
         return reasons
@@ -227,7 +229,7 @@ class RealBroker(Assertions):
         self._proxy.catch_up()
         for queue in list(self._traffic.queues):
             with suppress(ChannelException):  # it is gone, exclusive, or a stream
-                self._control.purge(queue)
+                self._control.call(QueuePurge(queue))
 
     # -- what there is not
 
@@ -245,7 +247,7 @@ class RealBroker(Assertions):
 
         Twice does nothing. Raises OSError when the broker is gone.
         """
-        self._proxy.close()
+        self._proxy.clean_up()
         close_loops()
 
     def __enter__(self) -> Self:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from typing import NoReturn
+from typing import Any, NoReturn
 
 import pytest
 
 from ...clock import ManualClock, SystemClock
+from ..watching.messages import QueuedMessage
 
 OPTION = "--minibroker-real"
 ELSEWHERE = "a real broker runs in another process, where this is out of reach"
@@ -54,3 +55,15 @@ class RealClock(SystemClock):
         if name.startswith("_") or not hasattr(ManualClock, name):
             raise AttributeError(f"a clock has no attribute {name!r}")
         skip(f"broker_clock.{name}")
+
+
+class FetchedMessage(QueuedMessage):
+    """A message in a queue, as somebody sees it who fetches it."""
+
+    __slots__ = ()
+
+    def __getattribute__(self, name: str) -> Any:
+        __tracebackhide__ = True
+        if name == "expires":
+            skip("QueuedMessage.expires")
+        return super().__getattribute__(name)

@@ -27,9 +27,8 @@ from ...recording.events import (
 from ...wire.properties import PLAIN
 from ..texts import samples
 from ..watching.messages import PublishedMessage, QueuedMessage
-from .control_connection import FetchedEntry
 from .dead_letters import Arrival
-from .skips import skip
+from .skips import FetchedMessage, skip
 
 
 class SentMessage(PublishedMessage):
@@ -171,7 +170,7 @@ class Traffic:
         """What clients hold of a queue."""
         with self._changed:
             return [
-                QueuedMessage(_message_of(each), FetchedEntry(each.redelivered))
+                FetchedMessage(_message_of(each), each.redelivered)
                 for channel in self._channels.values()
                 for each in channel.unacked.values()
                 if each.queue == queue

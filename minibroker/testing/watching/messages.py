@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Protocol
 
 from ...model.message import Message
 from ...model.naming import exchange_name
@@ -129,39 +128,20 @@ class PublishedMessage(MessageView):
         return not self.queues and not self.refusals and not self.held
 
 
-class EntryState(Protocol):
-    """What is known of a message's place in a queue: of our own broker, or of a real one."""
-
-    redelivered: bool
-
-    @property
-    def expires(self) -> int | None:
-        """In milliseconds since the epoch; None for never."""
-
-
+@dataclass(slots=True, eq=False, repr=False)
 class QueuedMessage(MessageView):
     """A message in a queue, where it stays."""
 
-    __slots__ = ("entry", "requeued")
-
-    def __init__(self, message: Message, entry: EntryState, requeued: int | None = None) -> None:
-        super().__init__(message)
-        self.entry = entry
-        self.requeued = requeued
-        """How often it was given back to a queue, as far as that is known."""
+    message: Message
+    redelivered: bool
+    """Whether it was handed out before."""
+    expires: int | None = None
+    """When it expires, in milliseconds since the epoch; None for never."""
+    requeued: int | None = None
+    """How often it was given back to a queue, as far as that is known."""
 
     def __str__(self) -> str:
-        return f"{super().__str__()}{requeued_text(self.requeued or 0)}"
-
-    @property
-    def redelivered(self) -> bool:
-        """Whether it was handed out before."""
-        return self.entry.redelivered
-
-    @property
-    def expires(self) -> int | None:
-        """When it expires, in milliseconds since the epoch; None for never."""
-        return self.entry.expires
+        return f"{MessageView.__str__(self)}{requeued_text(self.requeued or 0)}"
 
 
 @dataclass(slots=True, eq=False, repr=False)

@@ -84,10 +84,10 @@ class Recorder:
     def _trails_of(self, *vhosts: str) -> list[Trail]:
         return [trail for trail in self.trails.values() if trail.vhost in vhosts]
 
-    def requeued(self, message: Message) -> int:
-        """How often a message was given back to a queue."""
+    def count(self, message: Message, what: str) -> int:
+        """How often something happened to a message: `requeued`."""
         trail = self.known(message)
-        return 0 if trail is None else trail.count("requeued")
+        return 0 if trail is None else trail.count(what)
 
     def most_requeued(self, vhosts: Collection[str]) -> tuple[Message | None, int]:
         """The message of these virtual hosts that was given back most often, and how often."""

@@ -124,7 +124,7 @@ def test_a_rule_sees_what_happened_in_its_virtual_host_alone(broker: TestBroker)
     usage = Usage(broker.vhosts["other"], broker.recorder)
     assert [each.vhost for each in usage.publications] == ["other"]
     assert [each.vhost for each in usage.deaths] == ["other"]
-    assert usage.steps(usage.publications[0], "rejected") == 1
+    assert usage.recorder.count(usage.publications[0].message, "rejected") == 1
     assert usage.was_read(broker.vhosts["other"].queues["q"])
 
 

@@ -40,8 +40,8 @@ def test_it_tells_what_there_is(control: ControlConnection, channel: Channel) ->
     channel.declare_exchange("e", "fanout")
     channel.publish("", "q", b"1")
     assert control.state("q")[1:] == (1, 0)
-    assert (control.has_queue("q"), control.has_queue("r")) == (True, False)
-    assert (control.has_exchange("e"), control.has_exchange("f")) == (True, False)
+    assert (control.has("queue", "q"), control.has("queue", "r")) == (True, False)
+    assert (control.has("exchange", "e"), control.has("exchange", "f")) == (True, False)
     with pytest.raises(NotFound):
         control.state("r")
 
@@ -67,20 +67,20 @@ def test_to_delete_what_is_not_there_does_nothing(
     channel.declare_queue("q")
     channel.declare_exchange("e", "fanout")
     for _ in range(2):
-        control.delete_queue("q")
-        control.delete_exchange("e")
-    assert not control.has_queue("q")
-    assert not control.has_exchange("e")
+        control.delete("queue", "q")
+        control.delete("exchange", "e")
+    assert not control.has("queue", "q")
+    assert not control.has("exchange", "e")
 
 
 def test_a_queue_of_another_connection_is_waited_for_and_then_refused(
     control: ControlConnection, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     channel.declare_queue("mine", exclusive=True)
-    assert control.has_queue("mine")
+    assert control.has("queue", "mine")
     monkeypatch.setattr("minibroker.testing.real.control_connection.PATIENCE", 0)
     with pytest.raises(ResourceLocked, match="'mine'"):
-        control.delete_queue("mine")
+        control.delete("queue", "mine")
 
 
 def test_a_broker_that_does_not_take_the_login_is_an_error_without_the_password(
@@ -100,10 +100,10 @@ def test_a_broker_that_does_not_take_the_login_is_an_error_without_the_password(
 def test_it_connects_again_when_the_connection_was_lost(
     control: ControlConnection, there: Broker
 ) -> None:
-    assert not control.has_queue("q")
+    assert not control.has("queue", "q")
     for vhost in there.vhosts.values():
         for connection in list(vhost.connections):
             connection.close(ConnectionForced("by the test"))
     with suppress(OSError):  # the call that hears of it may fail
-        control.has_queue("q")
-    assert not control.has_queue("q")
+        control.has("queue", "q")
+    assert not control.has("queue", "q")

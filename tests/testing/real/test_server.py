@@ -6,7 +6,7 @@ import pytest
 
 from minibroker import Broker
 from minibroker.testing.real import RealServer
-from minibroker.testing.real.server import ClientProxy
+from minibroker.testing.real.real_proxy import RealProxy
 from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker_client import Connection
 
@@ -21,22 +21,22 @@ def test_the_virtual_host_is_that_of_the_url(there: Broker, there_url: str) -> N
     there.add_vhost("my tests")
     there.users.get("bob").permissions["my tests"] = there.users.get("bob").permissions["/"]
     server = RealServer(there_url.rstrip("/") + "/my%20tests")
-    front = ClientProxy(server)
+    front = RealProxy(server)
     assert server.vhost == "my tests"
-    with Connection(front.url) as connection:
+    with Connection(front.guest_url) as connection:
         connection.channel().raw.call(QueueDeclare("q"))
         assert list(there.vhosts["my tests"].queues) == ["q"]
-    front.close()
+    front.clean_up()
     assert list(there.vhosts["my tests"].queues) == []
     server.close()
 
 
 def test_a_proxy_that_is_closed_is_not_reached_any_more(server: RealServer) -> None:
-    front = ClientProxy(server)
+    front = RealProxy(server)
     for _ in range(2):
-        front.close()
+        front.clean_up()
     with pytest.raises(OSError, match="cannot connect"):
-        Connection(front.url).connect()
+        Connection(front.guest_url).connect()
 
 
 def test_to_close_it_twice_does_nothing(there_url: str) -> None:

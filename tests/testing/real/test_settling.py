@@ -104,3 +104,10 @@ def test_a_queue_that_nobody_consumes_is_named(broker: RealBroker, connect: Conn
             broker.settle(0.1, consumed=[name])
     raw.consume("q", lambda _: None)
     broker.settle(consumed=["q"])
+
+
+def test_one_name_is_refused_where_a_list_is_wanted(broker: RealBroker) -> None:
+    with pytest.raises(TypeError, match="one text where a list is wanted"):
+        broker.settle(0, consumed="jobs")
+    with pytest.raises(TypeError, match="one text where a list is wanted"):
+        asyncio.run(broker.settle_async(0, consumed="jobs"))

@@ -11,10 +11,8 @@ from minibroker.model.message import Message
 from minibroker.recording.events import Published
 from minibroker.testing.kit_broker import TestBroker
 from minibroker.testing.real import RealClock
-from minibroker.testing.real.control_connection import FetchedEntry
-from minibroker.testing.real.skips import REASONS, skip
+from minibroker.testing.real.skips import REASONS, FetchedMessage, skip
 from minibroker.testing.real.traffic import SentMessage
-from minibroker.testing.watching.messages import QueuedMessage
 
 
 def test_the_reason_names_what_was_asked_for_and_the_option() -> None:
@@ -66,7 +64,7 @@ def test_a_publish_is_known_but_for_where_it_went() -> None:
 
 
 def test_a_message_in_a_queue_is_known_but_for_when_it_expires() -> None:
-    seen = QueuedMessage(Message("", "q", Properties(), b"1"), FetchedEntry(redelivered=True))
+    seen = FetchedMessage(Message("", "q", Properties(), b"1"), redelivered=True)
     assert (seen.body, seen.redelivered) == (b"1", True)
     with pytest.raises(pytest.skip.Exception, match=r"^QueuedMessage\.expires: "):
         _ = seen.expires
