@@ -7,11 +7,10 @@ from __future__ import annotations
 
 from ..waiting.settling import NotSettled
 from .broker_routes import BROKER, CLOCK, SNAPSHOTS
-from .endpoint import Endpoint
+from .endpoint import Endpoint, HttpError
 from .fault_routes import FAULTS
 from .question_routes import QUESTIONS
-from .request import HttpError, Request
-from .routing import Route, Table
+from .routing import Request, Route, Table
 from .target import BorrowedServer, Target
 
 __all__ = ["BorrowedServer", "Endpoint", "HttpError", "Target", "routes", "serve_control"]

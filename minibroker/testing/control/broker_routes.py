@@ -15,8 +15,8 @@ from ...wire.properties import FIELDS, Properties
 from ..snapshots import Snapshot
 from ..waiting.heartbeats import excused
 from . import views
-from .request import BODIES, HttpError, Request
-from .routing import Route
+from .endpoint import HttpError
+from .routing import BODIES, Request, Route
 from .target import Target, number_of
 
 DEFAULT_LIMIT = 1000
@@ -32,17 +32,16 @@ def _queues(target: Target, request: Request) -> object:
 
 
 def _queue(target: Target, request: Request) -> object:
-    with target.vhost(request.vhost).guard:
-        queue = target.queue(request.vhost, request.names["name"])
+    with target.broker.host.guard:
+        queue = target.queue(request.vhost, request.name)
         consumers = [views.of_consumer(each) for each in queue.consumers.all]
         return {**views.of_queue(queue), "consumer_details": consumers}
 
 
 def _messages(target: Target, request: Request) -> object:
     limit = request.count("limit", DEFAULT_LIMIT)
-    where, name = target.at(request.vhost), request.names["name"]
-    with target.vhost(request.vhost).guard:
-        target.queue(request.vhost, name)
+    with target.broker.host.guard:
+        where, name = target.at(request.vhost), target.queue(request.vhost, request.name).name
         ready, unacked = where.messages(name), where.unacked(name)
         return {
             "messages": [views.of_queued(each) for each in ready[:limit]],
@@ -53,8 +52,8 @@ def _messages(target: Target, request: Request) -> object:
 
 
 def _purge(target: Target, request: Request) -> object:
-    with target.vhost(request.vhost).guard:
-        return {"purged": target.queue(request.vhost, request.names["name"]).purge()}
+    with target.broker.host.guard:
+        return {"purged": target.queue(request.vhost, request.name).purge()}
 
 
 def _exchanges(target: Target, request: Request) -> object:
@@ -71,7 +70,7 @@ def _bindings(target: Target, request: Request) -> object:
 
 def _connections(target: Target, request: Request) -> object:
     names = [request.vhost] if request.has("vhost") else list(target.broker.vhosts)
-    with target.vhost("/").guard:
+    with target.broker.host.guard:
         found = [each for name in names for each in target.vhost(name).connections]
         found.sort(key=number_of)
         listed = [{"number": number_of(each), **views.of_connection(each)} for each in found]
@@ -79,8 +78,8 @@ def _connections(target: Target, request: Request) -> object:
 
 
 def _close_connection(target: Target, request: Request) -> object:
-    with target.vhost("/").guard:
-        gone = target.connection(request.names["name"])
+    with target.broker.host.guard:
+        gone = target.connection(request.name)
     target.broker.close_connection(gone.address, "closed by the test")
     return {"closed": gone.name}
 
@@ -160,11 +159,10 @@ def _add_vhost(target: Target, request: Request) -> object:
 
 
 def _delete_vhost(target: Target, request: Request) -> object:
-    name = request.names["name"]
-    if name == "/":
+    if request.name == "/":
         raise HttpError(409, "virtual host '/' stays: POST /reset empties it")
-    target.at(name).close()
-    return {"deleted": name}
+    target.at(request.name).close()
+    return {"deleted": request.name}
 
 
 BROKER = (
@@ -216,20 +214,18 @@ def _save(target: Target, request: Request) -> object:
 
 
 def _restore(target: Target, request: Request) -> object:
-    name = request.names["name"]
-    snapshot = target.snapshot(name)
+    snapshot = target.snapshot(request.name)
     try:
         target.broker.restore(snapshot)
     except ValueError as error:
         raise HttpError(409, str(error)) from None
-    return _snapshot_view(name, snapshot)
+    return _snapshot_view(request.name, snapshot)
 
 
 def _delete_snapshot(target: Target, request: Request) -> object:
-    name = request.names["name"]
-    target.snapshot(name)
-    target.snapshots.pop(name, None)
-    return {"deleted": name}
+    target.snapshot(request.name)
+    target.snapshots.pop(request.name, None)
+    return {"deleted": request.name}
 
 
 SNAPSHOTS = (

@@ -13,14 +13,14 @@ import socketserver
 import sys
 import threading
 import time
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Mapping
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import cast
 from urllib.parse import parse_qsl, urlsplit
 
 from ...common.failures import Failures
-from .request import HttpError
 
 POLL = 0.05
 """Seconds between two looks whether it is to end, and until what failed is tried again."""
@@ -31,6 +31,15 @@ OWN_NAMES = ("127.0.0.1", "localhost", "[::1]")
 (DNS rebinding) calls it by that name.
 """
 logger = logging.getLogger("minibroker.control")
+
+
+class HttpError(Exception):
+    """Refuses a request with a status and a reason. `more` is added to the JSON of the answer."""
+
+    def __init__(self, status: int, text: str, more: Mapping[str, object] | None = None) -> None:
+        super().__init__(text)
+        self.status = status
+        self.more = dict(more or {})
 
 
 class Endpoint(ThreadingHTTPServer):
@@ -112,11 +121,10 @@ class _Handler(BaseHTTPRequestHandler):
     wbufsize = -1
 
     def _handle(self) -> None:
+        endpoint = cast("Endpoint", self.server)
         try:
-            self._guard()
-            answer = cast("Endpoint", self.server).answer(
-                self.command, urlsplit(self.path).path, self._fields()
-            )
+            self._guard(endpoint.server_port)
+            answer = endpoint.answer(self.command, urlsplit(self.path).path, self._fields())
         except HttpError as error:
             self._send(error.status, {"error": str(error), **error.more})
         except Exception as error:
@@ -127,10 +135,9 @@ class _Handler(BaseHTTPRequestHandler):
 
     do_GET = do_POST = do_DELETE = _handle  # noqa: N815 -- the names that http.server calls
 
-    def _guard(self) -> None:
+    def _guard(self, port: int) -> None:
         """Refuse what a page in a browser could send, and what may be meant for somebody else."""
         hosts = self.headers.get_all("Host", [])
-        port = cast("Endpoint", self.server).server_port
         if len(hosts) != 1 or hosts[0].lower() not in [f"{name}:{port}" for name in OWN_NAMES]:
             self.close_connection = True
             raise HttpError(403, f"Host is {hosts}: localhost:{port} is wanted")
@@ -141,13 +148,11 @@ class _Handler(BaseHTTPRequestHandler):
     def _fields(self) -> dict[str, object]:
         content = self._content()
         query = parse_qsl(urlsplit(self.path).query, keep_blank_values=True)
-        names = [name for name, _ in query]
-        for name in names:
-            if names.count(name) > 1:
-                raise HttpError(400, f"{name!r} is in the query more than once")
         if content and self.command != "POST":
             raise HttpError(400, f"a {self.command} has no body: put it into the query")
-        for name in names:
+        for name, count in Counter(name for name, _ in query).items():
+            if count > 1:
+                raise HttpError(400, f"{name!r} is in the query more than once")
             if name in content:
                 raise HttpError(400, f"{name!r} is in the query and in the body")
         return {**dict(query), **content}
@@ -157,10 +162,8 @@ class _Handler(BaseHTTPRequestHandler):
         body = self._body()
         if self.command == "POST" and self.headers.get_content_type() != "application/json":
             raise HttpError(415, "Content-Type: application/json is wanted")
-        if not body:
-            return {}
         try:
-            content = json.loads(body)
+            content = json.loads(body or b"{}")
         except (ValueError, RecursionError) as error:
             raise HttpError(400, f"the body is no JSON: {error}") from None
         if content is None:  # what Go makes of an empty map

@@ -8,8 +8,8 @@ from typing import Any, cast
 from ..faults import Fault, FaultRecord
 from ..faults.trigger import checked_kind
 from . import views
-from .request import HttpError, Request
-from .routing import Route
+from .endpoint import HttpError
+from .routing import Request, Route
 from .target import Target
 
 WHEN = ("at", "number", "every", "times", "chance")

@@ -8,8 +8,8 @@ from ...model.explaining import explain
 from ..assertions import PROPERTIES
 from ..matching import ANYTHING
 from . import views
-from .request import BODIES, HttpError, Request
-from .routing import Route
+from .endpoint import HttpError
+from .routing import BODIES, Request, Route
 from .target import Target
 
 NAMES = tuple(sorted(PROPERTIES - {"timestamp"}))

@@ -21,7 +21,7 @@ from ...server.hosting import PATIENCE
 from ..kit_broker import TestBroker
 from ..kit_vhost import TestVHost
 from ..snapshots import Snapshot
-from .request import HttpError
+from .endpoint import HttpError
 
 T = TypeVar("T")
 FAR = 10 * 365 * 86_400_000

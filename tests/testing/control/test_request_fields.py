@@ -6,11 +6,12 @@ from collections.abc import Callable
 
 import pytest
 
-from minibroker.testing.control.request import HttpError, Request
+from minibroker.testing.control import HttpError
+from minibroker.testing.control.routing import Request
 
 
 def request(**fields: object) -> Request:
-    return Request({}, fields)
+    return Request("", fields)
 
 
 def test_fields_are_read_as_what_they_are() -> None:

@@ -6,16 +6,15 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from minibroker.testing.control import Target, routes, serve_control
-from minibroker.testing.control.request import HttpError, Request
-from minibroker.testing.control.routing import Route, Table
+from minibroker.testing.control import HttpError, Target, routes, serve_control
+from minibroker.testing.control.routing import Request, Route, Table
 
 if TYPE_CHECKING:
     from .asking import Caller
 
 
 def told(about: str, asked: Request) -> object:
-    return about, asked.names, asked.fields
+    return about, asked.name, asked.fields
 
 
 TABLE = Table(
@@ -29,9 +28,9 @@ TABLE = Table(
 
 
 def test_names_in_a_path_are_decoded_after_it_was_split() -> None:
-    assert TABLE.answer("x", "GET", "/queues/a%2Fb%20c", {}) == ("x", {"name": "a/b c"}, {})
-    assert TABLE.answer("x", "GET", "/queues/", {"vhost": "v"}) == ("x", {}, {"vhost": "v"})
-    assert TABLE.answer("x", "POST", "/", {}) == ("x", {}, {})
+    assert TABLE.answer("x", "GET", "/queues/a%2Fb%20c", {}) == ("x", "a/b c", {})
+    assert TABLE.answer("x", "GET", "/queues/", {"vhost": "v"}) == ("x", "", {"vhost": "v"})
+    assert TABLE.answer("x", "POST", "/", {}) == ("x", "", {})
 
 
 @pytest.mark.parametrize(
