@@ -8,10 +8,10 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ..broker.broker import Broker
+from ..management.to_json import VERBS
 from ..model.access import Permissions
 from ..server.settings import OptionError, parse_name
 
-VERBS = ("configure", "write", "read")
 logger = logging.getLogger("minibroker.serve")
 
 

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import re
 import tomllib
-from collections.abc import Callable, Mapping
-from typing import Any, TypeAlias
+from collections.abc import Mapping
+from typing import Any
 
 from ..common.advice import meant, nearest
 from ..common.userfiles import expanded, read_text
@@ -21,9 +21,6 @@ TABLES = {"listen": LISTEN, "users": USER}
 KNOWN = {option.name: option for option in OPTIONS}
 _OTHERS = re.compile(r"(SERVICE_(HOST|PORT)|PORT_\d+_|TEST_|URL$)")
 """Variables that Kubernetes makes for a service of our name, and those of this project's tests."""
-
-Source: TypeAlias = tuple[Mapping[str, Any], Callable[[Option], str]]
-"""What is said in one place, by name, and what an option is called there."""
 
 
 def collect(given: Mapping[str, Any], environment: Mapping[str, str]) -> dict[str, Any]:
@@ -39,8 +36,8 @@ def collect(given: Mapping[str, Any], environment: Mapping[str, str]) -> dict[st
     tables = {
         name: [
             _table(each, name, str(config))
-            for said in (content, of_rabbitmq.settings)
-            for each in _tables(said.pop(name, []), name)
+            for source in (content, of_rabbitmq.settings)
+            for each in _tables(source.pop(name, []), name)
         ]
         for name in TABLES
     }
@@ -48,18 +45,20 @@ def collect(given: Mapping[str, Any], environment: Mapping[str, str]) -> dict[st
         if key not in KNOWN:
             hint = meant(key, KNOWN) or "; see `minibroker serve --help`"
             raise OptionError(f"{config}: {key!r} is no option{hint}")
-    sources: list[Source] = [
-        ({option.name: given.get(option.key) for option in OPTIONS}, lambda o: f"--{o.name}"),
-        (_variables(environment), _variable),
-        (of_rabbitmq.settings, lambda o: of_rabbitmq.places[o.name]),
-        (content, lambda o: f"{config}: {o.name}"),
-    ]
-    values = {option.name: _value(option, sources) for option in OPTIONS}
+    # What is said of each option and where: the later source wins.
+    said = {name: (value, f"{config}: {name}") for name, value in content.items()}
+    said |= {name: (of_rabbitmq.settings[name], at) for name, at in of_rabbitmq.places.items()}
     for option in OPTIONS:
-        if values[option.name] is None:
-            tested = values["test"] and option.in_tests is not None
-            values[option.name] = option.in_tests if tested else option.default
-    return values | tables | {"notes": of_rabbitmq.notes}
+        variable = PREFIX + option.key.upper()
+        if given.get(option.key) is not None:
+            said[option.name] = given[option.key], f"--{option.name}"
+        elif environment.get(variable):
+            said[option.name] = _split(option, environment[variable]), variable
+    values = {name: _value(KNOWN[name], *said[name]) for name in KNOWN if name in said}
+    defaults: dict[str, Any] = {each.name: [] if each.several else each.default for each in OPTIONS}
+    if values.get("test"):
+        defaults |= {each.name: each.in_tests for each in OPTIONS if each.in_tests is not None}
+    return defaults | values | tables | {"notes": of_rabbitmq.notes}
 
 
 def _read(
@@ -74,32 +73,18 @@ def _read(
         raise OptionError(f"{config} cannot be read: {error.strerror or error}") from None
 
 
-def _variable(option: Option) -> str:
-    return PREFIX + option.key.upper()
+def _split(option: Option, text: str) -> str | list[str]:
+    """A variable as the command line would have it: several values have commas between them."""
+    if not option.several:
+        return text
+    # What has no colon is the rest of a password with a comma.
+    return re.split(r",(?=[^,]*:)" if option.name == "user" else ",", text)
 
 
-def _variables(environment: Mapping[str, str]) -> dict[str, Any]:
-    said: dict[str, Any] = {}
-    for option in OPTIONS:
-        text = environment.get(_variable(option))
-        if text and option.several:
-            # What has no colon is the rest of a password with a comma.
-            said[option.name] = re.split(r",(?=[^,]*:)" if option.name == "user" else ",", text)
-        elif text:
-            said[option.name] = text
-    return said
-
-
-def _value(option: Option, sources: list[Source]) -> Any:
-    for source, called in sources:
-        said = source.get(option.name)
-        if said is None:
-            continue
-        if option.several:
-            each = said if isinstance(said, list) else [said]
-            return [_parsed(option, one, called(option)) for one in each]
-        return _parsed(option, said, called(option))
-    return [] if option.several else None
+def _value(option: Option, said: object, where: str) -> Any:
+    if not option.several:
+        return _parsed(option, said, where)
+    return [_parsed(option, each, where) for each in (said if isinstance(said, list) else [said])]
 
 
 def _parsed(option: Option, value: object, where: str) -> Any:

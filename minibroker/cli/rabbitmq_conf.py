@@ -10,11 +10,11 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeAlias
 
 from ..common.userfiles import read_text
+from ..management.to_json import VERBS
 from ..server.settings import OptionError
 
 SAME = {
@@ -44,17 +44,8 @@ AS_IT_IS = re.compile(r"definitions\.(import_backend|skip_if_unchanged)|log\.con
 LEVELS = {"notice": "info", "critical": "error", "none": "error"}
 LINE = re.compile(r"""\s*([\w.$-]+)\s*=\s*(?:'([^']*)'|"([^"]*)"|([^#]*?))\s*(?:#.*)?""")
 
-
-@dataclass(slots=True)
-class Configuration:
-    """What a RabbitMQ's configuration says to us."""
-
-    settings: dict[str, Any] = field(default_factory=dict)
-    """In the form of our TOML."""
-    places: dict[str, str] = field(default_factory=dict)
-    """File, line and key of a setting, for who has to correct it."""
-    notes: list[str] = field(default_factory=list)
-    """What to tell of the rest."""
+Line: TypeAlias = tuple[str, str, str]
+"""A key, its value, and where they stand."""
 
 
 def is_configuration(path: str) -> bool:
@@ -68,56 +59,51 @@ def read_configuration(path: str | None, environment: Mapping[str, str]) -> Conf
 
     Raises OSError, and OptionError that names a line that is none.
     """
-    translator = _Translator()
+    lines: list[Line] = []
     advanced = None
     if path is not None:
-        files, folder = [Path(path)], Path(path).parent
-        if files[0].is_dir():
-            folder = files[0]
+        folder, files = Path(path).parent, [Path(path)]
+        if Path(path).is_dir():
+            folder = Path(path)
             files = [folder / "rabbitmq.conf", *sorted((folder / "conf.d").glob("*.conf"))]
             files = [file for file in files if file.exists()]
+        lines += [line for file in files for line in _lines(file)]
         advanced = folder / "advanced.config"
-        for file in files:
-            try:
-                translator.read(str(file), read_text(file))
-            except ValueError as error:
-                raise OptionError(f"{file}: {error}") from None
     for variable, key in VARIABLES.items():
         if environment.get(variable):
-            translator.say(key, environment[variable], f"{variable} in the environment")
-    made = translator.translated()
+            lines.append((key, environment[variable], f"{variable} in the environment"))
+    made = Configuration(lines)
     if advanced is not None and advanced.exists():
         made.notes.append(f"{advanced} is not read: rabbitmq.conf can say most of it")
     return made
 
 
-class _Translator:
-    """Collects RabbitMQ's keys, and takes each away when it has become a setting."""
+def _lines(file: Path) -> Iterator[Line]:
+    try:
+        text = read_text(file)
+    except ValueError as error:
+        raise OptionError(f"{file}: {error}") from None
+    for number, line in enumerate(text.splitlines(), 1):
+        if not line.strip() or line.lstrip().startswith("#"):
+            continue
+        match = LINE.fullmatch(line)
+        if match is None:
+            raise OptionError(f"{file}: line {number}: KEY = VALUE is wanted")
+        key, *values = match.groups()
+        value = next(value for value in values if value is not None)
+        yield key, value, f"{file}, line {number}: {key}"
 
-    def __init__(self) -> None:
-        self._values: dict[str, str] = {}
-        self._lines: dict[str, str] = {}
-        self._made = Configuration()
 
-    def read(self, name: str, text: str) -> None:
-        """Take the lines of a file. Raises ValueError that names one."""
-        for number, line in enumerate(text.splitlines(), 1):
-            if not line.strip() or line.lstrip().startswith("#"):
-                continue
-            match = LINE.fullmatch(line)
-            if match is None:
-                raise ValueError(f"line {number}: KEY = VALUE is wanted")
-            key, *values = match.groups()
-            value = next(value for value in values if value is not None)
-            self.say(key, value, f"{name}, line {number}: {key}")
+class Configuration:
+    """What lines of a RabbitMQ say to us. Each key is taken away when it has become a setting."""
 
-    def say(self, key: str, value: str, place: str) -> None:
-        """Take one, in the place of one that was there."""
-        self._values[key] = value
-        self._lines[key] = place
-
-    def translated(self) -> Configuration:
-        """What they say to us, and which say nothing."""
+    def __init__(self, lines: list[Line]) -> None:
+        self._values = {key: value for key, value, _ in lines}
+        self._lines = {key: place for key, _, place in lines}
+        self.settings: dict[str, Any] = {}
+        """In the form of our TOML."""
+        self.places: dict[str, str] = {}
+        """File, line and key of a setting, for who has to correct it."""
         for key, name in SAME.items():
             self._move(key, name)
         for key in ("vm_memory_high_watermark", "vm_memory_high_watermark.relative"):
@@ -131,10 +117,9 @@ class _Translator:
         self._mqtt()
         self._default_user()
         self._listeners()
-        for key in self._values:
-            if not AS_IT_IS.fullmatch(key):
-                self._made.notes.append(f"{self._lines[key]} means nothing here")
-        return self._made
+        unknown = [key for key in self._values if not AS_IT_IS.fullmatch(key)]
+        self.notes = [f"{self._lines[key]} means nothing here" for key in unknown]
+        """What to tell of the rest."""
 
     def _take(self, key: str) -> str | None:
         return self._values.pop(key, None)
@@ -143,8 +128,8 @@ class _Translator:
         return [key for key in self._values if key.startswith(prefix)]
 
     def _set(self, key: str, name: str, value: object) -> None:
-        self._made.settings[name] = value
-        self._made.places[name] = self._lines[key]
+        self.settings[name] = value
+        self.places[name] = self._lines[key]
 
     def _move(self, key: str, name: str, change: Callable[[str], str] = str) -> None:
         if key in self._values:
@@ -176,19 +161,15 @@ class _Translator:
             key.rpartition(".")[2]: self._values.pop(key) == "true"
             for key in self._keys("default_user_tags.")
         }
-        verbs = {
-            verb: value
-            for verb in ("configure", "write", "read")
-            if (value := self._take(f"default_permissions.{verb}")) is not None
-        }
+        verbs = {verb: self._take(f"default_permissions.{verb}") for verb in VERBS}
+        verbs = {verb: pattern for verb, pattern in verbs.items() if pattern is not None}
         user: dict[str, Any] = {"name": name or "guest", "password": password or "guest"}
         user["tags"] = [tag for tag, is_set in ({"administrator": True} | tags).items() if is_set]
         if verbs:
-            everything = dict.fromkeys(("configure", "write", "read"), ".*")
-            vhost = self._made.settings.get("vhost", "/")
-            user["permissions"] = {vhost: everything | verbs}
+            vhost = self.settings.get("vhost", "/")
+            user["permissions"] = {vhost: dict.fromkeys(VERBS, ".*") | verbs}
         if name or password or tags or verbs:
-            self._made.settings["users"] = [user]
+            self.settings["users"] = [user]
 
     def _listeners(self) -> None:
         """The first one is that of the options; the others are tables."""
@@ -200,7 +181,7 @@ class _Translator:
             for name, value in first.items():
                 self._set(key, name, value)
         if places:
-            self._made.settings["listen"] = [place for _, place in places]
+            self.settings["listen"] = [place for _, place in places]
 
     def _places(self, prefix: str) -> Iterator[tuple[str, dict[str, str]]]:
         """Take the keys that begin so, one by one, each with its host and port."""

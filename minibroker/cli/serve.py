@@ -13,8 +13,8 @@ import logging
 import os
 import signal
 import sys
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Mapping
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -92,22 +92,6 @@ def _run(options: argparse.Namespace) -> int:
         return 2
 
 
-@contextmanager
-def _errors_of_directory(data: str | None) -> Iterator[None]:
-    """Turns what keeps a broker from opening into an OptionError that says what to do."""
-    try:
-        yield
-    except LogLocked as error:
-        raise OptionError(f"{error}; end that one first, or take another --data") from None
-    except LogDamaged as error:
-        look = f"`minibroker log check {data}` tells more, `repair` mends it"
-        raise OptionError(f"{data} is damaged: {error}; {look}") from None
-    except LogError as error:
-        raise OptionError(f"{data}: {error}") from None
-    except OSError as error:
-        raise OptionError(f"{data} cannot be used: {error.strerror or error}") from None
-
-
 def _prepare(broker: Broker, values: Mapping[str, Any]) -> None:
     """Virtual hosts, definitions, limits and users. Raises OptionError."""
     earlier_users = set(broker.users.by_name)
@@ -174,8 +158,7 @@ class BrokerProcess:
             signal.signal(SIGHUP, self._ask_reload)
         status = 0
         with asyncio.Runner(loop_factory=lambda: loop) as runner:
-            with _errors_of_directory(self._values["data"]):
-                broker = self._open_broker()
+            broker = self._open_broker()
             try:
                 _prepare(broker, self._values)
                 runner.run(self._serve(broker))
@@ -188,19 +171,26 @@ class BrokerProcess:
         return status
 
     def _open_broker(self) -> Broker:
-        values = self._values
-        if values["test"]:
-            # The test kit costs 50 ms, and is imported only where it is wanted.
-            from .kit import BrokerUnderTest  # noqa: PLC0415 -- see above
+        """What keeps it from opening is an OptionError that says what to do."""
+        values, data = self._values, self._values["data"]
+        try:
+            if values["test"]:
+                # The test kit costs 50 ms, and is imported only where it is wanted.
+                from .kit import BrokerUnderTest  # noqa: PLC0415 -- see above
 
-            self._kit = BrokerUnderTest(values)
-            return self._kit.broker
-        return Broker(
-            profile=profile_of(values),
-            memory_limit=values["memory-limit"],
-            data=values["data"],
-            fsync=values["fsync"],
-        )
+                self._kit = BrokerUnderTest(values)
+                return self._kit.broker
+            profile, limit = profile_of(values), values["memory-limit"]
+            return Broker(profile=profile, memory_limit=limit, data=data, fsync=values["fsync"])
+        except LogLocked as error:
+            raise OptionError(f"{error}; end that one first, or take another --data") from None
+        except LogDamaged as error:
+            look = f"`minibroker log check {data}` tells more, `repair` mends it"
+            raise OptionError(f"{data} is damaged: {error}; {look}") from None
+        except LogError as error:
+            raise OptionError(f"{data}: {error}") from None
+        except OSError as error:
+            raise OptionError(f"{data} cannot be used: {error.strerror or error}") from None
 
     async def _serve(self, broker: Broker) -> None:
         """Listen, say so, and wait for the signal that ends it."""
