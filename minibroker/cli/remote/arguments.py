@@ -14,7 +14,8 @@ from .lists import LISTS, run_list, run_status
 from .messages import run_delete_messages, run_get, run_peek, run_publish, run_purge, run_send_on
 from .objects import OBJECTS, run_close, run_declare, run_delete
 
-Run: TypeAlias = Callable[[Api, Namespace], int]
+Run: TypeAlias = Callable[[Api, Namespace], int | None]
+"""Does what a command says; gives the exit status, which may be None for 0."""
 
 EPILOG = f"""The broker is the one of --url, or of {VARIABLE} in the environment, or
 {DEFAULT}. Exit status: 0 if it was done, 1 if the broker refused it or some messages
@@ -46,7 +47,7 @@ def _common(parser: ArgumentParser, run: Run, command: str) -> None:
     parser.set_defaults(run=partial(_run, run), command=command)
 
 
-def _run(run: Run, options: Namespace) -> int:
+def _run(run: Run, options: Namespace) -> int | None:
     """Do it, and tell in one line what went wrong."""
     try:
         return run(Api(options.url), options)

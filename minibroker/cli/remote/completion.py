@@ -52,10 +52,9 @@ def add_name(parser: argparse.ArgumentParser, kind: str, *flags: str, **settings
     setattr(action, "names", kind)  # noqa: B010 -- argparse has no place for it
 
 
-def run_completion(options: argparse.Namespace) -> int:
+def run_completion(options: argparse.Namespace) -> None:
     """Print the script for a shell."""
     say(SHELLS[options.shell].rstrip("\n"))
-    return 0
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -65,14 +64,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.set_defaults(run=_complete)
 
 
-def _complete(options: argparse.Namespace) -> int:
+def _complete(options: argparse.Namespace) -> None:
     """Print what may stand in place of the last word, a line each."""
     words, done = options.words[1:] if options.words[:1] == ["--"] else options.words, 0
     if options.line is not None:
         words = split_line(options.line)[1:]
         done = max(words[-1].rfind(each) for each in BREAKS) + 1 if words else 0
     say(*(each[done:] for each in candidates(make_parser(), words) if each.isprintable()))
-    return 0
 
 
 def split_line(line: str) -> list[str]:

@@ -20,11 +20,6 @@ def _flags(*names: str) -> Callable[[Any], str]:
     return lambda found: " ".join(name.replace("_", "-") for name in names if found.get(name))
 
 
-def _tags(user: Any) -> str:
-    tags = user.get("tags") or ""  # up to RabbitMQ 3.8 with commas
-    return tags if isinstance(tags, str) else ", ".join(tags)
-
-
 LISTS: dict[str, dict[str, Column]] = {
     "queues": {
         "name": "name",
@@ -79,7 +74,7 @@ LISTS: dict[str, dict[str, Column]] = {
         "unacked": "messages_unacknowledged",
         "description": "description",
     },
-    "users": {"name": "name", "tags": _tags},
+    "users": {"name": "name", "tags": "tags"},
     "permissions": {"user": "user", "configure": "configure", "write": "write", "read": "read"},
     "policies": {
         "name": "name",
@@ -92,7 +87,7 @@ LISTS: dict[str, dict[str, Column]] = {
 """The columns of each list, by their titles."""
 
 
-def run_list(api: Api, options: Namespace) -> int:
+def run_list(api: Api, options: Namespace) -> None:
     """Print objects of a kind: those of one virtual host or all, with a text in their name."""
     columns, vhost = LISTS[options.command], options.vhost
     if vhost is not None and options.command in BY_VHOST:
@@ -107,12 +102,11 @@ def run_list(api: Api, options: Namespace) -> int:
         found = [each for each in found if wanted in as_text(_value(each, first)).lower()]
     if options.json:
         say_json(found)
-        return 0
+        return
     if len({each.get("vhost") for each in found}) > 1:
         columns = {"vhost": "vhost", **columns}
     rows = [[_value(each, field) for field in columns.values()] for each in found]
     say(*table(list(columns), rows, terminal_width()))
-    return 0
 
 
 def _value(found: Any, field: Column) -> Any:
@@ -123,16 +117,15 @@ def _value(found: Any, field: Column) -> Any:
     return found
 
 
-def run_status(api: Api, options: Namespace) -> int:
+def run_status(api: Api, options: Namespace) -> None:
     """Print what the broker is, and how much there is in it."""
     overview = api.get("overview")
     if options.json:
         say_json(overview)
-        return 0
+        return
     rows = list(_overview(overview))
     width = max(len(name) for name, _ in rows)
     say(*(f"{name:<{width}}  {as_text(value)}" for name, value in rows))
-    return 0
 
 
 def _overview(found: Any) -> Iterator[tuple[str, object]]:

@@ -19,7 +19,7 @@ NUMBERS = ("delivery_mode", "priority", "timestamp")
 """The properties that are no texts, besides the headers."""
 
 
-def run_peek(api: Api, options: Namespace) -> int:
+def run_peek(api: Api, options: Namespace) -> None:
     """Show messages, and leave them where they are."""
     vhost = options.vhost or "/"
     body: dict[str, Any] = {"count": options.count, "encoding": "auto", "unacked": options.unacked}
@@ -35,14 +35,13 @@ def run_peek(api: Api, options: Namespace) -> int:
         page = rabbitmq.peek(api, vhost, options.name, body)
     if options.json:
         say_json(page)
-        return 0
+        return
     _show(page["messages"], options.full)
     if page["next"] is not None:
         say(f"there are more: --after {page['next']}")
-    return 0
 
 
-def run_get(api: Api, options: Namespace) -> int:
+def run_get(api: Api, options: Namespace) -> None:
     """Take messages out of a queue, and show them."""
     if options.raw and not options.json and sys.stdout.isatty():
         raise ValueError("--raw is for a file or a pipe: on a terminal a body could do anything")
@@ -55,7 +54,6 @@ def run_get(api: Api, options: Namespace) -> int:
         sys.stdout.buffer.flush()
     else:
         _show(found, options.full)
-    return 0
 
 
 def _body(message: Any) -> bytes:
@@ -137,11 +135,10 @@ def run_publish(api: Api, options: Namespace) -> int:
     return 0 if answer["routed"] else 1
 
 
-def run_purge(api: Api, options: Namespace) -> int:
+def run_purge(api: Api, options: Namespace) -> None:
     """Delete all that is ready in a queue."""
     api.ask("DELETE", "queues", options.vhost or "/", options.name, "contents", timeout=None)
     say(f"queue {escaped(options.name)} is empty")
-    return 0
 
 
 def run_delete_messages(api: Api, options: Namespace) -> int:

@@ -98,7 +98,7 @@ OBJECTS = {
 }
 
 
-def run_declare(api: Api, options: Namespace) -> int:
+def run_declare(api: Api, options: Namespace) -> None:
     """Make something, or change it."""
     if options.object == "binding":
         body = {"routing_key": options.key, "arguments": pairs(options.argument)}
@@ -107,15 +107,13 @@ def run_declare(api: Api, options: Namespace) -> int:
     else:
         api.ask("PUT", *_path(options), body=OBJECTS[options.object].body(options))
         say(f"{options.object} {escaped(options.name)} is there")
-    return 0
 
 
-def run_delete(api: Api, options: Namespace) -> int:
+def run_delete(api: Api, options: Namespace) -> None:
     """Delete something."""
     key = [_binding_key(api, options)] if options.object == "binding" else []
     api.ask("DELETE", *_path(options), *key)
     say(f"{options.object} {escaped(options.name)} is deleted")
-    return 0
 
 
 def _path(options: Namespace) -> tuple[str, ...]:
@@ -135,7 +133,7 @@ def _binding_key(api: Api, options: Namespace) -> str:
     raise NotThere(f"no such binding with the routing key {options.key!r}")
 
 
-def run_close(api: Api, options: Namespace) -> int:
+def run_close(api: Api, options: Namespace) -> None:
     """Close connections by their names, which may be short: see `--help`."""
     wanted = options.name
     found = [
@@ -149,4 +147,3 @@ def run_close(api: Api, options: Namespace) -> int:
     for name in found:
         api.ask("DELETE", "connections", name, headers={"X-Reason": options.reason})
         say(f"connection {escaped(name)} is closed")
-    return 0

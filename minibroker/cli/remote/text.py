@@ -6,6 +6,7 @@ import json
 import os
 import sys
 from collections.abc import Iterable, Sequence
+from itertools import accumulate, takewhile
 from typing import Any
 from unicodedata import combining, east_asian_width
 
@@ -74,22 +75,11 @@ def _fit(widths: list[int], room: int) -> None:
 
 
 def _cell(text: str, room: int, right: bool) -> str:
-    size = _width(text)
-    if size > room:
-        text, size = _cut(text, room - 1)
-        text, size = text + "…", size + 1
-    filling = " " * (room - size)
+    if _width(text) > room:
+        fitting = list(takewhile(lambda end: end < room, accumulate(map(_width, text))))
+        text = text[: len(fitting)] + "…"
+    filling = " " * (room - _width(text))
     return filling + text if right else text + filling
-
-
-def _cut(text: str, room: int) -> tuple[str, int]:
-    size = 0
-    for at, each in enumerate(text):
-        more = _width(each)
-        if size + more > room:
-            return text[:at], size
-        size += more
-    return text, size
 
 
 def _width(text: str) -> int:
