@@ -16,7 +16,7 @@ from minibroker.wire.native import BULK, grouped
 
 from .. import exceptions
 from ..transport.base import Fetched, Returned, name_of
-from ..transport.confirms import Confirms
+from ..transport.confirms import Confirms, Waiter
 from ..transport.dialling import shown
 from ..transport.property_records import record_of, table_of
 from ..transport.released import ReleasedMethods
@@ -114,11 +114,13 @@ class ProtocolChannel(ReleasedMethods):
     def ensure_open(self) -> None:
         """Raise why it is closed: the broker's reason the first time, if there is one."""
         if self.closed:
-            error, self.error = self.error, None
-            if error is not None:
-                raise error
-            self.connection.ensure_open()
-            raise exceptions.RecoverableConnectionError("the channel is closed")
+            raise self._why_closed()
+
+    def _why_closed(self) -> Exception:
+        error, self.error = self.error, None
+        if error is None and self.connection.closed:
+            return self.connection.why_closed()
+        return error or exceptions.RecoverableConnectionError("the channel is closed")
 
     # -- publishing
 
@@ -145,12 +147,8 @@ class ProtocolChannel(ReleasedMethods):
 
     def confirmed(self, number: int, timeout: float | None = None) -> Any:
         """Wait for the confirm of a publish; see `TransportChannel`."""
-        confirms = self.confirms
-        pending = self._answer(lambda: not confirms.waits(number), lambda: confirms.take(number))
-        confirms.when_answered(number, lambda: self._look(pending))
-        if self.closed:
-            confirms.abandon()
-        return self.connection.shell.perform(pending, timeout)
+        when = partial(self.confirms.when_answered, number)
+        return self._wait(when, partial(self.confirms.take, number), timeout)
 
     def answer(self, number: int) -> bool | None:
         """Whether a publish was acked; see `TransportChannel`."""
@@ -158,34 +156,37 @@ class ProtocolChannel(ReleasedMethods):
 
     def wait_for_answers(self, outstanding: int, timeout: float | None = None) -> Any:
         """Wait until no more publishes than that are unconfirmed; see `TransportChannel`."""
-        return self._few(outstanding, lambda: None, timeout)
+        return self._wait(partial(self.confirms.when_few, outstanding), lambda: None, timeout)
 
     def wait_for_confirms(self, outstanding: int = 0, timeout: float | None = None) -> Any:
         """As `wait_for_answers`; the numbers that were refused."""
-        return self._few(outstanding, self.confirms.take_refused, timeout)
+        when = partial(self.confirms.when_few, outstanding)
+        return self._wait(when, self.confirms.take_refused, timeout)
 
-    def _few(self, most: int, result: Callable[[], Any], timeout: float | None) -> Any:
-        confirms = self.confirms
-        pending = self._answer(lambda: len(confirms) <= most, result)
-        confirms.when_few(most, lambda: self._look(pending))
-        if self.closed:
-            confirms.abandon()
-        return self.connection.shell.perform(pending, timeout)
+    def _wait(
+        self, when: Callable[[Waiter], None], result: Callable[[], Any], timeout: float | None
+    ) -> Any:
+        """Wait for confirms. Who gives up takes neither a refusal nor an error that comes later."""
+        pending = PendingAnswer("basic.publish")
 
-    def _answer(self, is_there: Callable[[], bool], result: Callable[[], Any]) -> PendingAnswer:
-        def value(_: None) -> Any:
-            if not is_there():
-                self.ensure_open()  # raises
-            return result()
+        def waiter(is_there: bool) -> None:
+            if pending.done:  # it has timed out just now
+                return
+            if is_there:
+                pending.succeed(result())
+            else:
+                pending.fail(self._why_closed())
 
-        return PendingAnswer("basic.publish", value)
-
-    def _look(self, pending: PendingAnswer) -> None:
-        """The answer is there, or there will be none."""
+        with self.connection.guard:
+            when(waiter)
+            if self.closed:
+                self.confirms.abandon()
         try:
-            pending.succeed(None)
-        except exceptions.AMQPError as error:
-            pending.fail(error)
+            return self.connection.shell.perform(pending, timeout)
+        except BaseException:
+            with self.connection.guard:
+                self.confirms.forget(waiter)
+            raise
 
     # -- consuming
 
@@ -312,9 +313,13 @@ class ProtocolChannel(ReleasedMethods):
             self.error = None
             return self.connection.shell.perform(answered("channel.close"))
         closing = spec.ChannelClose(200, "closed by the client")
-        pending = self.request(closing, lambda _: self.withdraw())
+        pending = self.request(closing, self._closed_from_here)
         self.closed = True
         return self.connection.shell.perform(pending)
+
+    def _closed_from_here(self, _: spec.ChannelCloseOk) -> None:
+        self.withdraw()
+        self.confirms.abandon()
 
     def withdraw(self) -> None:
         """Forget what came and has to be acked: the broker has put all that back in its queue."""
@@ -344,7 +349,7 @@ class ProtocolChannel(ReleasedMethods):
         for pending in waiting:
             gone = exceptions.RecoverableConnectionError("the channel is closed", pending.method)
             pending.fail(error if pending is meant else gone)
-        self.confirms.abandon()  # who waits for one asks whether the channel is open
+        self.confirms.abandon()  # the first who waits for one takes the error
         told = self.error is None
         self.error = None
         return told
@@ -593,10 +598,12 @@ class ProtocolConnection:
     def ensure_open(self) -> None:
         """Raise why it is closed: the broker's reason the first time, if there is one."""
         if self.closed:
-            error, self.error = self.error, None
-            if error is not None:
-                raise error
-            raise exceptions.RecoverableConnectionError("the connection is closed")
+            raise self.why_closed()
+
+    def why_closed(self) -> Exception:
+        """What `ensure_open` raises."""
+        error, self.error = self.error, None
+        return error or exceptions.RecoverableConnectionError("the connection is closed")
 
     # -- the end
 

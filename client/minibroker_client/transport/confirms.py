@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from typing import TypeAlias
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
+Waiter: TypeAlias = Callable[[bool], None]
+"""Called once: with True when what it waits for is there, with False when that will not come."""
 
 
 class Confirms:
@@ -17,8 +18,8 @@ class Confirms:
         self.outstanding: dict[int, None] = {}
         """The numbers without an answer, in ascending order."""
         self._nacked: set[int] = set()
-        self._waiting: dict[int, Callable[[], None]] = {}
-        self._few: list[tuple[int, Callable[[], None]]] = []
+        self._waiting: dict[int, Waiter] = {}
+        self._few: list[tuple[int, Waiter]] = []
         self.last = 0
         """The number of the last publish."""
 
@@ -46,7 +47,7 @@ class Confirms:
             for each in numbers:
                 callback = self._waiting.pop(each, None)
                 if callback is not None:
-                    callback()
+                    callback(True)
         if self._few:
             few, self._few = self._few, []
             for most, callback in few:
@@ -65,19 +66,19 @@ class Confirms:
             numbers.append(each)
         return numbers
 
-    def when_answered(self, number: int, callback: Callable[[], None]) -> None:
+    def when_answered(self, number: int, callback: Waiter) -> None:
         """Call back once, when a publish is answered; at once if it is. One callback for each."""
         if number in self.outstanding:
             self._waiting[number] = callback
         else:
-            callback()
+            callback(True)
 
-    def when_few(self, most: int, callback: Callable[[], None]) -> None:
+    def when_few(self, most: int, callback: Waiter) -> None:
         """Call back once, when no more than so many have no answer; at once if it is so."""
         if len(self.outstanding) > most:
             self._few.append((most, callback))
         else:
-            callback()
+            callback(True)
 
     def abandon(self) -> None:
         """There will be no answers any more: whoever waits is called back."""
@@ -85,7 +86,12 @@ class Confirms:
         self._waiting.clear()
         self._few.clear()
         for callback in callbacks:
-            callback()
+            callback(False)
+
+    def forget(self, callback: Waiter) -> None:
+        """Somebody waits no longer."""
+        self._waiting = {key: each for key, each in self._waiting.items() if each is not callback}
+        self._few = [(most, each) for most, each in self._few if each is not callback]
 
     @property
     def awaited(self) -> bool:

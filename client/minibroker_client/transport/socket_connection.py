@@ -312,17 +312,19 @@ class SocketConnection:
         """Wait for an answer."""
         end = FOREVER if timeout is None else monotonic() + timeout
         self.written(end)
-        if not pending.done:
-            while True:
-                seen = self._turns.ended
-                if pending.done:
-                    break
-                if self.protocol.closed:  # nothing comes any more
-                    self.protocol.ensure_open()
-                late = monotonic() >= end
-                self._wait(end, seen)
-                if late and not pending.done:
-                    raise TimeoutError(f"{pending.method}: no answer within {timeout} seconds")
+        while True:
+            seen = self._turns.ended
+            if pending.done:
+                break
+            self.protocol.ensure_open()  # else nothing comes any more
+            late = monotonic() >= end
+            self._wait(end, seen)
+            if late:
+                error = TimeoutError(f"{pending.method}: no answer within {timeout} seconds")
+                with self.guard:  # or another thread answers it meanwhile
+                    pending.fail(error)
+                if pending.error is error:
+                    raise error
         self._tell()
         return pending.result()
 

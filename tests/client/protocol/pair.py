@@ -80,9 +80,13 @@ class Pair:
     def written(self) -> None:
         """It is sent with the next turn."""
 
+    def take(self) -> bytes:
+        """All that the client has to send."""
+        return b"".join(self.client.take_pieces())
+
     def turn(self) -> bool:
         """One turn of each side; whether anything was said."""
-        out = self.client.take()
+        out = self.take()
         for at in range(0, len(out), self.chunk):
             self.server.receive(out[at : at + self.chunk])
         back = b"".join(self.server.take())

@@ -84,7 +84,7 @@ def test_an_ack_before_a_publish_is_sent_before_it(pair: Pair, channel: Protocol
     channel.ack(first)
     pair.publish(channel, b"between")
     channel.ack(second)
-    out = pair.client.take()
+    out = pair.take()
     ack = b"\x00\x3c\x00\x50" if pair.protocol == "amqp" else b"\x93\x07\x01"
     at = [out.index(b"before"), out.index(ack), out.index(b"between"), out.rindex(ack)]
     assert at == sorted(set(at))

@@ -152,9 +152,9 @@ def test_channel_flow_is_answered(pair: Pair, channel: ProtocolChannel) -> None:
 
 
 def test_a_cancel_that_wants_an_answer_gets_it(pair: Pair, channel: ProtocolChannel) -> None:
-    pair.client.take()
+    pair.take()
     pair.client.method(1, spec.BasicCancel("t", nowait=False))
-    assert b"t" in pair.client.take()
+    assert b"t" in pair.take()
 
 
 def test_a_hard_error_names_the_method(pair: Pair, channel: ProtocolChannel) -> None:
@@ -166,10 +166,10 @@ def test_a_hard_error_names_the_method(pair: Pair, channel: ProtocolChannel) -> 
 
 
 def test_heartbeats_are_bytes(pair: Pair) -> None:
-    assert pair.client.idle
+    assert not pair.client.size
     pair.client.beat()
-    assert not pair.client.idle
-    assert pair.client.take() == pair.client.heartbeat_frame
+    assert pair.client.size
+    assert pair.take() == pair.client.heartbeat_frame
 
 
 def test_unblocking_is_done_when_nothing_is_blocked(pair: Pair) -> None:

@@ -9,6 +9,7 @@ import pytest
 from minibroker import Broker
 from minibroker.model.gate import MEMORY
 from minibroker.wire.amqp.spec import (
+    ChannelCloseOk,
     ConfirmSelect,
     ExchangeDeclare,
     QueueBind,
@@ -96,6 +97,44 @@ def test_refused_publishes_are_said_once(pair: Pair, channel: ProtocolChannel) -
     assert channel.wait_for_confirms() == []
 
 
+def given_up(pair: Pair, wait: Callable[[], object]) -> None:
+    """A wait that times out, before the broker answers."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(pair, "turn", lambda: False)
+        with pytest.raises(TimeoutError):
+            wait()
+    pair.talk()
+
+
+WAITS: dict[str, Callable[[ProtocolChannel], object]] = {
+    "one": lambda channel: channel.confirmed(1),
+    "all": lambda channel: channel.wait_for_confirms(),
+}
+
+
+@pytest.mark.parametrize("wait", WAITS)
+def test_a_refusal_that_comes_after_a_timeout_is_told_to_the_next_who_waits(
+    pair: Pair, channel: ProtocolChannel, wait: str
+) -> None:
+    arguments = {"x-max-length": 0, "x-overflow": "reject-publish"}
+    channel.call(QueueDeclare("full", arguments=arguments))
+    channel.call(ConfirmSelect())
+    pair.publish(channel, b"1", routing_key="full")
+    given_up(pair, lambda: WAITS[wait](channel))
+    assert channel.wait_for_confirms() == [1]
+
+
+@pytest.mark.parametrize("wait", WAITS)
+def test_an_error_that_comes_after_a_timeout_is_raised_by_the_next_call(
+    pair: Pair, channel: ProtocolChannel, wait: str
+) -> None:
+    channel.call(ConfirmSelect())
+    pair.publish(channel, b"1", exchange="nowhere")
+    given_up(pair, lambda: WAITS[wait](channel))
+    with pytest.raises(NotFound):
+        channel.wait_for_confirms()
+
+
 def test_waiting_for_a_confirm_ends_with_the_channel(pair: Pair, channel: ProtocolChannel) -> None:
     channel.call(ConfirmSelect())
     number = channel.publish("nowhere", "q", b"x", channel.properties({}))
@@ -107,6 +146,19 @@ def test_waiting_for_a_confirm_ends_with_the_channel(pair: Pair, channel: Protoc
         channel.wait_for_confirms()
     with pytest.raises(RecoverableConnectionError, match="channel is closed"):
         channel.publish("", "q", b"x", channel.properties({}))
+
+
+def test_who_waits_for_a_confirm_hears_that_another_has_closed_the_channel(
+    pair: Pair, channel: ProtocolChannel, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    channel.call(ConfirmSelect())
+    pair.publish(channel, b"1")
+    monkeypatch.setattr(pair, "perform", lambda pending, timeout=None: pending)
+    waiting = channel.confirmed(1)
+    channel.close()
+    pair.client.receive(pair.client.encode(channel.number, ChannelCloseOk()))
+    with pytest.raises(RecoverableConnectionError, match="channel is closed"):
+        waiting.result()
 
 
 def test_who_waits_when_the_channel_ends_is_told(pair: Pair, channel: ProtocolChannel) -> None:

@@ -19,7 +19,7 @@ from ..pair import Pair
 
 
 def test_the_protocol_header_comes_first(broker: Broker) -> None:
-    assert Pair(broker).client.take() == PROTOCOL_HEADER
+    assert Pair(broker).take() == PROTOCOL_HEADER
 
 
 def test_responses_are_those_of_the_mechanisms() -> None:
@@ -44,7 +44,7 @@ def test_a_broker_without_limits_gets_ours(broker: Broker) -> None:
     pair.client.receive(method_frame(0, spec.ConnectionTune(0, 0, 0)))
     assert pair.client.channel_max == 0xFFFF
     assert pair.client.heartbeat == 0
-    assert FRAME_MAX.to_bytes(4, "big") in pair.client.take()
+    assert FRAME_MAX.to_bytes(4, "big") in pair.take()
 
 
 def test_a_mechanism_that_wants_more_is_not_done(broker: Broker) -> None:

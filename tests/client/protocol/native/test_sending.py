@@ -17,7 +17,7 @@ from ..pair import Pair
 
 
 def test_the_magic_bytes_come_first(broker: Broker) -> None:
-    assert Pair(broker, "native").client.take() == MAGIC
+    assert Pair(broker, "native").take() == MAGIC
 
 
 @pytest.mark.parametrize(
@@ -53,7 +53,7 @@ def test_publishes_in_a_row_that_wait_for_confirms_are_one_frame(broker: Broker)
     channel.call(ConfirmSelect())
     channel.call(QueueDeclare("q"))
     pair.publish(channel, b"1", b"2", b"3")
-    assert Reader(1000).feed(pair.client.take()) == [
+    assert Reader(1000).feed(pair.take()) == [
         [PUBLISH, 1, [["", "q", b"", False], b"1", b"2", b"3"]]
     ]
 
@@ -90,7 +90,7 @@ def test_what_is_wrong_behind_whole_frames_is_seen_after_them(broker: Broker) ->
 
 
 def payloads(pair: Pair) -> list[list[object]]:
-    return Reader(1 << 20).feed(pair.client.take())
+    return Reader(1 << 20).feed(pair.take())
 
 
 def test_each_ack_is_a_frame_of_its_own(broker: Broker) -> None:
