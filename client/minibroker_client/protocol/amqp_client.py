@@ -8,7 +8,8 @@ Source: AMQP 0-9-1 section 2.2.4 and section 4.2; RabbitMQ documentation, "Clien
 from __future__ import annotations
 
 import struct
-from typing import TYPE_CHECKING, Any
+from collections.abc import Sequence
+from typing import Any
 
 from minibroker.errors import AMQPError as WireError
 from minibroker.wire.amqp import decode_properties, encode_properties, spec
@@ -23,28 +24,20 @@ from minibroker.wire.amqp.constants import (
 )
 from minibroker.wire.amqp.frames import BASIC, body_frames, method_frame
 from minibroker.wire.amqp.reading import STOP, Contents, FrameReader, MalformedFrame
+from minibroker.wire.amqp.spec import MethodRecord
 from minibroker.wire.native import BULK
 from minibroker.wire.properties import PLAIN, Properties
 
 from .. import exceptions
-from ..transport.base import Returned
+from ..transport.base import Address, Fetched, Listener
 from .core import MOST_CHANNELS, ProtocolChannel, ProtocolConnection
-from .deliveries import Route, SocketDelivery, Subscription
-from .login import client_properties, sasl_response
+from .deliveries import Route, SocketDelivery, Subscription, remember
+from .login import check_offered, client_properties, sasl_response
 from .method_fields import check_names, content
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from minibroker.wire.amqp.spec import MethodRecord
-
-    from ..transport.base import Address, Listener
-    from .shell import Shell
+from .shell import Shell
 
 FRAME_MAX = 131_072
 """Bytes of a frame that are agreed to."""
-REMEMBERED = 1000
-"""Beginnings of publishes, and routes of deliveries, that are remembered at one time."""
 OVERHEAD = 60
 """Bytes of a publish that are not counted otherwise, about."""
 SHORT = 128
@@ -139,10 +132,8 @@ class AMQPChannel(ProtocolChannel):
         """The method's frame, and the beginning of the header's, which is always the same."""
         check_names(exchange, routing_key)
         method = spec.BasicPublish(exchange, routing_key, mandatory)
-        if len(self._begun) >= REMEMBERED:
-            self._begun.clear()
         begun = method_frame(self.number, method) + _pack_kind(HEADER, self.number)
-        self._begun[exchange, routing_key, mandatory] = begun
+        remember(self._begun, (exchange, routing_key, mandatory), begun)
         return begun
 
     def ack(self, tag: int, multiple: bool = False) -> None:
@@ -173,14 +164,8 @@ class AMQPChannel(ProtocolChannel):
 
 
 def decoded(payload: bytes) -> Properties:
-    """The properties of a content header. Raises SyntaxInvalid."""
-    if not payload:
-        return PLAIN
-    try:
-        properties, _ = decode_properties(payload)
-    except WireError as error:
-        raise exceptions.SyntaxInvalid(error.reply_text) from error
-    return properties
+    """The properties of a content header."""
+    return decode_properties(payload)[0] if payload else PLAIN
 
 
 class _Kind:
@@ -204,22 +189,49 @@ class _Kind:
         self.size = layout.size
 
 
-class Reader:
-    """Takes what the broker sends on one connection."""
+class AMQPConnection(ProtocolConnection):
+    """One connection that speaks AMQP."""
 
-    def __init__(self, connection: AMQPConnection) -> None:
-        self._connection = connection
+    encode = staticmethod(method_frame)
+    heartbeat_frame = HEARTBEAT_FRAME
+    channel_type = AMQPChannel
+
+    def __init__(self, address: Address, shell: Shell) -> None:
+        super().__init__(address, shell)
+        self._login = sasl_response(address)
+        self.most = FRAME_MAX - FRAME_OVERHEAD
+        """Bytes of a body that fit one frame."""
+        self.frame_max = FRAME_MAX
+        self._frames = FrameReader(self._take, self._often, FRAME_MAX)
         self._contents = Contents()
         self._routes: dict[tuple[bytes, bytes], Route] = {}
         self._last: tuple[Subscription, Route] | None = None
         """To whom the last delivery went, and how it was published."""
         self._kind: _Kind | None = None
         """What the last two deliveries were, if they were of a kind."""
-        self.frames = FrameReader(self._take, self._often, FRAME_MAX)
+        self.put(PROTOCOL_HEADER)
+
+    def receive(self, data: bytes) -> None:
+        """Handle the bytes that came from the broker."""
+        if self.closed:
+            return
+        try:
+            self._frames.read(data)
+        except exceptions.AMQPError as error:
+            self.end(error)
+        except WireError as error:
+            code, text = error.reply_code, error.reply_text
+            if data.startswith(PROTOCOL_HEADER[:4]):
+                text = f"the broker speaks another protocol: {data[:8]!r}"
+            elif not self.opened.done:
+                text = f"this is not AMQP 0-9-1: it begins with {data[:8]!r}"
+            elif isinstance(error, MalformedFrame):
+                text = error.why
+            self.end(exceptions.error_for_code(code, text))
 
     def _often(self, number: int, data: bytes, at: int) -> int:
         """Take deliveries, or a confirm, that begin at `at`: where they end, `at` for none."""
-        channel: Any = self._connection.channels.get(number)
+        channel: Any = self.channels.get(number)
         if channel is None or len(data) - at < 21 or number in self._contents.waiting:
             return at
         size, code = _read_method(data, at + 3)
@@ -239,7 +251,7 @@ class Reader:
     def _alike(self, kind: _Kind, channel: AMQPChannel, data: bytes, at: int) -> int:
         """Take deliveries as long as they are of a kind."""
         read, size, route, consumer = kind.read, kind.size, kind.route, kind.consumer
-        append, base, end = self._connection.inbox.append, channel.base, len(data)
+        append, base, end = self.inbox.append, channel.base, len(data)
         if channel.consumers.get(consumer.tag) is not consumer:
             self._kind = None
             return at
@@ -300,7 +312,7 @@ class Reader:
             self._kind = _Kind(consumer, route, begin, middle, last)
         self._last = consumer, route
         channel.last_tag = tag
-        self._connection.inbox.append(
+        self.inbox.append(
             SocketDelivery(tag + channel.base, bool(redelivered & 1), route, body, consumer)
         )
         return after
@@ -315,82 +327,38 @@ class Reader:
             decoded,
         )
         if len(properties) <= SHORT:
-            if len(self._routes) >= REMEMBERED:
-                self._routes.clear()
-            self._routes[key] = route
+            remember(self._routes, key, route)
         return route
 
     def _take(self, kind: int, number: int, payload: bytes) -> str | None:
         """Take a frame; what is whole with it is dealt with."""
-        connection = self._connection
         command = self._contents.take(kind, number, payload)
         if command is not None:
-            channel: Any = connection.channels.get(number)
-            if not connection.opened.done:
-                connection.handshake(command.method)
+            if not self.opened.done:
+                self._handshake(command.method)
             elif command.header is None:
-                connection.method(number, command.method)
-            elif channel is not None:
+                self.method(number, command.method)
+            elif (channel := self.channels.get(number)) is not None:
                 self._complete(channel, command.method, command.header, command.body or b"")
-        return STOP if connection.closed else None
+        return STOP if self.closed else None
 
-    def _complete(self, channel: AMQPChannel, method: Any, header: bytes, body: bytes) -> None:
+    def _complete(self, channel: ProtocolChannel, method: Any, header: bytes, body: bytes) -> None:
         route = Route(method.exchange, method.routing_key, header, decoded)
         if isinstance(method, spec.BasicReturn):
-            returned = Returned(SocketDelivery(0, False, route, body), method.reply_code,
-                                method.reply_text)  # fmt: skip
-            self._connection.returned(channel.number, returned)
+            channel.returned(route, method.reply_code, method.reply_text, body)
             return
         channel.last_tag = method.delivery_tag
-        consumer: Subscription | None = None
+        came = SocketDelivery(method.delivery_tag + channel.base, method.redelivered, route, body)
         if isinstance(method, spec.BasicDeliver):
-            consumer = channel.consumers.get(method.consumer_tag)
-        tag = method.delivery_tag + channel.base
-        delivered = SocketDelivery(tag, method.redelivered, route, body, consumer)
-        if isinstance(method, spec.BasicGetOk):
-            if channel.waiting:
-                channel.waiting.popleft().succeed((delivered, method.message_count))
-        elif consumer is not None:
-            self._connection.inbox.append(delivered)
+            came.consumer = channel.consumers.get(method.consumer_tag)
+            if came.consumer is not None:
+                self.inbox.append(came)
+        elif channel.waiting:
+            channel.waiting.popleft().succeed(Fetched(came, method.message_count))
 
+    # -- the handshake
 
-class AMQPConnection(ProtocolConnection):
-    """One connection that speaks AMQP."""
-
-    encode = staticmethod(method_frame)
-    heartbeat_frame = HEARTBEAT_FRAME
-    channel_type = AMQPChannel
-
-    def __init__(self, address: Address, shell: Shell) -> None:
-        super().__init__(address, shell)
-        self.login = sasl_response(address)
-        self.reader = Reader(self)
-        self.most = FRAME_MAX - FRAME_OVERHEAD
-        """Bytes of a body that fit one frame."""
-        self.frame_max = FRAME_MAX
-        self.out.append(PROTOCOL_HEADER)
-        self.size = len(PROTOCOL_HEADER)
-
-    def receive(self, data: bytes) -> None:
-        """Handle the bytes that came from the broker."""
-        if self.closed:
-            return
-        try:
-            self.reader.frames.read(data)
-        except exceptions.AMQPError as error:
-            self.end(error)
-        except WireError as error:
-            code, text = error.reply_code, error.reply_text
-            if data.startswith(PROTOCOL_HEADER[:4]):
-                text = f"the broker speaks another protocol: {data[:8]!r}"
-            elif not self.opened.done:
-                text = f"this is not AMQP 0-9-1: it begins with {data[:8]!r}"
-            elif isinstance(error, MalformedFrame):
-                text = error.why
-            self.end(exceptions.error_for_code(code, text))
-
-    def handshake(self, method: MethodRecord) -> None:
-        """A method of the handshake came."""
+    def _handshake(self, method: MethodRecord) -> None:
         if isinstance(method, spec.ConnectionStart):
             self._start(method)
         elif isinstance(method, spec.ConnectionTune):
@@ -398,18 +366,14 @@ class AMQPConnection(ProtocolConnection):
         elif isinstance(method, spec.ConnectionOpenOk):
             self.opened.succeed(self)
         elif isinstance(method, spec.ConnectionSecure):
-            raise exceptions.NotImplementedByBroker(f"login method {self.login[0]} wants more")
+            raise exceptions.NotImplementedByBroker(f"login method {self._login[0]} wants more")
         else:
             self.method(0, method)
 
     def _start(self, method: spec.ConnectionStart) -> None:
         self.server_properties = dict(method.server_properties)
-        mechanism, response = self.login
-        offered = method.mechanisms.decode(errors="replace").split()
-        if mechanism not in offered:
-            raise exceptions.AccessRefused(
-                f"the broker does not take login method {mechanism}, but {', '.join(offered)}"
-            )
+        mechanism, response = self._login
+        check_offered(mechanism, method.mechanisms.decode(errors="replace").split())
         properties = client_properties(self.address)
         self.send(0, spec.ConnectionStartOk(properties, mechanism, response))
 
@@ -417,7 +381,7 @@ class AMQPConnection(ProtocolConnection):
         self.channel_max = method.channel_max or MOST_CHANNELS
         self.frame_max = min(method.frame_max or FRAME_MAX, FRAME_MAX)
         self.most = self.frame_max - FRAME_OVERHEAD
-        self.reader.frames.limit = self.frame_max
+        self._frames.limit = self.frame_max
         wanted = self.address.heartbeat
         self.heartbeat = method.heartbeat if wanted is None else round(wanted)
         if self.heartbeat and method.heartbeat:

@@ -8,30 +8,32 @@ from __future__ import annotations
 
 import logging
 from collections import deque
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from minibroker.wire.amqp import spec
+from minibroker.wire.amqp.spec import MethodRecord
 from minibroker.wire.native import BULK, grouped
+from minibroker.wire.properties import Properties
 
 from .. import exceptions
-from ..transport.base import Fetched, Returned, name_of
+from ..transport.base import (
+    Address,
+    Arguments,
+    Fetched,
+    Listener,
+    Returned,
+    TransportChannel,
+    name_of,
+)
 from ..transport.confirms import Confirms, Waiter
 from ..transport.dialling import shown
 from ..transport.property_records import record_of, table_of
 from ..transport.released import ReleasedMethods
-from .deliveries import Inbox, SocketDelivery, Subscription
+from .deliveries import Inbox, Route, SocketDelivery, Subscription
 from .method_fields import told
-from .shell import PendingAnswer, answered
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Mapping, Sequence
-
-    from minibroker.wire.amqp.spec import MethodRecord
-    from minibroker.wire.properties import Properties
-
-    from ..transport.base import Address, Arguments, Listener, TransportChannel
-    from .shell import Shell
+from .shell import PendingAnswer, Shell, answered
 
 logger = logging.getLogger(__name__)
 MOST_CHANNELS = 0xFFFF
@@ -89,26 +91,18 @@ class ProtocolChannel(ReleasedMethods):
 
     # -- calling
 
-    def call(self, method: spec.MethodRecord) -> Any:
+    def call(self, method: MethodRecord) -> Any:
         """Send a method, and what the shell makes of its answer. Raises if it is closed."""
-        return self.connection.shell.perform(self.request(method, self._noted))
-
-    def _noted(self, answer: spec.MethodRecord) -> spec.MethodRecord:
-        """Some answers change what comes behind them."""
-        if type(answer) is spec.ConfirmSelectOk:
-            self.confirming = True
-        elif type(answer) is spec.BasicRecoverOk:
-            self.withdraw()  # it comes again, behind the answer
-        return answer
+        return self.connection.shell.perform(self.request(method))
 
     def request(
-        self, method: spec.MethodRecord, convert: Callable[[Any], Any] | None = None
+        self, method: MethodRecord, convert: Callable[[Any], Any] | None = None
     ) -> PendingAnswer:
         """Send a method that is answered."""
         self.ensure_open()
         method = told(method)
         pending = PendingAnswer(name_of(method), convert)
-        self.connection.send(self.number, method, pending, self.waiting)
+        self.connection.put(self.connection.encode(self.number, method), pending, self.waiting)
         return pending
 
     def ensure_open(self) -> None:
@@ -235,11 +229,6 @@ class ProtocolChannel(ReleasedMethods):
 
         self.request(spec.BasicCancel(tag), cancelled)
 
-    def _not_got(self, fetched: Fetched | None) -> None:
-        """A message was fetched for nobody."""
-        if fetched is not None:
-            self._return([fetched.delivery.tag])
-
     def _return(self, tags: Sequence[int]) -> None:
         """basic.nack of each, with what is sent next."""
         for tag in tags:
@@ -282,8 +271,13 @@ class ProtocolChannel(ReleasedMethods):
 
     def get(self, queue: str, no_ack: bool = False) -> Any:
         """basic.get."""
-        pending = self.request(spec.BasicGet(queue, no_ack), _fetched)
-        return self._claim(pending, _ignored if no_ack else self._not_got)
+        pending = self.request(spec.BasicGet(queue, no_ack))
+
+        def not_got(fetched: Fetched | None) -> None:
+            if fetched is not None and not no_ack:  # else it is nowhere else
+                self._return([fetched.delivery.tag])
+
+        return self._claim(pending, not_got)
 
     def nack(self, tag: int, multiple: bool = False, requeue: bool = True) -> None:
         """basic.nack. Errors as `ack`."""
@@ -293,7 +287,7 @@ class ProtocolChannel(ReleasedMethods):
         """basic.reject. Errors as `ack`."""
         self.tell(spec.BasicReject(self.own(tag), requeue))
 
-    def tell(self, method: spec.MethodRecord) -> None:
+    def tell(self, method: MethodRecord) -> None:
         """Send a method that is not answered."""
         self.ensure_open()
         self.connection.send(self.number, method)
@@ -305,6 +299,58 @@ class ProtocolChannel(ReleasedMethods):
             raise exceptions.LeaseLost.of(tag)
         return tag - self.base if tag else 0
 
+    # -- what comes
+
+    def receive(self, method: MethodRecord) -> None:
+        """A method came: unasked, or as the answer to the first that waits."""
+        connection = self.connection
+        match method:
+            case spec.BasicAck() | spec.BasicNack():
+                ok = type(method) is spec.BasicAck
+                self.confirms.answered(method.delivery_tag, method.multiple, ok)
+            case spec.BasicCancel():
+                connection.inbox.append(partial(self._tell_cancelled, method.consumer_tag))
+                if not method.nowait:
+                    connection.send(self.number, spec.BasicCancelOk(method.consumer_tag))
+            case spec.ChannelFlow():
+                connection.send(self.number, spec.ChannelFlowOk(method.active))
+            case spec.ChannelClose():
+                connection.send(self.number, spec.ChannelCloseOk())
+                if not self.closed:  # else both close: the answer to ours is still to come
+                    self._closed_by_broker(_error_of(method, exceptions.ChannelException))
+            case _:
+                _first_of(self.waiting, method).succeed(self._noted(method))
+
+    def _noted(self, answer: MethodRecord) -> MethodRecord | None:
+        """Some answers change what comes behind them. Returns what the caller gets."""
+        match answer:
+            case spec.BasicGetEmpty():
+                return None
+            case spec.ConfirmSelectOk():
+                self.confirming = True
+            case spec.BasicCancelOk():
+                self.connection.cancelled += 1
+            case spec.BasicRecoverOk():
+                self._withdraw()  # it comes again, behind the answer
+            case spec.ChannelCloseOk():
+                del self.connection.channels[self.number]
+                self._withdraw()
+                self.confirms.abandon()
+                return None
+        return answer
+
+    def returned(self, route: Route, code: int, text: str, body: bytes) -> None:
+        """A mandatory message came back."""
+        returned = Returned(SocketDelivery(0, False, route, body), code, text)
+        if self.listener.at_once:
+            self.listener.returned(returned)
+        else:
+            self.connection.urgent.append(partial(self.listener.returned, returned))
+
+    def _tell_cancelled(self, tag: str) -> None:
+        self.unsubscribed(tag)
+        self.listener.cancelled(tag)
+
     # -- the end
 
     def close(self) -> Any:
@@ -312,23 +358,19 @@ class ProtocolChannel(ReleasedMethods):
         if self.closed:
             self.error = None
             return self.connection.shell.perform(answered("channel.close"))
-        closing = spec.ChannelClose(200, "closed by the client")
-        pending = self.request(closing, self._closed_from_here)
+        pending = self.request(spec.ChannelClose(200, "closed by the client"))
         self.closed = True
         return self.connection.shell.perform(pending)
 
-    def _closed_from_here(self, _: spec.ChannelCloseOk) -> None:
-        self.withdraw()
-        self.confirms.abandon()
-
-    def withdraw(self) -> None:
+    def _withdraw(self) -> None:
         """Forget what came and has to be acked: the broker has put all that back in its queue."""
         self.connection.take_back([each for each in self.consumers.values() if not each.no_ack])
 
-    def ended(self, error: Exception) -> None:
-        """It was closed from the other side: who waits is told, or else who comes next."""
+    def _closed_by_broker(self, error: Exception) -> None:
+        """Who waits is told, or else who comes next."""
+        del self.connection.channels[self.number]
         self.closed = True
-        self.withdraw()
+        self._withdraw()
         if not self.fail_all(error):
             self.error = error
         if self.error is not None or self.listener.closed is not None:
@@ -359,19 +401,6 @@ class ProtocolChannel(ReleasedMethods):
         error, self.error = self.error, None
         if error is not None and not told:
             raise error
-
-
-def _ignored(_: object) -> None:
-    """What was fetched without acks is nowhere else."""
-
-
-def _fetched(answer: object) -> Fetched | None:
-    """What a subclass makes of `basic.get-ok` passes; `basic.get-empty` is None."""
-    if isinstance(answer, tuple) and len(answer) == 2:
-        delivery, count = answer
-        assert isinstance(delivery, SocketDelivery)
-        return Fetched(delivery, count)
-    return None
 
 
 class ProtocolConnection:
@@ -425,29 +454,14 @@ class ProtocolConnection:
         self.server_properties: dict[str, Any] = {}
         self._last_channel = 0
 
-    # -- in; `receive` is for most of it
-
-    def place(self) -> memoryview | None:
-        """Where the next bytes go, in the middle of a large body; None: they are for `receive`."""
-        return None
-
-    def placed(self, size: int) -> None:
-        """So many bytes came into that place."""
-
     # -- out
 
     def settle(self) -> None:
         """Put what was held back to be sent together into `out`. Under the guard."""
 
-    def send(
-        self,
-        number: int,
-        method: MethodRecord,
-        pending: PendingAnswer | None = None,
-        waiting: deque[PendingAnswer] | None = None,
-    ) -> None:
-        """Put a method into `out`, and its answer into those that are waited for."""
-        self.put(self.encode(number, method), pending, waiting)
+    def send(self, number: int, method: MethodRecord) -> None:
+        """Put a method that is not answered into `out`."""
+        self.put(self.encode(number, method))
 
     def put(
         self,
@@ -455,7 +469,7 @@ class ProtocolConnection:
         pending: PendingAnswer | None = None,
         waiting: deque[PendingAnswer] | None = None,
     ) -> None:
-        """The same for a frame."""
+        """Put a frame into `out`, and its answer into those that are waited for."""
         size = len(data)
         with self.guard:
             self.settle()
@@ -468,12 +482,8 @@ class ProtocolConnection:
         """Put a heartbeat into `out`."""
         self.put(self.heartbeat_frame)
 
-    def take(self) -> bytes:
-        """All that is to be sent. Under the guard."""
-        return b"".join(self.take_pieces())
-
     def take_pieces(self) -> list[bytes | memoryview]:
-        """The same, in few pieces. Under the guard."""
+        """All that is to be sent, in few pieces. Under the guard."""
         self.settle()
         out, self.out = self.out, []
         size, self.size = self.size, 0
@@ -488,46 +498,32 @@ class ProtocolConnection:
         """The same bytes in few pieces; large ones are not copied. `size` is that of all, about."""
         return [b"".join(pieces)] if size < BULK else list(grouped(pieces))
 
-    @property
-    def idle(self) -> bool:
-        """Whether nothing is to be sent."""
-        return not self.size
+    # -- in; `receive` is for most of it
 
-    # -- in
+    def place(self) -> memoryview | None:
+        """Where the next bytes go, in the middle of a large body; None: they are for `receive`."""
+        return None
+
+    def placed(self, size: int) -> None:
+        """So many bytes came into that place."""
 
     def method(self, number: int, method: MethodRecord) -> None:
         """A method came."""
         if number == 0:
             self._connection_method(method)
-            return
-        channel = self.channels.get(number)
-        if channel is None:
-            return  # for a channel that was closed meanwhile
-        handle = _EVENTS.get(type(method))
-        if handle is not None:
-            handle(channel, method)
-        elif channel.waiting:
-            if type(method) is spec.ChannelCloseOk:
-                del self.channels[number]
-            elif type(method) is spec.BasicCancelOk:
-                self.cancelled += 1
-            channel.waiting.popleft().succeed(method)
-        else:
-            raise exceptions.UnexpectedFrame(f"nobody waits for {name_of(method)}")
+        elif (channel := self.channels.get(number)) is not None:  # else it was closed meanwhile
+            channel.receive(method)
 
     def _connection_method(self, method: MethodRecord) -> None:
         if isinstance(method, spec.ConnectionClose):
             self.send(0, spec.ConnectionCloseOk())
-            name = spec.method_name(method.class_id, method.method_id) if method.class_id else ""
-            self.end(exceptions.error_for_code(method.reply_code, method.reply_text, name))
+            self.end(_error_of(method, exceptions.ConnectionException))
         elif isinstance(method, spec.ConnectionBlocked):
             self._block(method.reason)
         elif isinstance(method, spec.ConnectionUnblocked):
             self._block(None)
-        elif self.waiting:
-            self.waiting.popleft().succeed(method)
         else:
-            raise exceptions.UnexpectedFrame(f"nobody waits for {name_of(method)}")
+            _first_of(self.waiting, method).succeed(method)
 
     def _block(self, reason: str | None) -> None:
         self.blocked = reason
@@ -551,16 +547,6 @@ class ProtocolConnection:
         else:
             self._unblocking.append(pending)
         return pending
-
-    def returned(self, number: int, returned: Returned) -> None:
-        """A mandatory message came back."""
-        channel = self.channels.get(number)
-        if channel is None:
-            return
-        if channel.listener.at_once:
-            channel.listener.returned(returned)
-        else:
-            self.urgent.append(lambda: channel.listener.returned(returned))
 
     def handed_out(self, size: int) -> None:
         """The application has taken so many bytes of deliveries."""
@@ -615,7 +601,8 @@ class ProtocolConnection:
                 exceptions.RecoverableConnectionError("the connection is closed", each.method)
             )
         pending = PendingAnswer("connection.close", lambda _: self.end(None, arrived=True))
-        self.send(0, spec.ConnectionClose(200, "closed by the client"), pending, self.waiting)
+        closing = spec.ConnectionClose(200, "closed by the client")
+        self.put(self.encode(0, closing), pending, self.waiting)
         return pending
 
     def end(self, error: Exception | None, arrived: bool = False) -> None:
@@ -656,46 +643,16 @@ class ProtocolConnection:
             )  # fmt: skip
 
 
-def _confirmed(channel: ProtocolChannel, method: spec.BasicAck | spec.BasicNack) -> None:
-    ok = type(method) is spec.BasicAck
-    channel.confirms.answered(method.delivery_tag, method.multiple, ok)
+def _first_of(waiting: deque[PendingAnswer], answer: MethodRecord) -> PendingAnswer:
+    """Take out who waits for the answer that came. Raises UnexpectedFrame."""
+    if not waiting:
+        raise exceptions.UnexpectedFrame(f"nobody waits for {name_of(answer)}")
+    return waiting.popleft()
 
 
-def _cancelled(channel: ProtocolChannel, method: spec.BasicCancel) -> None:
-    tag = method.consumer_tag
-
-    def tell() -> None:
-        channel.unsubscribed(tag)
-        channel.listener.cancelled(tag)
-
-    channel.connection.inbox.append(tell)
-    if not method.nowait:
-        channel.connection.send(channel.number, spec.BasicCancelOk(tag))
-
-
-def _closed(channel: ProtocolChannel, method: spec.ChannelClose) -> None:
-    connection = channel.connection
-    connection.send(channel.number, spec.ChannelCloseOk())
-    if channel.closed:
-        return  # both close: the answer to ours is still to come
-    del connection.channels[channel.number]
-    name = spec.method_name(method.class_id, method.method_id) if method.class_id else ""
-    channel.ended(
-        exceptions.error_for_code(
-            method.reply_code, method.reply_text, name, exceptions.ChannelException
-        )
-    )
-
-
-def _flow(channel: ProtocolChannel, method: spec.ChannelFlow) -> None:
-    channel.connection.send(channel.number, spec.ChannelFlowOk(method.active))
-
-
-_EVENTS: dict[type, Callable[[Any, Any], None]] = {
-    spec.BasicAck: _confirmed,
-    spec.BasicNack: _confirmed,
-    spec.BasicCancel: _cancelled,
-    spec.ChannelClose: _closed,
-    spec.ChannelFlow: _flow,
-}
-"""What comes unasked."""
+def _error_of(
+    close: spec.ChannelClose | spec.ConnectionClose, other: type[exceptions.AMQPError]
+) -> Exception:
+    """Why the broker closes something; `other` is for a reply code that is not known."""
+    name = spec.method_name(close.class_id, close.method_id) if close.class_id else ""
+    return exceptions.error_for_code(close.reply_code, close.reply_text, name, other)

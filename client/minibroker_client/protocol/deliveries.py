@@ -7,72 +7,68 @@ many of them, decoded when somebody looks.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable, Collection
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from dataclasses import dataclass
+from typing import TypeVar
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
+from minibroker.errors import AMQPError as WireError
+from minibroker.wire.properties import Properties
 
-    from minibroker.wire.properties import Properties
+from ..exceptions import SyntaxInvalid
+
+K = TypeVar("K")
+V = TypeVar("V")
+REMEMBERED = 1000
+"""Routes of deliveries, or beginnings of publishes, that are remembered at one time."""
 
 
+def remember(known: dict[K, V], key: K, value: V) -> None:
+    """Keep what will probably be needed again; begin anew when there is too much of it."""
+    if len(known) >= REMEMBERED:
+        known.clear()
+    known[key] = value
+
+
+@dataclass(slots=True, eq=False, repr=False)
 class Route:
     """Where messages were published, and their properties as they were encoded."""
 
-    __slots__ = ("_decode", "_encoded", "_properties", "exchange", "routing_key")
-
-    def __init__(
-        self,
-        exchange: str,
-        routing_key: str,
-        encoded: bytes,
-        decode: Callable[[bytes], Properties],
-    ) -> None:
-        self.exchange = exchange
-        self.routing_key = routing_key
-        self._encoded = encoded
-        self._decode = decode
-        self._properties: Properties | None = None
+    exchange: str
+    routing_key: str
+    _encoded: bytes
+    _decode: Callable[[bytes], Properties]
+    _properties: Properties | None = None
 
     @property
     def properties(self) -> Properties:
-        """The properties. Raises what decoding raises."""
+        """The properties. Raises SyntaxInvalid."""
         if self._properties is None:
-            self._properties = self._decode(self._encoded)
+            try:
+                self._properties = self._decode(self._encoded)
+            except WireError as error:
+                raise SyntaxInvalid(error.reply_text) from error
         return self._properties
 
 
+@dataclass(slots=True, eq=False)
 class Subscription:
     """A consumer of this client."""
 
-    __slots__ = ("callback", "no_ack", "tag")
-
-    def __init__(
-        self, tag: str, callback: Callable[[SocketDelivery], None], no_ack: bool = False
-    ) -> None:
-        self.tag = tag
-        self.callback = callback
-        self.no_ack = no_ack
+    tag: str
+    callback: Callable[[SocketDelivery], None]
+    no_ack: bool = False
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class SocketDelivery:
     """A delivery, see `transport.base.Delivery`; and its own `Carried`."""
 
-    __slots__ = ("body", "consumer", "redelivered", "route", "tag")
-
-    def __init__(
-        self,
-        tag: int,
-        redelivered: bool,
-        route: Route,
-        body: bytes,
-        consumer: Subscription | None = None,
-    ) -> None:
-        self.tag = tag
-        self.redelivered = redelivered
-        self.route = route
-        self.body = body
-        self.consumer = consumer
+    tag: int
+    redelivered: bool
+    route: Route
+    body: bytes
+    consumer: Subscription | None = None
 
     @property
     def message(self) -> SocketDelivery:

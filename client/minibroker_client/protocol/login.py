@@ -6,13 +6,14 @@ Source: RabbitMQ documentation, "Client properties".
 from __future__ import annotations
 
 import platform
-from typing import TYPE_CHECKING, Any
+from collections.abc import Sequence
+from typing import Any
 
 from minibroker.version import __version__
 from minibroker.wire.amqp import encode_table
 
-if TYPE_CHECKING:
-    from ..transport.base import Address
+from ..exceptions import AccessRefused
+from ..transport.base import Address
 
 CAPABILITIES = (
     "publisher_confirms",
@@ -49,3 +50,11 @@ def sasl_response(address: Address) -> tuple[str, bytes]:
     if method == "EXTERNAL":
         return method, b""
     raise ValueError(f"login_method {method!r}: there is PLAIN, AMQPLAIN and EXTERNAL")
+
+
+def check_offered(mechanism: str, offered: Sequence[str]) -> None:
+    """`AccessRefused` unless the broker offers the mechanism."""
+    if mechanism not in offered:
+        raise AccessRefused(
+            f"the broker does not take login method {mechanism}, but {', '.join(offered)}"
+        )

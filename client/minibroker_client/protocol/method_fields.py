@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 import operator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from minibroker.wire.amqp.spec import LAYOUTS, method_name
-
-if TYPE_CHECKING:
-    from minibroker.wire.amqp.spec import MethodRecord
+from minibroker.wire.amqp.spec import LAYOUTS, MethodRecord, method_name
 
 SIZES = {"octet": 1 << 8, "short": 1 << 16, "long": 1 << 32, "longlong": 1 << 64}
 

@@ -8,7 +8,9 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, TypeAlias
+from functools import partial
+from math import ceil
+from typing import Any, TypeAlias
 
 from minibroker.errors import AMQPError as WireError
 from minibroker.wire.amqp.spec import BasicAck
@@ -41,15 +43,12 @@ from minibroker.wire.native import (
 from minibroker.wire.properties import Properties
 
 from .. import exceptions
-from ..transport.base import Returned
+from ..transport.base import Address, Fetched, Listener
 from .core import ProtocolChannel, ProtocolConnection
-from .deliveries import Route, SocketDelivery
-from .login import client_properties, sasl_response
+from .deliveries import Route, SocketDelivery, remember
+from .login import check_offered, client_properties, sasl_response
 from .method_fields import check_names, content
-
-if TYPE_CHECKING:
-    from ..transport.base import Address, Listener
-    from .shell import Shell
+from .shell import Shell
 
 Place: TypeAlias = "tuple[str, str, Properties | None, bool, list[Any], bytes]"
 """Exchange, key, properties and `mandatory` of a publish; the same as it is sent; and the payload
@@ -66,8 +65,6 @@ BATCH = 64 << 10
 OVERHEAD = 5
 CREDIT_SIZE = 16 << 20
 """Bytes of deliveries that the broker sends before more are granted: what lies in the inbox."""
-REMEMBERED = 1000
-"""Routes of deliveries that are remembered at one time."""
 SHORT = 256
 """Bytes of packed properties up to which they are worth remembering."""
 MISSHAPEN = AttributeError, LookupError, MemoryError, OverflowError, TypeError, ValueError
@@ -80,45 +77,6 @@ _pack_short = struct.Struct(">BB").pack
 _pack_long = struct.Struct(">BH").pack
 
 
-class LargeDelivery:
-    """A message whose body comes in parts."""
-
-    __slots__ = ("body", "complete")
-
-    def __init__(self, size: int, complete: Callable[[bytes], None]) -> None:
-        self.body = LongBody(size)
-        self.complete = complete
-
-
-def decoded(packed: bytes) -> Properties:
-    """The properties of bytes. Raises SyntaxInvalid."""
-    try:
-        return unpack_properties(packed)
-    except WireError as error:
-        raise exceptions.SyntaxInvalid(error.reply_text) from error
-
-
-class Routes:
-    """The routes that repeat in the deliveries of one connection."""
-
-    __slots__ = ("_routes",)
-
-    def __init__(self) -> None:
-        self._routes: dict[tuple[str, str, bytes], Route] = {}
-
-    def of(self, item: list[Any]) -> Route:
-        """The route of its first three fields."""
-        key = item[0], item[1], item[2]
-        route = self._routes.get(key)
-        if route is None:
-            route = Route(*key, decoded)
-            if len(item[2]) <= SHORT:
-                if len(self._routes) >= REMEMBERED:
-                    self._routes.clear()
-                self._routes[key] = route
-        return route
-
-
 class NativeChannel(ProtocolChannel):
     """A channel of a `NativeConnection`."""
 
@@ -126,7 +84,8 @@ class NativeChannel(ProtocolChannel):
 
     def __init__(self, connection: NativeConnection, number: int, listener: Listener) -> None:
         super().__init__(connection, number, listener)
-        self.large: LargeDelivery | None = None
+        self.large: tuple[LongBody, Callable[[bytes], None]] | None = None
+        """A body that comes in parts, and who gets it when it is whole."""
         self._place: Place = ("", "", None, False, [], b"")
         """That of the last publish, of whichever thread: it is read and replaced as a whole."""
         self._ack = frame([ACK, number, [LONG, LONG]])[:-18]
@@ -246,6 +205,93 @@ class NativeChannel(ProtocolChannel):
         if not done:
             connection.shell.written()
 
+    # -- frames that come
+
+    def on_deliver(self, payload: list[Any]) -> None:
+        """Messages for one consumer; a route stands before those that have it."""
+        connection = self.connection
+        consumer = self.consumers.get(payload[2])
+        tag: int = payload[3] + self.base
+        append = connection.inbox.append if consumer is not None else self._pass_over
+        redelivered, route = False, None
+        for item in payload[4]:
+            if item.__class__ is bytes and route is not None:
+                append(SocketDelivery(tag, redelivered, route, item, consumer))
+                tag += 1
+            elif item.__class__ is list:
+                route = connection.route_of(item)
+                redelivered = item[3]
+            elif route is None:
+                raise ValueError("a body before its route")
+            else:
+                large = SocketDelivery(tag, redelivered, route, b"", consumer)
+                self._expect(item, partial(_with_body, append, large))
+                tag += 1
+        self.last_tag = tag - 1 - self.base
+
+    def _pass_over(self, delivery: SocketDelivery) -> None:
+        """Its consumer has ended here, before the broker knew."""
+        self.connection.passed_over(len(delivery.body))
+
+    def on_got(self, payload: list[Any]) -> None:
+        """The answer to `get`."""
+        _, _, tag, left, item, body = payload
+        self.last_tag = tag
+        route = self.connection.route_of(item)
+
+        def complete(body: bytes) -> None:
+            delivery = SocketDelivery(tag + self.base, item[3], route, body)
+            self.waiting.popleft().succeed(Fetched(delivery, left))
+
+        self._expect(body, complete)
+
+    def on_return(self, payload: list[Any]) -> None:
+        """A mandatory message that no queue took."""
+        _, _, code, text, item, body = payload
+        self._expect(body, partial(self.returned, self.connection.route_of(item), code, text))
+
+    def _expect(self, body: bytes | int, complete: Callable[[bytes], None]) -> None:
+        """Call back with a body: at once, or when so many bytes have come in parts."""
+        if isinstance(body, bytes):
+            complete(body)
+        else:
+            self.large = LongBody(body), complete
+
+    def on_part(self, payload: list[Any]) -> None:
+        """The next bytes of a large body."""
+        if self.large is None:
+            raise exceptions.UnexpectedFrame("a part of a body that was not announced")
+        part, (body, _) = payload[2], self.large
+        if len(part) > body.waiting:
+            raise exceptions.FrameInvalid("a body is longer than was announced")
+        body.room(len(part))[:] = part
+        self.placed(len(part))
+
+    def placed(self, size: int) -> None:
+        """So many bytes more of the large body lie in their place."""
+        assert self.large is not None
+        body, complete = self.large
+        body.waiting -= size
+        if not body.waiting:
+            self.large = None
+            complete(body.whole())
+
+
+def _with_body(
+    take: Callable[[SocketDelivery], None], delivery: SocketDelivery, body: bytes
+) -> None:
+    delivery.body = body
+    take(delivery)
+
+
+_OF_CHANNELS = {
+    DELIVER: NativeChannel.on_deliver,
+    GOT: NativeChannel.on_got,
+    PART: NativeChannel.on_part,
+    RETURN: NativeChannel.on_return,
+}
+"""The kinds of frames that carry messages."""
+
 
 class NativeConnection(ProtocolConnection):
     """One connection that speaks the native protocol."""
@@ -260,7 +306,7 @@ class NativeConnection(ProtocolConnection):
         self._reader = Reader(2 * FRAME_MAX)
         self._greeting = b""
         self.frame_max = FRAME_MAX
-        self.routes = Routes()
+        self._routes: dict[tuple[str, str, bytes], Route] = {}
         self.batch_item: list[Any] = []
         """The last route in the batch."""
         self.batch_channel = 0
@@ -268,8 +314,7 @@ class NativeConnection(ProtocolConnection):
         self._credit: int = address.options.get("credit", CREDIT_SIZE)
         self._taken = 0
         """Bytes of deliveries that were handed to the application since the last grant."""
-        self.out.append(MAGIC)
-        self.size = len(MAGIC)
+        self.put(MAGIC)
 
     # -- out
 
@@ -315,10 +360,7 @@ class NativeConnection(ProtocolConnection):
             if self._greeting != MAGIC:
                 data = self._greet(data)
             for payload in self._reader.feed(data):
-                handle = HANDLERS.get(payload[0])
-                if handle is None:
-                    raise exceptions.FrameInvalid(f"frame of unknown kind {payload[0]!r}")
-                handle(self, payload)
+                self._take(payload)
                 if self.closed:
                     return
             if self._reader.failure is not None:
@@ -330,27 +372,48 @@ class NativeConnection(ProtocolConnection):
         except MISSHAPEN as error:
             self.end(exceptions.SyntaxInvalid(f"a frame of another shape: {error}"))
 
+    def _take(self, payload: list[Any]) -> None:
+        kind = payload[0]
+        if kind in _OF_CHANNELS:
+            channel: Any = self.channels.get(payload[1])
+            if channel is not None:  # else it was closed meanwhile
+                _OF_CHANNELS[kind](channel, payload)
+        elif kind == METHOD:
+            self.method(payload[1], method_of(payload[2], payload[3:]))
+        elif kind == HELLO:
+            self._hello(payload[2])
+        elif kind == OPEN:
+            self._open(payload[2])
+        elif kind != HEARTBEAT:
+            raise exceptions.FrameInvalid(f"frame of unknown kind {kind!r}")
+
+    def route_of(self, item: list[Any]) -> Route:
+        """The route of its first three fields: one object for those that repeat."""
+        key = item[0], item[1], item[2]
+        route = self._routes.get(key)
+        if route is None:
+            route = Route(*key, unpack_properties)
+            if len(item[2]) <= SHORT:
+                remember(self._routes, key, route)
+        return route
+
     def place(self) -> memoryview | None:
         """Where the next bytes go, in the middle of a large body; None: they are for `receive`."""
         number, left = self._reader.part
         if left < DIRECT or self.closed:
             return None
         channel: Any = self.channels.get(number)
-        large: LargeDelivery | None = None if channel is None else channel.large
-        if large is None or left > large.body.waiting:
+        if channel is None or channel.large is None:
             return None
-        return large.body.room(left)
+        body: LongBody = channel.large[0]
+        return body.room(left) if left <= body.waiting else None
 
     def placed(self, size: int) -> None:
         """So many bytes came into that place."""
         number, _ = self._reader.part
         self._reader.passed(size)
         channel: Any = self.channels[number]
-        large: LargeDelivery = channel.large
-        large.body.waiting -= size
-        if not large.body.waiting:
-            channel.large = None
-            large.complete(large.body.whole())
+        channel.placed(size)
 
     def _greet(self, data: bytes) -> bytes:
         """The first eight bytes of the broker; what comes behind them."""
@@ -364,15 +427,11 @@ class NativeConnection(ProtocolConnection):
             raise exceptions.FrameInvalid(f"{text}, not version {MAGIC[7]}")
         return rest
 
-    def hello(self, said: dict[str, Any]) -> None:
+    def _hello(self, said: dict[str, Any]) -> None:
         """The broker has said what it is: log in."""
         self.server_properties = said
         mechanism, response = self._login
-        if mechanism not in said["mechanisms"]:
-            raise exceptions.AccessRefused(
-                f"the broker does not take login method {mechanism}, but "
-                f"{', '.join(said['mechanisms'])}"
-            )
+        check_offered(mechanism, said["mechanisms"])
         self.channel_max = said["channel_max"]
         wanted = self.address.heartbeat
         beat = said["heartbeat"] if wanted is None else wanted
@@ -381,138 +440,15 @@ class NativeConnection(ProtocolConnection):
             "response": response,
             "vhost": self.address.virtual_host,
             "frame_max": FRAME_MAX,
-            "heartbeat": -int(-beat // 1),
+            "heartbeat": ceil(beat),
             "credit": self._credit,
             "properties": client_properties(self.address),
         }
         self.put(frame([LOGIN, 0, fields]))
 
-    def open(self, said: dict[str, Any]) -> None:
+    def _open(self, said: dict[str, Any]) -> None:
         """The virtual host is open."""
         self.frame_max = said["frame_max"]
         self.heartbeat = said["heartbeat"]
         self._reader.limit = max(2 * self.frame_max, self.frame_max + SLACK)
         self.opened.succeed(self)
-
-
-def _hello(connection: NativeConnection, payload: list[Any]) -> None:
-    connection.hello(payload[2])
-
-
-def _open(connection: NativeConnection, payload: list[Any]) -> None:
-    connection.open(payload[2])
-
-
-def _heartbeat(connection: NativeConnection, payload: list[Any]) -> None:
-    """Whatever comes shows that the broker is there."""
-
-
-def _method(connection: NativeConnection, payload: list[Any]) -> None:
-    connection.method(payload[1], method_of(payload[2], payload[3:]))
-
-
-def _channel(connection: NativeConnection, payload: list[Any]) -> NativeChannel | None:
-    channel: Any = connection.channels.get(payload[1])
-    return channel  # type: ignore[no-any-return]  # of the kind that this protocol makes
-
-
-def _deliver(connection: NativeConnection, payload: list[Any]) -> None:
-    channel = _channel(connection, payload)
-    if channel is None:
-        return
-    consumer = channel.consumers.get(payload[2])
-    tag: int = payload[3] + channel.base
-    append = connection.inbox.append
-    redelivered, route = False, None
-    for item in payload[4]:
-        if item.__class__ is bytes and route is not None:
-            if consumer is not None:
-                append(SocketDelivery(tag, redelivered, route, item, consumer))
-            tag += 1
-        elif item.__class__ is list:
-            route = connection.routes.of(item)
-            redelivered = item[3]
-        elif route is None:
-            raise ValueError("a body before its route")
-        else:
-            first = SocketDelivery(tag, redelivered, route, b"", consumer)
-            channel.large = LargeDelivery(item, _completing(connection, first))
-            tag += 1
-    channel.last_tag = tag - 1 - channel.base
-    if consumer is None:  # it ended here, before the broker knew
-        connection.passed_over(sum(len(item) for item in payload[4] if type(item) is bytes))
-
-
-def _completing(connection: NativeConnection, delivered: SocketDelivery) -> Callable[[bytes], None]:
-    def complete(body: bytes) -> None:
-        delivered.body = body
-        if delivered.consumer is not None:
-            connection.inbox.append(delivered)
-
-    return complete
-
-
-def _return(connection: NativeConnection, payload: list[Any]) -> None:
-    _, number, code, text, item, body = payload
-    route = connection.routes.of(item)
-
-    def complete(body: bytes) -> None:
-        returned = Returned(SocketDelivery(0, False, route, body), code, text)
-        connection.returned(number, returned)
-
-    _whole(connection, payload, body, complete)
-
-
-def _got(connection: NativeConnection, payload: list[Any]) -> None:
-    channel = _channel(connection, payload)
-    if channel is None:
-        return
-    _, _, tag, left, item, body = payload
-    channel.last_tag = tag
-    delivered = SocketDelivery(tag + channel.base, item[3], connection.routes.of(item), b"")
-
-    def complete(body: bytes) -> None:
-        delivered.body = body
-        channel.waiting.popleft().succeed((delivered, left))
-
-    _whole(connection, payload, body, complete)
-
-
-def _whole(
-    connection: NativeConnection,
-    payload: list[Any],
-    body: bytes | int,
-    complete: Callable[[bytes], None],
-) -> None:
-    if isinstance(body, bytes):
-        complete(body)
-    elif (channel := _channel(connection, payload)) is not None:
-        channel.large = LargeDelivery(body, complete)
-
-
-def _part(connection: NativeConnection, payload: list[Any]) -> None:
-    channel = _channel(connection, payload)
-    if channel is None:
-        return
-    large = channel.large
-    if large is None:
-        raise exceptions.UnexpectedFrame("a part of a body that was not announced")
-    if len(payload[2]) > large.body.waiting:
-        raise exceptions.FrameInvalid("a body is longer than was announced")
-    large.body.add(payload[2])
-    if not large.body.waiting:
-        channel.large = None
-        large.complete(large.body.whole())
-
-
-HANDLERS: dict[int, Callable[[NativeConnection, list[Any]], None]] = {
-    DELIVER: _deliver,
-    GOT: _got,
-    HEARTBEAT: _heartbeat,
-    HELLO: _hello,
-    METHOD: _method,
-    OPEN: _open,
-    PART: _part,
-    RETURN: _return,
-}
-"""What may come."""

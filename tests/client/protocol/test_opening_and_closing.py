@@ -176,11 +176,6 @@ def test_unblocking_is_done_when_nothing_is_blocked(pair: Pair) -> None:
     assert pair.client.unblocking().done
 
 
-def test_a_returned_message_for_no_channel_is_dropped(pair: Pair) -> None:
-    pair.client.returned(9, None)  # type: ignore[arg-type]  # nobody looks at it
-    assert not pair.client.urgent
-
-
 def test_a_broken_frame_ends_the_connection(pair: Pair, channel: ProtocolChannel) -> None:
     waiting = channel.request(spec.QueueDeclare("x"))
     pair.client.receive(b"\x00\x00\x00\x02\x92\x63\x00\xff\xff\xff\xff")

@@ -153,7 +153,7 @@ def test_who_waits_for_a_confirm_hears_that_another_has_closed_the_channel(
 ) -> None:
     channel.call(ConfirmSelect())
     pair.publish(channel, b"1")
-    monkeypatch.setattr(pair, "perform", lambda pending, timeout=None: pending)
+    monkeypatch.setattr(pair, "perform", lambda pending, *_: pending)
     waiting = channel.confirmed(1)
     channel.close()
     pair.client.receive(pair.client.encode(channel.number, ChannelCloseOk()))

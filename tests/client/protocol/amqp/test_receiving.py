@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import struct
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
 from hypothesis import given
@@ -14,7 +14,8 @@ from minibroker.wire.amqp import encode_properties, spec
 from minibroker.wire.amqp.frames import content_frames, method_frame
 from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker_client.exceptions import FrameInvalid, SyntaxInvalid
-from minibroker_client.protocol.amqp_client import REMEMBERED, Reader, decoded
+from minibroker_client.protocol.amqp_client import decoded
+from minibroker_client.protocol.deliveries import REMEMBERED, Route
 
 from ..pair import Pair
 
@@ -75,16 +76,15 @@ def test_routes_that_repeat_are_one(pair: Pair, channel: ProtocolChannel) -> Non
 def test_only_so_many_routes_are_remembered_and_long_ones_not(
     pair: Pair, channel: ProtocolChannel
 ) -> None:
-    reader: Any = pair.client
     for number in range(REMEMBERED + 10):
         method = spec.BasicDeliver("t", number + 1, False, "e", str(number))
         pair.client.receive(b"".join(content_frames(1, method, PLAIN, b"x", 131_072)))
-    assert len(reader.reader._routes) <= REMEMBERED
-    known = len(reader.reader._routes)
+    assert len(pair.client._routes) <= REMEMBERED
+    known = len(pair.client._routes)
     long = encode_properties(Properties(headers={"h": "x" * 200}))
     method = spec.BasicDeliver("t", 9999, False, "e", "k")
     pair.client.receive(b"".join(content_frames(1, method, long, b"x", 131_072)))
-    assert len(reader.reader._routes) == known
+    assert len(pair.client._routes) == known
 
 
 def test_a_delivery_for_nobody_is_dropped(pair: Pair, channel: ProtocolChannel) -> None:
@@ -140,7 +140,10 @@ def test_broken_content_ends_the_connection(
 
 def test_content_for_a_channel_that_is_closed_is_ignored(pair: Pair) -> None:
     pair.client.receive(delivery(bytes(200), frame_max=64))
+    returned = spec.BasicReturn(312, "NO_ROUTE", "e", "k")
+    pair.client.receive(b"".join(content_frames(1, returned, PLAIN, b"x", 131_072)))
     assert not pair.client.closed
+    assert not pair.client.urgent
 
 
 def test_a_get_ok_nobody_asked_for_is_dropped(pair: Pair, channel: ProtocolChannel) -> None:
@@ -153,7 +156,7 @@ def test_properties_are_decoded_or_refused() -> None:
     assert decoded(b"") == Properties()
     assert decoded(encode_properties(Properties(type="x"))).type == "x"
     with pytest.raises(SyntaxInvalid):
-        decoded(b"\xff")
+        _ = Route("e", "k", b"\xff", decoded).properties
 
 
 def test_nothing_is_read_behind_the_end(pair: Pair) -> None:
@@ -161,4 +164,3 @@ def test_nothing_is_read_behind_the_end(pair: Pair) -> None:
     pair.client.receive(close + b"\xff" * 20)
     assert isinstance(pair.client.error, Exception)
     assert "bye" in str(pair.client.error)
-    assert isinstance(Reader, type)

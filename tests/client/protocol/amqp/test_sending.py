@@ -11,7 +11,8 @@ from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.constants import PROTOCOL_HEADER
 from minibroker.wire.amqp.frames import method_frame
 from minibroker_client.exceptions import NotImplementedByBroker
-from minibroker_client.protocol.amqp_client import FRAME_MAX, REMEMBERED
+from minibroker_client.protocol.amqp_client import FRAME_MAX
+from minibroker_client.protocol.deliveries import REMEMBERED
 from minibroker_client.protocol.login import client_properties, sasl_response
 from minibroker_client.transport.base import Address
 

@@ -22,7 +22,8 @@ from minibroker.wire.native import (
     pack_properties,
 )
 from minibroker_client.exceptions import AMQPError, SyntaxInvalid, UnexpectedFrame
-from minibroker_client.protocol.native_client import REMEMBERED, SHORT, Routes, decoded
+from minibroker_client.protocol.deliveries import REMEMBERED
+from minibroker_client.protocol.native_client import SHORT
 
 from ..pair import Pair
 
@@ -56,13 +57,20 @@ def test_a_batch_counts_its_tags_up(pair: Pair, channel: ProtocolChannel) -> Non
 def test_a_delivery_for_nobody_gives_its_credit_back(broker: Broker) -> None:
     pair = Pair(broker, "native", options={"credit": 100}).open()
     channel = pair.channel()
-    pair.client.take()
+    pair.take()
     pair.client.receive(frame([DELIVER, 1, "nobody", 1, [ROUTE, bytes(60)]]))
-    [payload] = Reader(100).feed(pair.client.take())
+    [payload] = Reader(100).feed(pair.take())
     assert payload == [CREDIT, 0, 60]
     pair.client.receive(frame([DELIVER, 9, "t", 1, [ROUTE, b"x"]]))
     assert not pair.client.inbox
     assert channel.last_tag == 1
+
+
+def test_a_large_delivery_for_nobody_does_so_too(broker: Broker) -> None:
+    pair = Pair(broker, "native", options={"credit": 100}).open()
+    pair.channel()
+    pair.client.receive(frame([DELIVER, 1, "nobody", 1, [ROUTE, 60]]) + frame([PART, 1, bytes(60)]))
+    assert Reader(100).feed(pair.take()) == [[CREDIT, 0, 60]]
 
 
 def test_parts_are_put_together(pair: Pair, channel: ProtocolChannel) -> None:
@@ -82,7 +90,9 @@ def test_a_returned_message_may_come_in_parts(pair: Pair, channel: ProtocolChann
 def test_what_comes_for_a_channel_that_is_closed_is_ignored(pair: Pair) -> None:
     for payload in ([GOT, 9, 1, 0, ROUTE, b"x"], [PART, 9, b"x"], [RETURN, 9, 312, "", ROUTE, 5]):
         pair.client.receive(frame(payload))
+    pair.client.receive(frame([RETURN, 9, 312, "", ROUTE, b"x"]))
     assert not pair.client.closed
+    assert not pair.client.urgent
 
 
 def test_a_part_that_was_not_announced_ends_the_connection(
@@ -117,27 +127,25 @@ def test_any_frame_is_understood_or_ends_the_connection(payloads: list[Any]) -> 
                 pair.client.ensure_open()
 
 
-def test_the_same_three_fields_are_the_same_route() -> None:
-    routes = Routes()
-    route = routes.of(["e", "k", b"", False])
-    assert routes.of(["e", "k", b"", True]) is route
-    assert routes.of(["e", "l", b"", False]) is not route
+def test_the_same_three_fields_are_the_same_route(pair: Pair) -> None:
+    route_of = pair.client.route_of
+    route = route_of(["e", "k", b"", False])
+    assert route_of(["e", "k", b"", True]) is route
+    assert route_of(["e", "l", b"", False]) is not route
     assert route.properties == Properties()
 
 
-def test_long_ones_are_not_remembered_and_many_start_anew() -> None:
-    routes = Routes()
+def test_long_ones_are_not_remembered_and_many_start_anew(pair: Pair) -> None:
+    route_of = pair.client.route_of
     long = pack_properties(Properties(headers={"h": "x" * SHORT}))
-    assert routes.of(["e", "k", long]) is not routes.of(["e", "k", long])
-    first = routes.of(["first", "k", b""])
+    assert route_of(["e", "k", long]) is not route_of(["e", "k", long])
+    first = route_of(["first", "k", b""])
     for number in range(REMEMBERED):
-        routes.of(["e", str(number), b""])
-    assert routes.of(["first", "k", b""]) is not first
+        route_of(["e", str(number), b""])
+    assert route_of(["first", "k", b""]) is not first
 
 
-def test_what_are_no_properties_is_refused_when_somebody_looks() -> None:
-    route = Routes().of(["e", "k", b"\xc1"])
+def test_what_are_no_properties_is_refused_when_somebody_looks(pair: Pair) -> None:
+    route = pair.client.route_of(["e", "k", b"\xc1"])
     with pytest.raises(SyntaxInvalid):
         _ = route.properties
-    with pytest.raises(SyntaxInvalid):
-        decoded(b"\xc1")
