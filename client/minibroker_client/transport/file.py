@@ -7,19 +7,21 @@ closed by the last of them. Another process is refused meanwhile.
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING
+from dataclasses import replace
+from functools import partial
 
 from minibroker import Broker
 from minibroker.errors import LogError, LogLocked
+from minibroker.model.profile import get_profile
 
 from .. import exceptions
 from ..settings.paths import path_of, warn_of_shorter
+from .base import Address
 from .memory import LocalTransport
 from .shared_brokers import NamedBrokers, Release
 
-if TYPE_CHECKING:
-    from .base import Address
-
+FOR_OUTBOXES = replace(get_profile(), consumer_timeout=100 * 365 * 24 * 3_600_000)
+"""An outbox leaves a message unacked for as long as its broker is away."""
 directories: NamedBrokers[Broker] = NamedBrokers()
 """The brokers that are open, by their directories."""
 
@@ -38,12 +40,14 @@ def _acquire(address: Address) -> tuple[Broker, Release]:
         raise ValueError("file:// needs a directory, as in file:///var/lib/app/queue or file:queue")
     directory = os.path.realpath(path_of(address.hostname))
     warn_of_shorter(directory)
-    fsync = address.options.get("fsync", "always")
-    compress = address.options.get("compress")
-
-    def opened() -> Broker:
-        return Broker(data=directory, fsync=fsync, compress=compress)
-
+    options = address.options
+    opened = partial(
+        Broker,
+        profile=FOR_OUTBOXES if options.get("is_outbox") else get_profile(),
+        data=directory,
+        fsync=options.get("fsync", "always"),
+        compress=options.get("compress"),
+    )
     try:
         return directories.acquire(directory, opened)
     except LogLocked as error:

@@ -10,12 +10,13 @@ import subprocess
 import sys
 import threading
 import time
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from minibroker import Broker
+from minibroker import Broker, ManualClock
 from minibroker_client import Connection, Exchange, Queue, pools
 from minibroker_client.common import maybe_declare
 from minibroker_client.exceptions import (
@@ -139,6 +140,23 @@ def test_messages_of_several_runs_arrive_in_order(device: Device, real_broker: B
         assert waited(connection) == 0
     kept = [b"%d-%d" % (run, number) for run in range(3) for number in range(5)]
     assert bodies(real_broker) == [*kept, b"now"]
+
+
+def test_a_message_may_wait_longer_than_a_broker_waits_for_an_ack(
+    device: Device, real_broker: Broker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = ManualClock()
+    monkeypatch.setattr("minibroker_client.transport.file.Broker", partial(Broker, clock=clock))
+    declare(real_broker)
+    device.proxy.refusing = True
+    with device.starts() as connection:
+        connection.Producer().publish(b"before", routing_key="q")
+        for _ in range(100):
+            clock.advance("1m")
+        connection.Producer().publish(b"after", routing_key="q")
+        device.proxy.refusing = False
+        assert waited(connection) == 0
+    assert bodies(real_broker) == [b"before", b"after"]
 
 
 def test_a_declaration_is_kept_once_and_goes_with_the_messages(device: Device) -> None:

@@ -288,7 +288,7 @@ if hasattr(os, "register_at_fork"):  # not where there is no fork
 
 
 def _connect(directory: str, fsync: str) -> Any:
-    address = Address("file", directory, options={"fsync": fsync})
+    address = Address("file", directory, options={"fsync": fsync, "is_outbox": True})
     try:
         return get_transport("file").connect(address)
     except OperationalError as error:
