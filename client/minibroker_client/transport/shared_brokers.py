@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import Generic, Protocol, TypeAlias, TypeVar
 
@@ -22,21 +23,18 @@ class Closable(Protocol):
 BrokerT = TypeVar("BrokerT", bound=Closable)
 
 
+@dataclass(slots=True, eq=False)
 class _SharedBroker(Generic[BrokerT]):
-    """A broker, and how many use it."""
-
-    __slots__ = ("broker", "users")
-
-    def __init__(self, broker: BrokerT) -> None:
-        self.broker = broker
-        self.users = 0
+    broker: BrokerT
+    users: int = 0
 
 
 class NamedBrokers(Generic[BrokerT]):
     """Brokers by name, counted by who uses them. Thread-safe. Lives as long as the process."""
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
+        """The garbage collector may give one back in the thread that is making another."""
         self._shared: dict[str, _SharedBroker[BrokerT]] = {}
         self.inherited: dict[str, BrokerT] = {}
         """In a forked child those that its parent had; nobody here is given one of them."""
@@ -68,6 +66,6 @@ class NamedBrokers(Generic[BrokerT]):
             return sorted(self._shared)
 
     def _forked(self) -> None:
-        self._lock = threading.Lock()  # the other one may be held by a thread that is not here
+        self._lock = threading.RLock()  # the other one may be held by a thread that is not here
         self.inherited |= {name: shared.broker for name, shared in self._shared.items()}
         self._shared = {}

@@ -300,6 +300,20 @@ def test_a_name_is_shared_and_gone_with_its_last_user() -> None:
     assert named.acquire("a", Thing)[0] is not one
 
 
+def test_one_may_be_given_back_by_the_garbage_collector_while_another_is_made() -> None:
+    named = NamedBrokers[Thing]()
+    forgotten, release = named.acquire("a", Thing)
+
+    def make() -> Thing:
+        release()
+        return Thing()
+
+    thread = threading.Thread(target=named.acquire, args=("b", make), daemon=True)
+    thread.start()
+    thread.join(10)
+    assert forgotten.closed == 1
+
+
 def test_users_of_many_threads_are_counted_rightly() -> None:
     made: list[Thing] = []
 

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import logging
 import os
-import threading
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
@@ -21,7 +20,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import count
 from math import inf
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 from minibroker.common.real_time import monotonic
 from minibroker.wire.amqp.spec import ConfirmSelect
@@ -37,13 +36,15 @@ from ...exceptions import (
 )
 from ...message import copied
 from ...transport.background import background
-from ...transport.base import Capabilities, Connection, Listener, Returned, TransportChannel
+from ...transport.base import Listener, Returned, TransportChannel
 from ..recovery import restore, run
 from ..retry import reconnect_intervals
-from ..topology import Topology
 from .refusals import Refusals, RefusedMessage
 from .spool import KeptMessage
 from .store import MessageStore
+
+if TYPE_CHECKING:
+    from ...connection import Connection
 
 logger = logging.getLogger(__name__)
 
@@ -63,39 +64,6 @@ PASSING_SHARE = 5
 """Failed attempts to connect take at most one part in so many of a publisher's time."""
 
 
-class Owner(Protocol):
-    """What a buffer needs of the client's connection."""
-
-    lock: threading.RLock
-    topology: Topology
-    transport_options: dict[str, Any]
-    confirm_window: int
-    recoverable_connection_errors: tuple[type[Exception], ...]
-
-    @property
-    def sleep(self) -> Callable[..., object]:
-        """How to wait so many seconds."""
-        ...
-
-    @property
-    def connected(self) -> bool:
-        """Whether `link` is there."""
-        ...
-
-    @property
-    def link(self) -> Connection:
-        """The transport's connection."""
-        ...
-
-    @property
-    def capabilities(self) -> Capabilities:
-        """What the transport can do."""
-        ...
-
-    def reconnect_once(self) -> None:
-        """Make one attempt to connect."""
-
-
 @dataclass(slots=True, eq=False)
 class UnconfirmedPublishes:
     """What was sent on one channel and has no answer yet."""
@@ -113,7 +81,7 @@ class Buffer:
     monotonic: Callable[[], float] = staticmethod(monotonic)
     time: Callable[[], float] = staticmethod(time.time)
 
-    def __init__(self, connection: Owner, options: Mapping[str, Any] | bool) -> None:
+    def __init__(self, connection: Connection, options: Mapping[str, Any] | bool) -> None:
         """`ValueError` for an unknown option; errors of the spool as `file://`."""
         given = {} if isinstance(options, bool) else dict(options)
         for name in given:

@@ -14,7 +14,6 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import suppress
 from typing import Any, NamedTuple, TypeAlias
 
 from minibroker.wire.amqp.spec import (
@@ -27,7 +26,7 @@ from minibroker.wire.amqp.spec import (
 
 from ...exceptions import BufferFull, OperationalError, PublisherBlocked
 from ...transport import get_transport
-from ...transport.base import Address, Delivery, Listener, TransportChannel
+from ...transport.base import Address, Listener, TransportChannel
 from ..topology import Topology
 
 MESSAGES = "unconfirmed"
@@ -60,25 +59,17 @@ class Spool:
 
     def __init__(self, directory: str, fsync: str) -> None:
         self.directory = directory
-        self.where = os.path.realpath(directory)
         self.process = os.getpid()
         self.lock = threading.RLock()
-        self.users = 0
         self.free: dict[int, KeptMessage] = {}
         """Messages that belong to no connection, by their delivery tags."""
         self._declared: dict[str, tuple[int, Record]] = {}
         """Delivery tags and records of declarations, by their text."""
-        self._came: dict[int, int] = {}
-        """Delivery tags of what is being written, by the identity of its properties."""
         self._connection = _connect(directory, fsync)
         try:
-            self._consuming = self._connection.channel(Listener())
+            self._holding: TransportChannel = self._connection.channel(Listener())
             self._publishing = self._new_channel()
-            for queue, take in ((DECLARATIONS, self._take_declaration), (MESSAGES, self._take)):
-                self._consuming.call(QueueDeclare(queue, durable=True))
-                self._consuming.consume(queue, take)
-            self._drain()
-            self._came.clear()
+            self._read()
         except BaseException:
             self._connection.close()
             raise
@@ -90,35 +81,33 @@ class Spool:
         channel.call(ConfirmSelect())
         return channel
 
-    def _take(self, delivery: Delivery) -> None:
-        headers = self._headers(delivery)
-        self.free[delivery.tag] = KeptMessage(
-            headers["exchange"],
-            headers["routing_key"],
-            delivery.message.body,
-            headers["properties"],
-            headers["mandatory"],
-            headers.get("since", 0.0),
-        )
-
-    def _take_declaration(self, delivery: Delivery) -> None:
-        record = self._headers(delivery)["declaration"]
-        self._declared[repr(record)] = delivery.tag, record
-
-    def _headers(self, delivery: Delivery) -> Mapping[str, Any]:
-        properties = delivery.message.properties
-        headers: Mapping[str, Any] = properties.headers or {}
-        if headers.get("version", 1) > VERSION:
-            raise OperationalError(
-                f"the outbox {self.directory} has messages of a newer version of MiniBroker"
+    def _read(self) -> None:
+        """Take what is in the directory."""
+        self._holding.call(QueueDeclare(DECLARATIONS, durable=True))
+        self._holding.call(QueueDeclare(MESSAGES, durable=True))
+        for tag, headers, _ in self._fetch(DECLARATIONS):
+            record = headers["declaration"]
+            self._declared[repr(record)] = tag, record
+        for tag, headers, body in self._fetch(MESSAGES):
+            self.free[tag] = KeptMessage(
+                headers["exchange"],
+                headers["routing_key"],
+                body,
+                headers["properties"],
+                headers["mandatory"],
+                headers.get("since", 0.0),
             )
-        self._came[id(properties)] = delivery.tag
-        return headers
 
-    def _drain(self) -> None:
-        with suppress(TimeoutError):
-            while True:
-                self._connection.drain(0)
+    def _fetch(self, queue: str) -> Iterator[tuple[int, Mapping[str, Any], bytes]]:
+        """Delivery tag, headers and body of all that is ready in a queue."""
+        while (fetched := self._holding.get(queue)) is not None:
+            message = fetched.delivery.message
+            headers: Mapping[str, Any] = message.properties.headers or {}
+            if headers.get("version", 1) > VERSION:
+                raise OperationalError(
+                    f"the outbox {self.directory} has messages of a newer version of MiniBroker"
+                )
+            yield fetched.delivery.tag, headers, message.body
 
     def add(self, kept: KeptMessage) -> int:
         """Write a message for a connection, and return its key."""
@@ -131,9 +120,7 @@ class Spool:
         if kept.since:
             headers["since"] = kept.since
         with self.lock:
-            key = self._write(MESSAGES, kept.body, headers)
-            del self.free[key]
-        return key
+            return self._write(MESSAGES, kept.body, headers)
 
     def take_free(self) -> dict[int, KeptMessage]:
         """Hand out the messages that belong to no connection."""
@@ -150,7 +137,8 @@ class Spool:
         with self.lock:
             for text, record in wanted.items():
                 if text not in self._declared:
-                    self._write(DECLARATIONS, b"", {"declaration": record})
+                    tag = self._write(DECLARATIONS, b"", {"declaration": record})
+                    self._declared[text] = tag, record
                 own.add(text)
             for text in own - wanted.keys():
                 own.discard(text)
@@ -174,18 +162,15 @@ class Spool:
         except PublisherBlocked as error:
             raise BufferFull(f"the outbox {self.directory} cannot be written: {error}") from error
         written = self._publishing.confirmed(number)
-        self._drain()
-        tag = self._came.pop(id(record))
+        [(tag, _, _)] = self._fetch(queue)
         if not written:  # it is in the queue all the same
             self.settle(tag)
-            self.free.pop(tag, None)
-            self._declared = {text: each for text, each in self._declared.items() if each[0] != tag}
             raise BufferFull(f"the outbox {self.directory} cannot be written: its disk is full")
         return tag
 
     def settle(self, tag: int) -> None:
         """Delete a message or declaration."""
-        self._consuming.ack(tag)
+        self._holding.ack(tag)
 
     def _forget_declarations(self) -> None:
         """Unless a message needs them."""
@@ -196,7 +181,7 @@ class Spool:
 
     def close(self) -> None:
         """Close the directory; what is kept stays there."""
-        if not self._consuming.closed:
+        if not self._holding.closed:
             self._forget_declarations()
         self._connection.close()
 
@@ -244,47 +229,6 @@ def _topology_of(kept: Iterable[Record]) -> Topology:
         elif kind == "queue":
             topology.queues[record["name"]] = QueueDeclare(fields.pop("name"), **fields)
     return topology
-
-
-_spools: dict[str, Spool] = {}
-"""Those that are open, by their directories."""
-_lock = threading.Lock()
-
-
-def open_spool(directory: str, fsync: str) -> Spool:
-    """The spool of a directory, for one more connection; `release_spool` has to follow."""
-    where = os.path.realpath(directory)
-    with _lock:
-        spool = _spools.get(where)
-        if spool is None:
-            spool = _spools[where] = Spool(directory, fsync)
-        spool.users += 1
-        return spool
-
-
-def release_spool(spool: Spool, kept: dict[int, KeptMessage]) -> None:
-    """A connection does not need it any more, and has left these messages."""
-    if spool.process != os.getpid():  # it is that of the parent process
-        return
-    with spool.lock:
-        spool.free |= kept
-        kept.clear()
-    with _lock:
-        spool.users -= 1
-        if not spool.users:
-            _spools.pop(spool.where, None)
-            spool.close()
-
-
-def _forked() -> None:
-    """In a forked child: the directories are its parent's."""
-    global _lock  # noqa: PLW0603 -- the other one may be held by a thread that is not here
-    _lock = threading.Lock()
-    _spools.clear()
-
-
-if hasattr(os, "register_at_fork"):  # not where there is no fork
-    os.register_at_fork(after_in_child=_forked)
 
 
 def _connect(directory: str, fsync: str) -> Any:

@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+import os
 import weakref
+from functools import partial
 from itertools import count
 
+from ...transport.shared_brokers import NamedBrokers, Release
 from ..topology import Topology
-from .spool import KeptMessage, open_spool, release_spool
+from .spool import KeptMessage, Spool
+
+spools: NamedBrokers[Spool] = NamedBrokers()
+"""Those that are open, by their directories."""
 
 
 class MessageStore:
@@ -28,10 +34,12 @@ class MessageStore:
         self._keys = count(1)
         self._declared: set[str] = set()
         """What this connection has declared, as the spool calls it."""
-        self._spool = None if directory is None else open_spool(directory, fsync)
-        if self._spool is not None:
+        self._spool: Spool | None = None
+        if directory is not None:
+            opened = partial(Spool, directory, fsync)
+            self._spool, release = spools.acquire(os.path.realpath(directory), opened)
             # Also when the connection is forgotten instead of closed.
-            self._release = weakref.finalize(self, release_spool, self._spool, self._kept)
+            self._release = weakref.finalize(self, _leave, self._spool, self._kept, release)
             self._release.atexit = False
             self.take_over()
 
@@ -86,3 +94,12 @@ class MessageStore:
         """Let go of the directory, which the last one closes; what is kept stays there."""
         if self._spool is not None:
             self._release()
+
+
+def _leave(spool: Spool, kept: dict[int, KeptMessage], release: Release) -> None:
+    """A connection does not need its spool any more, and has left these messages."""
+    if spool.process == os.getpid():  # else it is that of the parent process
+        with spool.lock:
+            spool.free |= kept
+            kept.clear()
+        release()
