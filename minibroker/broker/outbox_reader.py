@@ -14,6 +14,7 @@ from math import inf
 from ..common.real_time import monotonic
 from ..errors import MiniBrokerError
 from ..events import Cancelled, Confirmed, Returned
+from ..model.channel import Channel
 from ..model.connection import Event
 from ..model.queues import Consumer, Entry
 from .local import LocalConnection
@@ -62,8 +63,17 @@ class OutboxReader:
                 raise self._failed(error) from error
         return self._in_turn(self._take_next)
 
-    def wait_for(self, done: Callable[[], bool], timeout: float | None) -> None:
-        """Deal with events until `done()`. Raises TimeoutError after so many seconds."""
+    def wait_for(
+        self, answered: Callable[[], bool], channel: Channel, timeout: float | None
+    ) -> bool:
+        """Deal with events until `answered()`; False when the channel is closed without that.
+
+        Raises TimeoutError after so many seconds.
+        """
+
+        def done() -> bool:
+            return answered() or channel.closed
+
         end = inf if timeout is None else monotonic() + timeout
         while not done():
             left = end - monotonic()
@@ -76,6 +86,10 @@ class OutboxReader:
             self.deal_with_events()
             if left <= 0 and not done():
                 raise TimeoutError(f"nothing arrived within {timeout} seconds")
+        if answered():
+            return True
+        self.deal_with_events()  # the last answers, or why it was closed
+        return answered()
 
     def deal_with_events(self) -> None:
         """Deal with the events that have come. Deliveries stay, and the ends of their consumers."""

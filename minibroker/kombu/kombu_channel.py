@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 from collections import defaultdict
 from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from ..errors import AMQPError, ChannelException, MiniBrokerError
 from ..events import Cancelled, ChannelClosed, Confirmed, Returned
@@ -28,7 +28,9 @@ from .conversions import (
     record_of,
     table_of,
 )
-from .kombu_connection import Connection
+
+if TYPE_CHECKING:
+    from .kombu_connection import Connection
 
 T = TypeVar("T")
 logger = logging.getLogger(__name__)
@@ -71,7 +73,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
     def _failed(self, connection: Connection, error: MiniBrokerError, method: type) -> Any:
         """What to raise for an error of the broker, after closing what AMQP closes for it."""
         if connection.inner.closed:
-            return connection.gone()
+            return connection.already_closed()
         inner = self.inner
         if inner.closed:  # by the broker itself: why, unless somebody has heard that already
             why = connection.take_end_of(inner)
@@ -141,13 +143,11 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
             tag = self.call(spec.BasicPublish, inner.publish, *message, timeout, immediate)
             outstanding[tag] = answer
         try:
-            connection.reader.wait_for(lambda: bool(answer) or inner.closed, timeout)
-            if not answer:
-                connection.reader.deal_with_events()  # the last answers, or why it was closed
+            answered = connection.reader.wait_for(lambda: bool(answer), inner, timeout)
         finally:
             outstanding.pop(tag, None)
-        if not answer:
-            raise connection.ended() if connection.inner.closed else already_closed("channel")
+        if not answered:
+            raise connection.why_closed() if connection.inner.closed else already_closed("channel")
         if not answer[0]:
             text = f"message {tag} of channel {self.channel_id} was refused"
             raise exceptions.MessageNacked(text)

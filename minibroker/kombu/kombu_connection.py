@@ -9,49 +9,31 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Protocol
+from typing import Any
 
 from ..broker.broker import Broker
 from ..broker.local import LocalConnection
 from ..broker.outbox_reader import OutboxReader
 from ..errors import AMQPError, ConnectionForced, MiniBrokerError
-from ..events import Blocked, Cancelled, ChannelClosed, Confirmed, Returned, Unblocked
+from ..events import Blocked, ChannelClosed, Unblocked
 from ..model.channel import Channel as Inner
 from ..model.connection import Event
 from ..model.queues import Entry
+from ..wire.amqp.spec import ChannelOpen
 from .conversions import already_closed, as_amqp_error, exceptions
+from .kombu_channel import Channel
 from .shared_names import why_not_here
-
-
-class OpenChannel(Protocol):
-    """What a connection needs of its channels: see `channel.Channel`."""
-
-    inner: Inner
-
-    def handle(self, event: Cancelled | ChannelClosed | Confirmed | Returned) -> None:
-        """Deal with an event of the broker about this channel."""
-
-    def collect(self) -> None:
-        """The connection is closed."""
 
 
 class Connection:
     """One connection. One thread at a time should drain it; any may publish and settle.
 
     `client` is the `kombu.Connection` that it is of, which Kombu wants to find here.
-    `make_channel` wraps a channel of the broker.
     """
 
     heartbeat = 0
 
-    def __init__(
-        self,
-        client: Any,
-        inner: LocalConnection,
-        broker: Broker,
-        name: str,
-        make_channel: Callable[[Connection, Inner], OpenChannel],
-    ) -> None:
+    def __init__(self, client: Any, inner: LocalConnection, broker: Broker, name: str) -> None:
         options = client.transport_options or {}
         self.inner = inner
         self.broker = broker
@@ -60,13 +42,12 @@ class Connection:
         self.confirm_publish: bool = bool(options.get("confirm_publish"))
         self.on_blocked: Callable[[str], object] | None = options.get("on_blocked")
         self.on_unblocked: Callable[[], object] | None = options.get("on_unblocked")
-        self.channels: dict[int, OpenChannel] = {}
+        self.channels: dict[int, Channel] = {}
         self.elsewhere: int | None = None
         """The process that has the broker, if this one was forked from it."""
         profile = broker.profile
         self.server_properties = {"product": profile.product, "version": profile.version}
-        self.reader = OutboxReader(inner, self._deal_with, lambda _: self.ended())
-        self._make_channel = make_channel
+        self.reader = OutboxReader(inner, self._deal_with, lambda _: self.why_closed())
         self._pipe: Pipe | None = None
         self._noticed = False
         inner.watch(self._woken)
@@ -85,24 +66,32 @@ class Connection:
         self._noticed = not any(channel.inner.consumers for channel in self.channels.values())
         self.inner.close(reason)
 
-    def gone(self) -> Any:
+    def already_closed(self) -> Any:
         """What to raise for anything done after it was closed."""
         self._noticed = True
         return already_closed("connection")
+
+    def why_closed(self) -> Any:
+        """What to raise for a wait that the end of the connection has ended."""
+        self._noticed = True
+        return as_amqp_error(self.inner.ended_by())
 
     def fail(self) -> None:
         """Close it for an error that is being raised, which AMQP closes a connection for."""
         self._noticed = True
         self.inner.close()
 
-    def channel(self, channel_id: int | None = None) -> OpenChannel:
+    def channel(self, channel_id: int | None = None) -> Channel:
         """Open a channel."""
         self.ensure_here()
         try:
             inner = self.inner.channel(channel_id)
         except MiniBrokerError as error:
-            raise self.gone() from error
-        made = self.channels[inner.number] = self._make_channel(self, inner)
+            if self.inner.closed:
+                raise self.already_closed() from error
+            self.fail()
+            raise as_amqp_error(error, ChannelOpen) from error
+        made = self.channels[inner.number] = Channel(self, inner)
         return made
 
     def ensure_here(self) -> None:
@@ -125,11 +114,6 @@ class Connection:
             if self._pipe is not None:
                 self._calm()
         self._deal_with(item)
-
-    def ended(self) -> Any:
-        """What to raise for a wait that the end of the connection has ended."""
-        self._noticed = True
-        return as_amqp_error(self.inner.ended_by())
 
     def take_end_of(self, channel: Inner) -> AMQPError | None:
         """Why the broker has closed a channel, unless that was taken out of the outbox before."""

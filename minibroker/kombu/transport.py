@@ -12,7 +12,7 @@ from ..wire.amqp import spec
 from .brokers import address_of, brokers
 from .conversions import as_amqp_error, base, pyamqp, text
 from .kombu_channel import Channel
-from .kombu_connection import Connection, OpenChannel
+from .kombu_connection import Connection
 
 OWN_CHOICE = (3, 3), (4, 0)
 """Since the first of these versions, and until the last, RabbitMQ's `global` of qos was its own."""
@@ -99,11 +99,11 @@ class Transport(base.Transport):  # type: ignore[misc]  # Kombu has no type hint
             inner = broker.connect(address.vhost, address.user)
         except AMQPError as error:
             raise as_amqp_error(error, spec.ConnectionOpen) from error
-        made = Connection(self.client, inner, broker, address.name, Channel)
+        made = Connection(self.client, inner, broker, address.name)
         brokers.connected(made)
         return made
 
-    def create_channel(self, connection: Connection) -> OpenChannel:
+    def create_channel(self, connection: Connection) -> Channel:
         """Open a channel."""
         return connection.channel()
 

@@ -97,6 +97,15 @@ def test_an_ack_that_does_not_come_closes_the_channel_when_it_is_time(
     assert channel.basic_get("q").delivery_info["redelivered"]
 
 
+def test_one_channel_too_many_closes_the_connection_and_says_why(
+    connection: Any, channel: Any, behind_the_url: Any
+) -> None:
+    behind_the_url.add_user("guest", channels=1)
+    with pytest.raises(exceptions.NotAllowed, match="channels"):
+        connection.channel()
+    assert not channel.is_open
+
+
 def test_a_closed_channel_is_closed_for_everything(connection: Any) -> None:
     channel = connection.channel()
     channel.close()

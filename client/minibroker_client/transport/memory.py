@@ -10,11 +10,13 @@ leaves it open. Errors of the broker become errors of the client in one place,
 from __future__ import annotations
 
 import warnings
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar
 
 from minibroker import Broker
+from minibroker.broker.local import LocalConnection
 from minibroker.broker.outbox_reader import OutboxReader
 from minibroker.errors import (
     AMQPError,
@@ -26,28 +28,29 @@ from minibroker.errors import (
     PublisherRefused,
 )
 from minibroker.events import Blocked, Cancelled, ChannelClosed, Confirmed, Unblocked
-from minibroker.events import Returned as ReturnedEvent
 from minibroker.model import method_table as methods
+from minibroker.model.channel import Channel
+from minibroker.model.connection import Event
 from minibroker.model.queues import Entry
-from minibroker.wire.amqp.spec import ConfirmSelect
+from minibroker.wire.amqp.spec import ConfirmSelect, MethodRecord
+from minibroker.wire.properties import Properties
 
 from .. import exceptions
-from .base import OF_MINIBROKER, Address, Fetched, Listener, Returned, name_of
+from .base import (
+    OF_MINIBROKER,
+    Address,
+    Arguments,
+    EmbeddedBroker,
+    Fetched,
+    Listener,
+    Returned,
+    TransportChannel,
+    name_of,
+)
 from .confirms import Confirms
 from .property_records import local_record, record_of, table_of
 from .released import ReleasedMethods
 from .shared_brokers import NamedBrokers, Release
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
-
-    from minibroker.broker.local import LocalConnection
-    from minibroker.model.channel import Channel
-    from minibroker.model.connection import Event
-    from minibroker.wire.amqp.spec import MethodRecord
-    from minibroker.wire.properties import Properties
-
-    from .base import Arguments, EmbeddedBroker, TransportChannel
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -184,38 +187,27 @@ class MemoryConnection:
         elif isinstance(event, ChannelClosed):
             self._ended(event.channel)
             raise translated(event.error, "") from event.error
-        else:
-            self._dispatch_to_channel(event)
-
-    def _dispatch_to_channel(self, event: Confirmed | ReturnedEvent | Cancelled) -> None:
-        channel = self._channels.get(event.channel)
-        if channel is None:  # closed since
-            return
-        if isinstance(event, Confirmed):
+        elif (channel := self._channels.get(event.channel)) is None:
+            return  # it was closed since
+        elif isinstance(event, Confirmed):
             channel.answered(event)
         elif isinstance(event, Cancelled):
             channel.listener.cancelled(event.consumer_tag)
         else:
-            returned = Returned(event.message, event.reply_code, event.reply_text)
-            channel.listener.returned(returned)
+            channel.listener.returned(Returned(event.message, event.reply_code, event.reply_text))
 
     def failed(
-        self,
-        error: MiniBrokerError,
-        method: str,
-        channel: Channel | None = None,
+        self, error: MiniBrokerError, method: str, channel: Channel | None = None
     ) -> Exception:
         """The client's exception for an error of the broker, with the closing that it asks for."""
         if isinstance(error, PublisherBlocked):
             return translated(error, method)
-        gone = "connection" if self.inner.closed else None
-        if gone is None and channel is not None and channel.closed:
-            gone = "channel"
-        if gone is not None:
-            elsewhere = isinstance(error, BrokerElsewhere)
-            why = str(error) if elsewhere else f"the {gone} is closed"
+        elsewhere = isinstance(error, BrokerElsewhere)
+        if self.inner.closed or (channel is not None and channel.closed):
+            what = "connection" if self.inner.closed else "channel"
+            why = str(error) if elsewhere else f"the {what} is closed"
             return exceptions.RecoverableConnectionError(why, method)
-        if isinstance(error, BrokerElsewhere):  # it stays so, for every call
+        if elsewhere:  # it stays so, for every call
             return translated(error, method)
         if channel is not None and isinstance(error, ChannelException):
             channel.close()
@@ -362,11 +354,7 @@ class MemoryChannel(ReleasedMethods):
 
     def _wait_for(self, answered: Callable[[], bool], timeout: float | None) -> None:
         """Wait for answers, which do not come any more when the channel is closed."""
-        reader = self.connection.reader
-        reader.wait_for(lambda: answered() or self.inner.closed, timeout)
-        if not answered():
-            reader.deal_with_events()  # the last answers, or why it was closed
-        if not answered():
+        if not self.connection.reader.wait_for(answered, self.inner, timeout):
             self.attempt("basic.publish", self.inner.ensure_open)
 
     def answer(self, number: int) -> bool | None:
