@@ -2,18 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, TypeVar
+from collections.abc import Awaitable, Callable
+from typing import Any, TypeVar
 
 from ..protocol.amqp_client import AMQPConnection
-from .base import OF_RABBITMQ, Capabilities
-from .socket_connection import connect
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from ..protocol.core import ProtocolConnection
-    from .base import Address
-    from .socket_connection import SocketConnection
+from ..protocol.core import ProtocolConnection
+from .base import OF_RABBITMQ, Address, Capabilities
+from .socket_connection import SocketConnection
 
 T = TypeVar("T")
 PORT = 5672
@@ -34,13 +29,13 @@ class SocketTransport:
         self.capabilities = capabilities
 
     def connect(self, address: Address) -> SocketConnection:
-        """Connect, see `socket_connection.connect`.
+        """Connect, see `SocketConnection`.
 
         The transport options `login_method` (PLAIN, AMQPLAIN, EXTERNAL), `connection_name` and
         `client_properties` are what the broker is told. `credit`, for the native protocol, is how
         many bytes of deliveries the broker sends ahead of the application.
         """
-        return connect(address, self._protocol, *self._port_and_tls(address))
+        return SocketConnection(address, self._protocol, *self._port_and_tls(address))
 
     async def connect_async(
         self, address: Address, connect_shell: Callable[..., Awaitable[T]], *told: Any

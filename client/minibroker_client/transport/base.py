@@ -13,16 +13,14 @@ channels belong to one thread at a time.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeAlias
+from typing import Any, NamedTuple, Protocol, TypeAlias
 
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.spec import QueueDeclareOk as Declared
 from minibroker.wire.properties import Properties as PropertyValues
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
 
 __all__ = [
     "Address",

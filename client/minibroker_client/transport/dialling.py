@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import socket
 import ssl
-from typing import TYPE_CHECKING, Any
+from collections.abc import Mapping
+from typing import Any
 
 from minibroker.common.unix_sockets import unix_socket
 from minibroker.common.urls import write_url
 from minibroker.common.userfiles import readable
 
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from .base import Address
+from .base import Address
 
 MASK = "**"
 TLS_OPTIONS = frozenset({

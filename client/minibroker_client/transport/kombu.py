@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from functools import cache
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, ClassVar, NoReturn
+from typing import Any, ClassVar, NoReturn, Self
 
 from minibroker.version import __version__
 
@@ -20,12 +20,7 @@ from ..exceptions import (
     RecoverableConnectionError,
 )
 from ..settings.options import family_of
-
-if TYPE_CHECKING:
-    from typing import Self
-
-    from .base import Capabilities
-
+from .base import Capabilities
 
 __all__ = ["Implements", "KombuTransport", "class_of"]
 

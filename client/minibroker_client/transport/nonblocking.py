@@ -7,15 +7,15 @@ from __future__ import annotations
 
 import _socket
 import select
+import socket
 import ssl
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from math import ceil
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
-if TYPE_CHECKING:
-    import socket
-    from collections.abc import Callable
+from minibroker.common.real_time import monotonic
 
 A = TypeVar("A")
 R = TypeVar("R")
@@ -26,8 +26,6 @@ LOOK = 1.0
 raises KeyboardInterrupt when that returns, and 1 of 30 came so to a program that began to wait."""
 AGAIN = BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError
 """What a socket raises that cannot go on without waiting."""
-
-
 SHARED = 0.01
 """Seconds after which a greenlet looks again at a socket that another one waits for."""
 
@@ -186,15 +184,27 @@ class Wire:
             if self._closing and not self._waiting:
                 self._socket.close()
 
-    def finish(self) -> None:
-        """Nothing more is written: the other side gets what was, and the end behind it."""
+    def finish(self, seconds: float) -> bool:
+        """Write nothing more, and drop what comes; whether the other side closes in that time.
+
+        It gets all that was written: it could lose that if what it sends were not read.
+        """
+        end = monotonic() + seconds
         with suppress(OSError):
-            self._socket.shutdown(1)
+            self._socket.shutdown(socket.SHUT_WR)
+            while (left := end - monotonic()) > 0:
+                came: list[bytes] = []
+                self.read(came)
+                if came == [b""]:
+                    return True
+                if not came:
+                    self.wait(left)
+        return False
 
     def interrupt(self) -> None:
         """End it from any thread: whoever waits or reads finds the end."""
         with suppress(OSError):
-            self._socket.shutdown(2)
+            self._socket.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
         """Close it. Whoever waits finds the end, and closes the file when nobody waits any more."""

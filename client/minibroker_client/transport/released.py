@@ -7,18 +7,14 @@ passes on to one of ours.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partialmethod
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from minibroker.wire.amqp import spec
 
-from .base import answer_to
+from .base import Address, Delivery, Listener, answer_to
 from .property_records import table_of
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from .base import Address, Connection, Delivery, Listener, Transport
 
 _BINDS = "destination source routing_key arguments"
 _QUEUE_BINDS = "queue exchange routing_key arguments"
@@ -44,62 +40,53 @@ _METHODS: dict[type, tuple[str, str, str]] = {
     spec.TxSelect: ("tx_select", "", ""),
 }  # fmt: skip
 """What each was called, and the fields that were arguments by place and by name."""
-_RECORDS = {name: (record, places.split()) for record, (name, places, _) in _METHODS.items()}
 
 
-class ReleasedTransport:
-    """The transport of somebody else: its channels have `call`, if not by themselves."""
+class _Wrapper:
+    """Passes on what it does not have itself."""
 
-    def __init__(self, inner: Transport) -> None:
+    def __init__(self, inner: Any) -> None:
         self._inner = inner
-
-    def connect(self, address: Address) -> _Connection:
-        """Connect, or raise why not."""
-        return _Connection(self._inner.connect(address))
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._inner, name)
 
 
-class _Connection:
-    def __init__(self, inner: Connection) -> None:
-        self._inner = inner
+class ReleasedTransport(_Wrapper):
+    """The transport of somebody else: its channels have `call`, if not by themselves."""
 
+    def connect(self, address: Address) -> _Connection:
+        """Connect, or raise why not."""
+        return _Connection(self._inner.connect(address))
+
+
+class _Connection(_Wrapper):
     def channel(self, listener: Listener) -> Any:
         """Open a channel."""
         raw = self._inner.channel(listener)
         # Of the class: one that passes on to ours by `__getattr__` has its own `declare_queue`.
         return raw if hasattr(type(raw), "call") else _Channel(raw)
 
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._inner, name)
 
-
-class _Channel:
-    def __init__(self, raw: Any) -> None:
-        self._raw = raw
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._raw, name)
-
+class _Channel(_Wrapper):
     def call(self, method: spec.MethodRecord) -> spec.MethodRecord:
         """See `TransportChannel`."""
         name, places, names = _METHODS[type(method)]
         values = [getattr(method, field) for field in places.split()]
         named = {field: getattr(method, field) for field in names.split()}
-        return answer_to(method, getattr(self._raw, name)(*values, **named))
+        return answer_to(method, getattr(self._inner, name)(*values, **named))
 
     def cancel(self, tag: str) -> Sequence[Delivery]:
         """The same; at first it told nothing of what had come."""
-        return self._raw.cancel(tag) or ()
+        return self._inner.cancel(tag) or ()
 
     def give_back(self, tags: Sequence[int]) -> None:
         """The same; at first there was none."""
-        if hasattr(self._raw, "give_back"):
-            self._raw.give_back(tags)
+        if hasattr(self._inner, "give_back"):
+            self._inner.give_back(tags)
             return
         for tag in tags:
-            self._raw.nack(tag, False, True)
+            self._inner.nack(tag, False, True)
 
 
 def _call_by_name(channel: Any, record: Any, places: list[str], *args: Any, **named: Any) -> Any:
@@ -121,5 +108,5 @@ class ReleasedMethods:
 
 
 # Not by `__getattr__`, which makes every other attribute of a channel slower (CPython 3.11).
-for _name, (_record, _places) in _RECORDS.items():
-    setattr(ReleasedMethods, _name, partialmethod(_call_by_name, _record, _places))
+for _record, (_name, _places, _) in _METHODS.items():
+    setattr(ReleasedMethods, _name, partialmethod(_call_by_name, _record, _places.split()))

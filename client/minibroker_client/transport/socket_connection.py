@@ -12,24 +12,20 @@ from __future__ import annotations
 
 import threading
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from minibroker.common.real_time import monotonic
 
 from .. import exceptions
+from ..protocol.core import ProtocolConnection
 from ..protocol.deliveries import SocketDelivery
+from ..protocol.shell import PendingAnswer
 from .background import background
+from .base import Address, Listener
 from .dialling import dial, shown
 from .nonblocking import AGAIN, Wire
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from ..protocol.core import ProtocolConnection
-    from ..protocol.shell import PendingAnswer
-    from .base import Address, Listener
 
 BATCH = 64 << 10
 """Bytes that are sent without waiting for more."""
@@ -157,17 +153,18 @@ class SocketConnection:
     """See `transport.base.Connection`."""
 
     def __init__(
-        self,
-        address: Address,
-        protocol: Callable[[Address, SocketConnection], ProtocolConnection],
-        wire: Wire,
+        self, address: Address, protocol: type[ProtocolConnection], default_port: int, tls: bool
     ) -> None:
+        """Connect, log in, and open the virtual host.
+
+        `OSError` when that is not possible, `TimeoutError` among them; the broker's refusals by
+        reply code: `AccessRefused` for a login, `NotAllowed` for a virtual host. All name the URL.
+        """
         self.guard = threading.RLock()
         self._turns = ReadingTurns()
         self._telling = threading.RLock()
         """Held while somebody is told of an event, so that who waits for an answer comes after."""
         self._where = shown(address)
-        self._wire = wire
         self._sent = self._heard = monotonic()
         self._went = 0.0
         """When a batch was sent last."""
@@ -183,11 +180,27 @@ class SocketConnection:
         self._batches = on_disk or bool(address.options.get("confirm_window"))
         """Whether what is to be confirmed may go a moment later."""
         self.protocol = protocol(address, self)
-        self._sending = Sender(self.protocol, wire.write)
+        self._wire = Wire(dial(address, default_port, tls))
+        self._sending = Sender(self.protocol, self._wire.write)
         self._inbox = self.protocol.inbox
         self._urgent = self.protocol.urgent
         self._popleft = self.protocol.inbox.popleft
         self._handed_out = self.protocol.handed_out
+        try:
+            self._open(address.connect_timeout)
+        except BaseException:
+            self._end(None)
+            raise
+        background.add(self)
+
+    def _open(self, timeout: float | None) -> None:
+        try:
+            self.perform(self.protocol.opened, timeout)
+        except TimeoutError:
+            raise TimeoutError(f"{self._where} did not answer within {timeout:g} seconds") from None
+        except exceptions.AMQPError as error:
+            error.reply_text = f"{error.reply_text} ({self._where})"
+            raise
 
     # -- what the client calls
 
@@ -272,8 +285,9 @@ class SocketConnection:
         if not self.closed:
             try:
                 self.perform(self.protocol.close(), PATIENCE)
-            except _Interrupted:
-                self._hang_up()
+            except _Interrupted:  # nobody can understand an answer now, but the end is one
+                if self._wire.finish(PATIENCE):
+                    self.protocol.end(None, arrived=True)
             except (OSError, exceptions.AMQPError):
                 pass  # it is gone, which is what was wanted
         self._end(None)
@@ -288,24 +302,6 @@ class SocketConnection:
         )
         self._wire.interrupt()
 
-    def _hang_up(self) -> None:
-        """Close it while it is being read, by the thread that a signal handler has interrupted.
-
-        Nobody can understand an answer now. But the broker gets everything, and has it when it
-        closes, too.
-        """
-        end = monotonic() + PATIENCE
-        with suppress(OSError):
-            self._wire.finish()
-            while monotonic() < end:
-                came: list[bytes] = []
-                self._wire.read(came)
-                if came and not came[0]:
-                    self.protocol.end(None, arrived=True)
-                    return
-                if not came:
-                    self._wire.wait(end - monotonic())
-
     # -- what the protocol calls
 
     def perform(self, pending: PendingAnswer, timeout: float | None = None) -> Any:
@@ -316,7 +312,7 @@ class SocketConnection:
             seen = self._turns.ended
             if pending.done:
                 break
-            self.protocol.ensure_open()  # else nothing comes any more
+            self.protocol.ensure_open()  # or nothing comes any more
             late = monotonic() >= end
             self._wait(end, seen)
             if late:
@@ -375,8 +371,7 @@ class SocketConnection:
                         return
             except OSError as error:
                 self._lost(error)
-            if self.protocol.closed:
-                self.protocol.ensure_open()
+            self.protocol.ensure_open()
             if self._turns.take():
                 try:  # a broker that does not read may want to be read
                     if self._wire.wait(end - monotonic(), writing=True):
@@ -385,8 +380,7 @@ class SocketConnection:
                     self._turns.end()
             else:
                 self._wire.wait(end - monotonic(), writing=True)
-            if self.protocol.closed:  # meanwhile: what was to be sent is forgotten, not sent
-                self.protocol.ensure_open()
+            self.protocol.ensure_open()  # or what was to be sent is forgotten, not sent
             if monotonic() >= end:
                 return
 
@@ -587,34 +581,3 @@ class SocketConnection:
 
 class _Interrupted(RuntimeError):
     """Nothing can be waited for: see `_wait`."""
-
-
-def connect(
-    address: Address,
-    protocol: Callable[[Address, SocketConnection], ProtocolConnection],
-    default_port: int,
-    tls: bool,
-) -> SocketConnection:
-    """Connect, log in, and open the virtual host.
-
-    `OSError` when that is not possible, `TimeoutError` among them; the broker's refusals by reply
-    code: `AccessRefused` for a login, `NotAllowed` for a virtual host. All of them name the URL.
-    """
-    connection = SocketConnection(address, protocol, Wire(dial(address, default_port, tls)))
-    where = shown(address)
-    try:
-        connection.perform(connection.protocol.opened, address.connect_timeout)
-    except TimeoutError:
-        connection._end(None)
-        raise TimeoutError(
-            f"{where} did not answer within {address.connect_timeout:g} seconds"
-        ) from None
-    except exceptions.AMQPError as error:
-        connection._end(None)
-        error.reply_text = f"{error.reply_text} ({where})"
-        raise
-    except BaseException:
-        connection._end(None)
-        raise
-    background.add(connection)
-    return connection

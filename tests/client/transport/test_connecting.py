@@ -44,6 +44,16 @@ def test_a_unix_socket_is_dialled_by_its_path(tmp_path: Path) -> None:
         dial(Address("amqp", str(tmp_path / "nobody.sock")), 5672, tls=False)
 
 
+def test_an_unknown_login_method_leaves_no_socket_behind() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        url = f"amqp://127.0.0.1:{listener.getsockname()[1]}/"
+        with pytest.raises(ValueError, match="login_method 'MAGIC'"):
+            Connection(url, login_method="MAGIC").connect()
+        listener.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            listener.accept()
+
+
 def test_errors_keep_their_kind_and_say_more() -> None:
     error = explained(ConnectionRefusedError(111, "Connection refused"), "to x")
     assert isinstance(error, ConnectionRefusedError)

@@ -105,11 +105,14 @@ def test_who_waits_when_it_is_closed_finds_the_end(both: tuple[Wire, socket.sock
 def test_the_other_side_gets_everything_and_the_end(both: tuple[Wire, socket.socket]) -> None:
     wire, other = both
     wire.write(b"last")
-    wire.finish()
+    assert not wire.finish(0)
     assert (other.recv(10), other.recv(10)) == (b"last", b"")
     other.sendall(b"answer")
     assert wire.wait(10)
     assert read(wire) == [b"answer"]
+    other.sendall(b"more")
+    other.shutdown(socket.SHUT_WR)
+    assert wire.finish(10)
 
 
 def test_a_look_finds_the_end_when_one_thread_looks_and_another_has_closed(
