@@ -47,14 +47,18 @@ class Delivery:
     consumer: None = None
 
 
-class EndChannel:
-    """What the channels of a source and of a target have in common."""
+class MqttChannel:
+    """What a source and a target ask of a channel. A source acks in the order of arrival."""
 
     channel_id = 1
 
-    def __init__(self, client: MqttClient, settings: Settings) -> None:
+    def __init__(self, client: MqttClient, settings: Settings, patience: float | None) -> None:
         self._client = client
         self._settings = settings
+        self._patience = patience
+        self._callback: Callable[[Any], None] | None = None
+        self._unacked: deque[tuple[int, int]] = deque()
+        self.highest_tag = 0
 
     @property
     def closed(self) -> bool:
@@ -64,8 +68,20 @@ class EndChannel:
     def close(self) -> None:
         """Nothing to do: there is no channel in MQTT."""
 
-    def look(self) -> None:
-        """Deal with what the client has received."""
+    def call(self, method: MethodRecord) -> MethodRecord:
+        """How many wait at the server it does not tell: 0. Asking keeps the connection alive.
+
+        A PUBACK is a confirm, the prefetch was said while connecting (`Settings.window`), and which
+        name may stand for an exchange was checked before.
+        """
+        if isinstance(method, (spec.BasicQos, spec.ConfirmSelect, spec.ExchangeDeclare)):
+            return answer_to(method)
+        if not isinstance(method, spec.QueueDeclare):
+            raise self._unknown(name_of(method))
+        if not method.passive:
+            raise exceptions.NotSupported(f"{self._client.where}: MQTT has no queues to declare")
+        self._client.pump(0)
+        return spec.QueueDeclareOk(method.queue)
 
     def __getattr__(self, name: str) -> Any:
         if not hasattr(TransportChannel, name):
@@ -75,28 +91,17 @@ class EndChannel:
     def _unknown(self, what: str) -> exceptions.NotSupported:
         return exceptions.NotSupported(f"{self._client.where}: no {what} here: mqtt:// {ONLY}")
 
-
-class SourceChannel(EndChannel):
-    """Reads, and acks in the order of arrival."""
-
-    def __init__(
-        self, client: MqttClient, settings: Settings, patience: float | None = None
-    ) -> None:
-        super().__init__(client, settings)
-        self._patience = patience
-        self._callback: Callable[[Any], None] | None = None
-        self._unacked: deque[tuple[int, int]] = deque()
-        self.highest_tag = 0
+    # -- of a source
 
     def consume(self, queue: str, callback: Callable[[Any], None], **_: Any) -> str:
         """Subscribe, and have the callback told each message from now on."""
         self._callback = callback
         self._client.subscribe(self._settings.topic_filter, self._patience)
-        self.look()
+        self.hand_out()
         return "mqtt"
 
-    def look(self) -> None:
-        """Hand out what came."""
+    def hand_out(self) -> None:
+        """Give the callback what came."""
         messages, callback = self._client.messages, self._callback
         while messages and callback is not None:
             callback(self._delivery(messages.popleft()))
@@ -111,17 +116,6 @@ class SourceChannel(EndChannel):
         seq = ("mqtt", number) if number else secrets.token_hex(8)
         return Delivery(self.highest_tag, message.dup, carried, seq)
 
-    def call(self, method: MethodRecord) -> MethodRecord:
-        """How many wait at the server it does not tell: 0. Asking keeps the connection alive."""
-        if isinstance(method, spec.BasicQos):  # was said while connecting: `Settings.window`
-            return spec.BasicQosOk()
-        if not isinstance(method, spec.QueueDeclare):
-            raise self._unknown(name_of(method))
-        if not method.passive:
-            raise exceptions.NotSupported(f"{self._client.where}: MQTT has no queues to declare")
-        self._client.pump(0)
-        return spec.QueueDeclareOk(method.queue)
-
     def ack(self, tag: int, multiple: bool = False) -> None:
         """Ack it and all before it, which is the only way here."""
         unacked = self._unacked
@@ -130,30 +124,12 @@ class SourceChannel(EndChannel):
             if number:
                 self._client.ack(number)
 
-
-class TargetChannel(EndChannel):
-    """Publishes, and knows what was confirmed."""
-
-    def __init__(self, client: MqttClient, settings: Settings) -> None:
-        super().__init__(client, settings)
-        self._number = 0
-        self._answers: dict[int, bool] = {}
-        self._topics: dict[int, str] = {}
-        """Of publishes without an answer."""
-        self._refusals: dict[int, str] = {}
+    # -- of a target
 
     @property
     def unconfirmed(self) -> int:
         """How many publishes have no answer yet, as far as was read."""
-        return len(self._topics)
-
-    def call(self, method: MethodRecord) -> MethodRecord:
-        """A PUBACK is a confirm. There are no exchanges; which name may stand for that was checked
-        before.
-        """
-        if not isinstance(method, (spec.ConfirmSelect, spec.ExchangeDeclare)):
-            raise self._unknown(name_of(method))
-        return answer_to(method)
+        return len(self._client.unanswered)
 
     def properties(self, values: Mapping[str, Any]) -> Properties:
         """The record to publish with. `TypeError` for an unknown name."""
@@ -173,39 +149,24 @@ class TargetChannel(EndChannel):
         topic = topic_of(routing_key, settings.prefix)
         fields = to_mqtt(properties, settings.prefix) if client.is_mqtt5 else {}
         retain = settings.retain or is_retained(properties)
-        client.publish(self._number + 1, topic, body, retain, fields)
-        self._number += 1
-        self._topics[self._number] = topic
-        return self._number
-
-    def look(self) -> None:
-        """Take the answers that came."""
-        answers = self._client.answers
-        while answers:
-            number, is_taken, never = answers.popleft()
-            self._answers[number] = is_taken
-            topic = self._topics.pop(number)
-            if never:
-                self._refusals[number] = f"topic {topic!r}: {never}"
+        return client.publish(topic, body, retain, fields)
 
     def answer(self, number: int) -> bool | None:
         """Whether a publish was taken; None while that is not known. It is told once."""
-        return self._answers.pop(number, None)
+        return self._client.answers.pop(number, None)
 
     def refusal(self, number: int) -> str | None:
         """Why a publish will never be taken; None when that is not so. It is told once."""
-        return self._refusals.pop(number, None)
+        return self._client.refusals.pop(number, None)
 
     def wait_for_answers(self, outstanding: int, timeout: float | None = None) -> None:
         """Wait until no more than so many have no answer. `TimeoutError` after `timeout`."""
         end = inf if timeout is None else time.monotonic() + timeout
-        self.look()
-        while len(self._topics) > outstanding:
+        while self.unconfirmed > outstanding:
             left = end - time.monotonic()
             if left <= 0:
                 raise TimeoutError(f"{self._client.where} does not confirm in time")
             self._client.pump(left)
-            self.look()
 
 
 @dataclass(slots=True)
@@ -229,9 +190,8 @@ class MqttConnection:
         notes: dict[str, ServerNotes] = address.options.get(NOTES, {})
         self._notes = notes.setdefault(self._where, ServerNotes())
         self._settings = settings
-        self._patience = address.connect_timeout
         self._client = self._connected(address)
-        self._channels: list[EndChannel] = []
+        self._channel = MqttChannel(self._client, settings, address.connect_timeout)
         for text in shortfalls(settings, self._client.limits):
             self._say_once(text)
         if settings.side == "from":
@@ -287,27 +247,20 @@ class MqttConnection:
         return self._client.closed
 
     def channel(self, listener: Listener) -> TransportChannel:
-        """The part of a channel that this end of a link uses."""
-        made: EndChannel
-        if self._settings.side == "from":
-            made = SourceChannel(self._client, self._settings, self._patience)
-        else:
-            made = TargetChannel(self._client, self._settings)
-        self._channels.append(made)
-        return cast("TransportChannel", made)
+        """The one channel that there is."""
+        return cast("TransportChannel", self._channel)
 
     def drain(self, timeout: float | None = None) -> None:
         """Wait for something, and deal with all that is there. `TimeoutError` when nothing came."""
         seconds = inf if timeout is None else timeout
         client, end = self._client, time.monotonic() + seconds
         # What came while somebody asked for something else is here already.
-        left = 0 if client.messages or client.answers else seconds
-        while not client.pump(left) and not (client.messages or client.answers):
+        left = 0 if client.messages else seconds
+        while not client.pump(left) and not client.messages:
             left = end - time.monotonic()
             if left <= 0:
                 raise TimeoutError("nothing came")
-        for channel in self._channels:
-            channel.look()
+        self._channel.hand_out()
 
     def heartbeat_check(self) -> None:
         """Nothing to do: `drain` keeps it alive."""

@@ -5,15 +5,12 @@ Source: MQTT 3.1.1 and MQTT 5, chapter 3; the reason codes are in MQTT 5 section
 
 from __future__ import annotations
 
-import selectors
 import socket
-import ssl
 import struct
 import threading
 import time
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Literal
 
@@ -23,6 +20,7 @@ from minibroker.wire.mqtt import LARGEST, Reason
 from ... import exceptions
 from ...transport.base import Address
 from ...transport.dialling import dial, shown
+from ...transport.nonblocking import AGAIN, Wire
 from .settings import MQTT5, Settings, refusal
 
 SOME = 128
@@ -43,8 +41,6 @@ LEAST = 0.25
 """Seconds of them that are left for the last answer at least."""
 STEP = 0.5
 """Seconds that `pump` waits at most before it looks whether it has to keep the connection alive."""
-CHUNK = 1 << 18
-"""Bytes that are read at most before anything else happens."""
 PORT, PORT_TLS = 1883, 8883
 PING, GOODBYE = mqtt.packet(mqtt.PINGREQ), mqtt.packet(mqtt.DISCONNECT)
 AS_IN_MQTT5 = {1: 0x84, 2: 0x85, 3: 0x88, 4: 0x86, 5: 0x87}
@@ -121,9 +117,12 @@ class MqttClient:
         self.is_mqtt5 = settings.protocol == MQTT5
         self.messages: deque[mqtt.Publish] = deque()
         """What came."""
-        self.answers: deque[tuple[int, bool, str]] = deque()
-        """The numbers of publishes that are answered, whether they were taken, and why not if that
-        is for good."""
+        self.answers: dict[int, bool] = {}
+        """Whether publishes were taken, by their numbers; whoever looks takes them out."""
+        self.refusals: dict[int, str] = {}
+        """Why some of them never will be."""
+        self.unanswered: dict[int, tuple[int, str]] = {}
+        """Number and topic of the other publishes, by packet identifier."""
         self.limits: dict[str, Any] = {}
         """What the server grants, by the names of its properties; all else is without a limit."""
         self.kept = False
@@ -136,8 +135,7 @@ class MqttClient:
         """The reason of the last answer, in words."""
         self._events = 0
         """How many packets came that say anything."""
-        self._numbers: dict[int, int] = {}
-        """Those of publishes without an answer, by packet identifier."""
+        self._number = 0
         self._identifier = 0
         self._waiting: deque[bytes] = deque()
         """Publishes that the server has no room for yet."""
@@ -157,13 +155,10 @@ class MqttClient:
         begun = time.monotonic()
         where = replace(address, ssl=settings.ssl, connect_timeout=patience)
         tls = bool(settings.ssl)
-        self._socket: Any = dial(where, PORT_TLS if tls else PORT, tls)
-        self._socket.setblocking(False)
+        self._socket = dial(where, PORT_TLS if tls else PORT, tls)
+        self._wire = Wire(self._socket)
         if _unsent(self._socket) is None:  # then it shows by room that data gets through
             self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, BUFFER)
-        self._selector = selectors.DefaultSelector()
-        self._wanted = selectors.EVENT_READ
-        self._selector.register(self._socket, self._wanted)
         try:
             self._connect(address, max(LEAST, begun + patience - time.monotonic()))
         except BaseException:
@@ -198,6 +193,7 @@ class MqttClient:
         why = refusal(settings, self.limits)
         if why:
             raise exceptions.NotSupported(f"{self.where}: {why}")
+        self._keepalive = self.limits.get("server_keep_alive", self._keepalive)
 
     def _properties(self, values: mqtt.PropertyValues) -> bytes:
         return mqtt.properties(values) if self.is_mqtt5 else b""
@@ -205,48 +201,36 @@ class MqttClient:
     @property
     def closed(self) -> bool:
         """Whether it was closed, or lost."""
-        return self._socket is None
+        return self._lost is not None
+
+    def _ensure_open(self) -> None:
+        if self._lost is not None:
+            raise self._lost
 
     def pump(self, seconds: float) -> bool:
         """Deal with what is there, or comes within so many seconds; whether there was anything.
 
         Raises why the connection is lost.
         """
-        sock = self._socket
-        if sock is None:
-            raise self._why()
+        self._ensure_open()
         before = self._events
-        pending = getattr(sock, "pending", None)  # of TLS
-        waits = pending is not None and pending() > 0
-        wanted = selectors.EVENT_READ | (selectors.EVENT_WRITE if self._going else 0)
-        ready = 0
-        try:
-            if wanted != self._wanted:
-                self._selector.modify(sock, wanted)
-                self._wanted = wanted
-            for _, mask in self._selector.select(0 if waits else min(seconds, STEP)):
-                ready |= mask
-        except (KeyError, OSError, ValueError):  # another thread has closed it
-            raise self._why() from None
-        if ready & selectors.EVENT_WRITE:
-            self._write()
-        if waits or ready & selectors.EVENT_READ:
-            self._read()
+        is_ready = self._wire.wait(min(seconds, STEP), writing=bool(self._going))
         now = time.monotonic()
-        if waits or ready:
+        if is_ready:
+            self._write()
+            self._read()
             self.silence.heard(now)
         else:
             self._listen_for_life(now)
         if self._keepalive and now - self._sent_at > self._keepalive / 2:
             self._send(PING)
         self._publish_waiting()
-        if self.closed and self._events == before:
-            raise self._why()
+        if self._events == before:
+            self._ensure_open()
         return self._events > before
 
     def _listen_for_life(self, now: float) -> None:
-        sock = self._socket
-        unsent = 0 if sock is None else _unsent(sock) or 0
+        unsent = _unsent(self._socket) or 0
         todo = self.silence.look(now, unsent)
         if todo == "ask" and not unsent and not self._going:
             self._send(PING)
@@ -266,33 +250,31 @@ class MqttClient:
         """Give the system what it has room for."""
         try:
             with self._writing:
-                while self._going and (sock := self._socket) is not None:
-                    rest = self._going[0][sock.send(self._going[0]) :]
+                while self._going and self._lost is None:
+                    rest = self._going[0][self._wire.write(self._going[0]) :]
                     if rest:
                         self._going[0] = rest
                     else:
                         self._going.popleft()
-        except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
+        except AGAIN:
             pass
         except OSError as error:
             self._broke(error)
 
     def _read(self) -> None:
-        sock = self._socket
-        if sock is None:
-            return
+        read: list[bytes] = []
         try:
-            data = sock.recv(CHUNK)
-        except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
-            return
+            self._wire.read(read)
         except OSError as error:
             self._broke(error)
-            return
-        if not data:
+        if read == [b""]:
             self._broke(None)
-            return
+        elif read:
+            self._came += read[0]
+            self._take_packets()
+
+    def _take_packets(self) -> None:
         came, at = self._came, 0
-        came += data
         try:
             while (place := mqtt.split(bytes(came[at : at + 5]), 0, LARGEST)) is not None:
                 begin, end = at + place[0], at + place[1]
@@ -313,11 +295,12 @@ class MqttClient:
             case mqtt.PUBLISH:
                 self.messages.append(mqtt.read_publish(packet, flags, self.is_mqtt5))
             case mqtt.PUBACK:
-                number = self._numbers.pop(packet.number(), 0)
+                number, topic = self.unanswered.pop(packet.number(), (0, ""))
                 reason = self._reason(packet)
-                never = self._last_reason if reason in FOR_GOOD else ""
                 if number:  # else it answers nothing that is under way
-                    self.answers.append((number, reason < FAILURE, never))
+                    self.answers[number] = reason < FAILURE
+                    if reason in FOR_GOOD:
+                        self.refusals[number] = f"topic {topic!r}: {self._last_reason}"
             case mqtt.CONNACK:
                 self.kept = bool(packet.byte() & 1)
                 self._connack = self._reason(packet)
@@ -383,16 +366,15 @@ class MqttClient:
     def _free_identifier(self) -> int:
         while True:
             self._identifier = self._identifier % 0xFFFF + 1
-            if self._identifier not in self._numbers:
+            if self._identifier not in self.unanswered:
                 return self._identifier
 
-    def publish(self, number: int, topic: str, body: bytes, retain: bool, fields: Any) -> None:
-        """Publish at least once; the number names it in `answers`.
+    def publish(self, topic: str, body: bytes, retain: bool, fields: mqtt.PropertyValues) -> int:
+        """Publish at least once; the number that names it in `answers`.
 
         `ValueError` for what is too large.
         """
-        if self.closed:
-            raise self._why()
+        self._ensure_open()
         identifier = self._free_identifier()
         retain = retain and bool(self.limits.get("retain_available", True))
         more = self._properties(fields)
@@ -400,52 +382,39 @@ class MqttClient:
         most = self.limits.get("maximum_packet_size", LARGEST)
         if len(packet) > most:
             raise ValueError(f"a packet of {len(packet)} bytes is too large: it takes {most}")
-        self._numbers[identifier] = number
+        self._number += 1
+        self.unanswered[identifier] = self._number, topic
         self._waiting.append(packet)
         self._publish_waiting()
+        return self._number
 
     def _publish_waiting(self) -> None:
         """Publish what the server has room for."""
         window = self._settings.window
         room = min(window, self.limits.get("receive_maximum", window))
-        while self._waiting and len(self._numbers) - len(self._waiting) < room:
+        while self._waiting and len(self.unanswered) - len(self._waiting) < room:
             self._send(self._waiting.popleft())
 
     def ack(self, identifier: int) -> None:
         """Say of a message that it need not come again."""
-        if self.closed:
-            raise self._why()
+        self._ensure_open()
         self._send(mqtt.packet(mqtt.PUBACK, mqtt.number(identifier)))
 
     def abort(self) -> None:
         """End it at once, from any thread: whoever waits for it is told that it is lost."""
-        sock = self._socket
-        if sock is not None:
-            with suppress(OSError):
-                sock.shutdown(socket.SHUT_RDWR)
+        self._wire.interrupt()
 
     def close(self) -> None:
         """Say good-bye and close. The server keeps what the settings say."""
-        sock = self._socket
-        if sock is not None and self._connack is not None:
-            with suppress(OSError):  # it was lost, or whoever waits for it has closed it
-                self._say_goodbye(sock)
+        if self._lost is None and self._connack is not None:
+            end = time.monotonic() + FAREWELL
+            self._send(GOODBYE)
+            while self._going and not self.closed and time.monotonic() < end:
+                time.sleep(0.01)
+                self._write()
+            if not self._going:
+                self._wire.finish(end - time.monotonic())
         self._lose(exceptions.ConnectionLost(f"{self.where}: the connection is closed"))
-
-    def _say_goodbye(self, sock: Any) -> None:
-        """Let the server take what was sent: it loses that when what it sends is not read."""
-        end = time.monotonic() + FAREWELL
-        self._send(GOODBYE)
-        while self._going and not self.closed and time.monotonic() < end:
-            time.sleep(0.01)
-            self._write()
-        if self._going:
-            return
-        sock.shutdown(socket.SHUT_WR)
-        while (left := end - time.monotonic()) > 0:
-            sock.settimeout(left)
-            if not sock.recv(CHUNK):
-                return
 
     def _broke(self, error: OSError | None) -> None:
         more = f" ({error})" if error else ""
@@ -454,14 +423,7 @@ class MqttClient:
     def _lose(self, error: Exception) -> None:
         """It is over, for this reason unless there was one before."""
         self._lost = self._lost or error
-        sock, self._socket = self._socket, None
-        if sock is not None:
-            self._selector.close()
-            sock.close()
-
-    def _why(self) -> Exception:
-        assert self._lost is not None
-        return self._lost
+        self._wire.close()
 
 
 def _in_words(code: int, said: mqtt.PropertyValues) -> str:
@@ -474,13 +436,13 @@ def _in_words(code: int, said: mqtt.PropertyValues) -> str:
     return f"{name} ({code:#x}{more})"
 
 
-def _unsent(sock: Any) -> int | None:
+def _unsent(sock: socket.socket) -> int | None:
     """Bytes that the other side has not acknowledged; None where the system does not tell."""
     if ioctl is None:
         return None
     try:
         asked = TIOCOUTQ  # pyright: ignore[reportPossiblyUnboundVariable]  # ioctl is there
         answer = ioctl(sock.fileno(), asked, struct.pack("i", 0))
-    except OSError:
+    except (OSError, ValueError):  # also when another thread has closed it
         return None
     return int(struct.unpack("i", answer)[0])

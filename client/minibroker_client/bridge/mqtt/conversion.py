@@ -54,7 +54,7 @@ _UNSAFE = re.compile(
 
 def is_retained(values: Properties) -> bool:
     """Whether the headers ask for a message to be kept by the server."""
-    return (values.headers or {}).get(RETAINED) in {True, "true"}
+    return (values.headers or {}).get(RETAINED) in (True, "true")
 
 
 def to_mqtt(values: Properties, prefix: str = "") -> dict[str, Any]:

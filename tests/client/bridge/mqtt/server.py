@@ -19,6 +19,7 @@ OLDER, NEWER = 4, 5
 PROPERTIES = {
     "session_expiry": (0x11, "!I"), "receive_maximum": (0x21, "!H"), "maximum_qos": (0x24, "!B"),
     "retain": (0x25, "!B"), "packet_size": (0x27, "!I"), "wildcards": (0x28, "!B"),
+    "keep_alive": (0x13, "!H"),
 }  # fmt: skip
 """Of CONNACK: identifier and form (MQTT 5 section 2.2.2.2)."""
 
@@ -32,6 +33,7 @@ class Came:
     retain: bool
     size: int
     """Bytes of the whole packet."""
+    properties: bytes
 
 
 @dataclass
@@ -146,8 +148,8 @@ class MqttServer:
             return False
         code = self.refuses.get(topic, 0)
         if not code:
-            at += 1 + body[at] if version == NEWER else 0  # its properties are short here
-            self.came.append(Came(topic, body[at:], bool(first & 1), size))
+            end = at + 1 + body[at] if version == NEWER else at  # its properties are short here
+            self.came.append(Came(topic, body[end:], bool(first & 1), size, body[at + 1 : end]))
         answer = _made(PUBACK, number + (bytes([code, 0]) if version == NEWER else b""))
         client.sendall(answer * self.acks)
         return True

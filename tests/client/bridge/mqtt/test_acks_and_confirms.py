@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from typing import Any
 
 import pytest
@@ -10,20 +12,23 @@ import pytest
 from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker.wire.mqtt import Publish
 from minibroker_client import exceptions
-from minibroker_client.bridge.mqtt.adapter import SourceChannel, TargetChannel
+from minibroker_client.bridge.mqtt.adapter import MqttChannel
+from minibroker_client.bridge.mqtt.client import MqttClient
 from minibroker_client.bridge.mqtt.settings import Settings
+
+from ..conftest import SECONDS
+from .conftest import address
+from .server import MqttServer
 
 
 class FakeClient:
-    """What a channel asks of its client, written down."""
+    """What a source's channel asks of its client, written down."""
 
     where = "mqtt://here/"
-    is_mqtt5 = True
     closed = False
 
     def __init__(self) -> None:
         self.messages: deque[Any] = deque()
-        self.answers: deque[tuple[int, bool, str]] = deque()
         self.done: list[tuple[Any, ...]] = []
 
     def subscribe(self, topic_filter: str, patience: float | None) -> None:
@@ -31,9 +36,6 @@ class FakeClient:
 
     def ack(self, number: int) -> None:
         self.done.append(("ack", number))
-
-    def publish(self, number: int, topic: str, body: bytes, retain: bool, fields: Any) -> None:
-        self.done.append(("publish", number, topic, body, retain, fields))
 
     def pump(self, seconds: float) -> bool:
         return False
@@ -43,24 +45,26 @@ def message(identifier: int) -> Publish:
     return Publish("a/b", b"x", int(identifier > 0), False, identifier)
 
 
-def source() -> tuple[SourceChannel, FakeClient, list[Any]]:
+def source() -> tuple[MqttChannel, FakeClient, list[Any]]:
     client: Any = FakeClient()
-    channel = SourceChannel(client, Settings(side="from", client_id="c", topic_filter="a/#"))
+    channel = MqttChannel(client, Settings(side="from", client_id="c", topic_filter="a/#"), None)
     inbox: list[Any] = []
     client.messages.append(message(7))  # some come before the answer to the subscription
     channel.consume("a/#", inbox.append)
     return channel, client, inbox
 
 
-def target(**settings: Any) -> tuple[TargetChannel, FakeClient]:
-    client: Any = FakeClient()
-    return TargetChannel(client, Settings(side="to", client_id="", **settings)), client
+@contextmanager
+def target(server: MqttServer, **settings: Any) -> Iterator[MqttChannel]:
+    made = Settings(side="to", client_id="", **settings)
+    with server, closing(MqttClient(address(server.url), made)) as client:
+        yield MqttChannel(client, made, None)
 
 
 def test_acks_go_in_the_order_of_arrival_and_not_for_what_comes_at_most_once() -> None:
     channel, client, inbox = source()
     client.messages.extend([message(8), message(0), message(9)])
-    channel.look()
+    channel.hand_out()
     assert [each.tag for each in inbox] == [1, 2, 3, 4]
     assert inbox[0].message.routing_key == "a.b"
     channel.ack(3, True)
@@ -72,7 +76,7 @@ def test_acks_go_in_the_order_of_arrival_and_not_for_what_comes_at_most_once() -
 def test_what_tells_equal_messages_apart_is_the_packet_identifier() -> None:
     channel, client, inbox = source()
     client.messages.extend([message(7), message(8), message(0), message(0)])
-    channel.look()
+    channel.hand_out()
     first, again, other, *lost = [each.seq for each in inbox]
     assert first == again != other
     assert len({first, other, *lost}) == 4
@@ -86,44 +90,56 @@ def test_how_many_wait_at_the_server_is_not_known() -> None:
 
 
 def test_a_publish_is_confirmed_or_refused_by_its_number() -> None:
-    channel, client = target(prefix="p")
-    properties = channel.properties({"content_type": "t"})
-    assert [channel.publish("", "a.b", b"x", properties) for _ in range(3)] == [1, 2, 3]
-    assert client.done[0] == ("publish", 1, "p/a/b", b"x", False, {"content_type": "t"})
-    client.answers.extend([(1, True, ""), (2, False, ""), (3, True, "")])
-    assert channel.unconfirmed == 3
-    channel.wait_for_answers(0, 1)
-    assert [channel.answer(number) for number in (1, 2, 3, 1)] == [True, False, True, None]
+    server = MqttServer(refuses={"p/full": 0x97})
+    with target(server, prefix="p") as channel:
+        properties = channel.properties({"content_type": "t"})
+        numbers = [channel.publish("", key, b"x", properties) for key in ("a.b", "full", "c")]
+        assert (numbers, channel.unconfirmed) == ([1, 2, 3], 3)
+        channel.wait_for_answers(0, SECONDS)
+        assert [channel.answer(number) for number in (1, 2, 3, 1)] == [True, False, True, None]
+    first = server.came[0]
+    assert (first.topic, first.body, first.retain) == ("p/a/b", b"x", False)
+    assert first.properties == b"\3\0\1t"  # the content type
 
 
 def test_what_is_refused_for_good_is_told_once_with_topic_and_reason() -> None:
-    channel, client = target()
-    for key in ("a.b", "full"):
-        channel.publish("", key, b"", channel.properties({}))
-    client.answers.extend([(1, False, "Not authorized (0x87)"), (2, False, "")])
-    channel.wait_for_answers(0, 1)
-    assert [channel.answer(number) for number in (1, 2)] == [False, False]
-    said = [channel.refusal(number) for number in (1, 2, 1)]
+    with target(MqttServer(refuses={"a/b": 0x87, "full": 0x97})) as channel:
+        for key in ("a.b", "full"):
+            channel.publish("", key, b"", channel.properties({}))
+        channel.wait_for_answers(0, SECONDS)
+        assert [channel.answer(number) for number in (1, 2)] == [False, False]
+        said = [channel.refusal(number) for number in (1, 2, 1)]
     assert said == ["topic 'a/b': Not authorized (0x87)", None, None]
 
 
 def test_an_answer_that_does_not_come_is_told() -> None:
-    channel, _ = target()
-    channel.publish("", "a", b"", channel.properties({}))
-    with pytest.raises(TimeoutError, match="does not confirm"):
-        channel.wait_for_answers(0, 0)
-    channel.wait_for_answers(1, 0)
+    with target(MqttServer(acks=0)) as channel:
+        channel.publish("", "a", b"", channel.properties({}))
+        with pytest.raises(TimeoutError, match="does not confirm"):
+            channel.wait_for_answers(0, 0)
+        channel.wait_for_answers(1, 0)
 
 
-def test_a_message_is_retained_when_the_link_or_its_header_says_so() -> None:
-    for settings, headers in (({"retain": True}, {}), ({}, {"x-mqtt-retain": True})):
-        channel, client = target(**settings)
+@pytest.mark.parametrize(
+    ("settings", "headers", "retained"),
+    [
+        ({"retain": True}, {}, True),
+        ({}, {"x-mqtt-retain": True}, True),
+        ({}, {"x-mqtt-retain": ["a", "list"]}, False),
+    ],
+)
+def test_a_message_is_retained_when_the_link_or_its_header_says_so(
+    settings: dict[str, Any], headers: dict[str, Any], retained: bool
+) -> None:
+    server = MqttServer()
+    with target(server, **settings) as channel:
         channel.publish("", "a", b"", channel.properties({"headers": headers}))
-        assert client.done == [("publish", 1, "a", b"", True, {})]
+        channel.wait_for_answers(0, SECONDS)
+    assert [(each.retain, each.properties) for each in server.came] == [(retained, b"")]
 
 
 def test_what_mqtt_cannot_do_is_refused_by_its_name() -> None:
-    channel, _ = target()
+    channel, _, _ = source()
     for name in ("get", "nack"):
         with pytest.raises(exceptions.NotSupported, match=f"no {name} here: mqtt:// is an end"):
             getattr(channel, name)

@@ -52,9 +52,9 @@ def test_what_is_not_acked_comes_again_after_a_reconnect(
     assert not source.kept
     source.subscribe("a/#", 5)
     for number in (1, 2):
-        target.publish(number, "a/b", b"%d" % number, False, {})
+        target.publish("a/b", b"%d" % number, False, {})
     answered(target, 2)
-    assert [number for number, *_ in target.answers] == [1, 2]
+    assert list(target.answers) == [1, 2]
     source.until(lambda: len(source.messages) == 2, SECONDS)
     source.ack(source.messages[0].identifier)
     source.close()
@@ -73,9 +73,9 @@ def test_more_than_the_server_takes_at_once_waits_its_turn(
     source, target = opened(), opened("to", window=1000)
     source.subscribe("#", 5)
     for number in range(1, 101):  # Mosquitto takes 20
-        target.publish(number, "a", b"%d" % number, False, {})
+        target.publish("a", b"%d" % number, False, {})
     answered(target, 100)
-    assert [number for number, *_ in target.answers] == list(range(1, 101))
+    assert list(target.answers) == list(range(1, 101))
     source.until(lambda: len(source.messages) == 100, SECONDS)
     assert [int(each.body) for each in source.messages] == list(range(1, 101))
 
@@ -87,7 +87,7 @@ def test_another_client_of_the_same_name_takes_over(opened: Callable[..., MqttCl
     with pytest.raises(lost):  # Mosquitto 2.0.11 does not say why
         first.until(lambda: False, SECONDS)
     assert first.closed
-    for use in (lambda: first.pump(0), lambda: first.publish(1, "a", b"", False, {})):
+    for use in (lambda: first.pump(0), lambda: first.publish("a", b"", False, {})):
         with pytest.raises(lost):
             use()
 
@@ -99,8 +99,8 @@ def test_what_is_too_large_for_the_server_is_refused_before(
     mosquitto.restart()
     wire = opened("to")
     with pytest.raises(ValueError, match="too large"):
-        wire.publish(1, "a", b"x" * 1000, False, {"content_type": "t"})
-    wire.publish(1, "a", b"x" * 900, False, {})
+        wire.publish("a", b"x" * 1000, False, {"content_type": "t"})
+    wire.publish("a", b"x" * 900, False, {})
     answered(wire, 1)
 
 
@@ -126,7 +126,7 @@ def test_a_server_with_tls_is_checked(mosquitto: Roomy, tmp_path: Path) -> None:
     where = address(f"mqtts://127.0.0.1:{mosquitto.port}/")
     for options in ({"ca_certs": f"{tmp_path}/ca.pem"}, {"cert_reqs": ssl.CERT_NONE}):
         wire = MqttClient(where, Settings(side="to", client_id="", ssl=options))
-        wire.publish(1, "a", b"x", False, {})
+        wire.publish("a", b"x", False, {})
         answered(wire, 1)
         wire.close()
     with pytest.raises(ssl.SSLError, match="no TLS connection to mqtts"):

@@ -91,11 +91,11 @@ def test_a_packet_may_be_as_large_as_the_server_says() -> None:
     with MqttServer(grants={"packet_size": 200}) as server:
         wire = MqttClient(address(server.url), Settings(side="to", client_id=""))
         overhead = 1 + 2 + 2 + len("a/b") + 2 + 1
-        wire.publish(1, "a/b", b"x" * (200 - overhead), False, {})
+        wire.publish("a/b", b"x" * (200 - overhead), False, {})
         wire.until(lambda: len(wire.answers) == 1, SECONDS)
         assert server.came[0].size == 200
         with pytest.raises(ValueError, match="a packet of 201 bytes is too large: it takes 200"):
-            wire.publish(2, "a/b", b"x" * (201 - overhead), False, {})
+            wire.publish("a/b", b"x" * (201 - overhead), False, {})
         wire.close()
 
 
@@ -197,6 +197,20 @@ def test_a_server_that_falls_silent_is_noticed_after_twelve_seconds(
         wire.close()
 
 
+def test_a_server_that_wants_signs_of_life_more_often_gets_them(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    now = 0.0
+    clock = SimpleNamespace(monotonic=lambda: now, sleep=time.sleep)
+    monkeypatch.setattr("minibroker_client.bridge.mqtt.client.time", clock)
+    with MqttServer(grants={"keep_alive": 4}) as server:
+        wire = MqttClient(address(server.url), Settings(side="from", client_id="c"))
+        now = 3.0
+        wire.pump(0)
+        wire.close()  # which waits until the server has read everything
+        assert server.pings == 1
+
+
 @pytest.mark.parametrize("silent", [True, False])
 @pytest.mark.parametrize("how", ["abort", "close"])
 def test_a_connection_is_given_up_from_another_thread(how: str, silent: bool) -> None:
@@ -257,7 +271,7 @@ def test_why_a_server_ends_a_connection_is_told(
 ) -> None:
     with MqttServer(ends={"a": code}) as server:
         wire = MqttClient(address(server.url), Settings(side="to", client_id="c"))
-        wire.publish(1, "a", b"x", False, {})
+        wire.publish("a", b"x", False, {})
         for _ in range(2):  # the first reason stays
             with pytest.raises(error) as caught:
                 wire.until(lambda: False, SECONDS)
@@ -270,7 +284,7 @@ def test_a_large_message_comes_and_goes_in_parts() -> None:
     body = bytes(range(256)) * 8192
     with MqttServer() as server:
         wire = MqttClient(address(server.url), Settings(side="to", client_id=""))
-        wire.publish(1, "a", body, False, {})
+        wire.publish("a", body, False, {})
         wire.until(lambda: len(wire.answers) == 1, SECONDS)
         assert server.came[0].body == body
         threading.Thread(target=server.publish, args=("b", body, b"next")).start()
@@ -283,8 +297,8 @@ def test_packet_identifiers_are_used_again_when_they_are_free() -> None:
     with MqttServer() as server:
         wire = MqttClient(address(server.url), Settings(side="to", client_id=""))
         wire._identifier = 0xFFFE
-        for number in range(1, 4):
-            wire.publish(number, "a", b"", False, {})
+        for _ in range(3):
+            wire.publish("a", b"", False, {})
         wire.until(lambda: len(wire.answers) == 3, SECONDS)
-        assert [number for number, *_ in wire.answers] == [1, 2, 3]
+        assert list(wire.answers) == [1, 2, 3]
         wire.close()
