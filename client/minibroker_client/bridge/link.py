@@ -5,7 +5,7 @@ connecting, and may come from a TOML file with a table `[[link]]` for each link.
 from __future__ import annotations
 
 import tomllib
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from hashlib import blake2b
 from math import inf
@@ -66,7 +66,11 @@ def _is_table(value: object) -> bool:
 
 
 def _are_texts(value: Any) -> bool:
-    return value is None or (not _is_text(value) and all(map(_is_text, value)))
+    return isinstance(value, Collection) and not _is_text(value) and all(map(_is_text, value))
+
+
+def _are_sides(value: Any) -> bool:
+    return value is None or isinstance(value, bool) or (_are_texts(value) and {*value} <= {*SIDES})
 
 
 def _is_number(value: Any) -> bool:
@@ -84,10 +88,11 @@ _WANTED: tuple[tuple[str, Callable[[Any], bool], tuple[str, ...]], ...] = (
     ("a table of texts", lambda value: _are_texts(value.values()), ("routing_keys",)),
     (
         "a table of texts, or of lists of them",
-        lambda value: all(isinstance(each, (str, list, tuple)) for each in value.values()),
+        lambda value: all(_is_text(each) or _are_texts(each) for each in value.values()),
         ("bindings",),
     ),
-    ("a list of texts", _are_texts, ("allow_headers", "deny_headers", "opposite")),
+    ("a list of texts", lambda value: value is None or _are_texts(value), ("allow_headers",)),
+    ("a list of texts", _are_texts, ("deny_headers", "opposite")),
     ("a number of 0 or more", _is_number, ("interval_start", "interval_step", "interval_max")),
     ("a number of 0 or more", _is_number, ("rate", "lag_interval", "confirm_timeout", "jitter")),
     ("a number above 0", lambda value: value > 0, ("rate", "lag_interval", "confirm_timeout")),
@@ -107,6 +112,7 @@ _WANTED: tuple[tuple[str, Callable[[Any], bool], tuple[str, ...]], ...] = (
         lambda value: value in get_args(Policy),
         ("unroutable", "unfit"),
     ),
+    ("true, false or a list of 'from' and 'to'", _are_sides, ("declare",)),
 )
 """What settings have to be, in the order in which that is looked at."""
 
@@ -264,12 +270,9 @@ def _check_settings(link: BridgeLink) -> None:
             if not is_it(value):
                 raise ValueError(f"{setting} is {value!r}, not {wanted}")
     for side, where in (("from", link.source), ("to", link.target)):
-        if isinstance(where, (bool, int, float, Mapping)) or not where:
+        is_wrong_list = isinstance(where, (list, tuple)) and not _are_texts(where)
+        if is_wrong_list or isinstance(where, (bool, int, float, Mapping)) or not where:
             raise ValueError(f"{side} is {where!r}, not a URL")
-    if not {*sides(link)} <= {*SIDES}:
-        raise ValueError(
-            f"declare is {link.declare!r}, not true, false or a list of 'from' and 'to'"
-        )
 
 
 def _check_options(connection: Connection, options: Mapping[str, Any]) -> None:
