@@ -11,6 +11,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from typing import Literal
 
 from .ends import EndFailed, SourceEnd, TargetBlocked, TargetEnd, TargetRefused, UnfitMessage
 from .health import Health
@@ -64,8 +65,7 @@ class Forwarder:
         self._last_turn = clock()
         self._leaving = 0
         """How many forwarded messages leave with the next ack."""
-        self._logged_forwarding = False
-        self._logged_failure = False
+        self._logged: Literal["", "forwarding", "failure"] = ""
         """What the log said last; each is said once."""
         self.ended = threading.Event()
         """Set when it has stopped: what it held is back at the source."""
@@ -130,8 +130,8 @@ class Forwarder:
         source.consume()
         if not self._held.size:
             self._health.now_in("running")
-            if self._logged_failure:
-                self._logged_failure = False
+            if self._logged == "failure":
+                self._logged = ""
                 logger.info("bridge %s: connected to %s again", self.link.name, target.where)
         while not self._stopping.is_set():
             self._last_turn = self._clock()
@@ -257,8 +257,8 @@ class Forwarder:
             health.forwarded += leaving
             health.now_in("running")
             self._waits = self.link.retry_policy().intervals()
-            if not self._logged_forwarding:
-                self._logged_forwarding, self._logged_failure = True, False
+            if self._logged != "forwarding":
+                self._logged = "forwarding"
                 logger.info("bridge %s: forwarding to %s", self.link.name, self._target.where)
         return found
 
@@ -367,8 +367,8 @@ class Forwarder:
         if at_once or self._stopping.is_set():
             return
         self._health.now_in("retrying")
-        if not self._logged_failure and not idle:
-            self._logged_forwarding, self._logged_failure = False, True
+        if self._logged != "failure" and not idle:
+            self._logged = "failure"
             logger.warning("bridge %s: %s; it is tried again", self.link.name, error)
         self._pause(next(self._waits))
 
@@ -382,7 +382,7 @@ class Forwarder:
         failed.end.close()
         self._held.clear()
         self._suspect.proven()
-        self._leaving = 0
+        self._leaving = self._window.under_way = 0
         return False
 
     def _close_target(self, error: BaseException | None) -> bool:

@@ -197,8 +197,9 @@ def key_map(fixed: str | None, keys: Mapping[str, str]) -> Callable[[str], str]:
         exact = keys.get(key)
         if exact is not None:
             return exact
+        words = f".{key}"
         for pattern, new in patterns:
-            if pattern.fullmatch(key):
+            if pattern.fullmatch(words):
                 return new
         return key
 
@@ -206,16 +207,10 @@ def key_map(fixed: str | None, keys: Mapping[str, str]) -> Callable[[str], str]:
 
 
 def topic_pattern(pattern: str) -> re.Pattern[str]:
-    """A pattern of a topic exchange: `*` is one word, `#` any number of them, also none."""
-    text = ""
-    for number, word in enumerate(pattern.split(".")):
-        if word == "#":
-            # With the dot that goes with the words, on whichever side there is one.
-            text += r"(?:\.[^.]*)*" if number else r"(?:[^.]*(?:\.[^.]*)*)?"
-        else:
-            dot = r"\." if number else ""
-            text += dot + (r"[^.]*" if word == "*" else re.escape(word))
-    if pattern.startswith("#."):
-        rest = topic_pattern(pattern[2:]).pattern
-        text = rf"(?:[^.]*\.)*{rest}"
-    return re.compile(text)
+    """A pattern of a topic exchange, for a key with a dot before each word, also the first.
+
+    `*` is one word, `#` any number of them, also none.
+    """
+    signs = {"*": r"\.[^.]*", "#": r"(?:\.[^.]*)*"}
+    words = pattern.split(".")
+    return re.compile("".join(signs.get(word) or re.escape(f".{word}") for word in words))

@@ -121,6 +121,20 @@ def test_a_source_that_is_lost_gives_the_same_again(
     assert len({(each.body, each.properties.message_id) for each in messages}) == 300
 
 
+def test_what_was_under_way_when_the_source_was_lost_does_not_fill_the_window(
+    near: Side, link: MakeLink, proxy: Proxy
+) -> None:
+    with running(link(target=proxy.url())) as forwarder:
+        until(lambda: forwarder.health().state == "running")
+        proxy.deaf = True
+        near.publish(bytes(10_000))
+        until(lambda: forwarder._window.is_full)
+        near.raw.call(QueueDelete("q"))
+        until(lambda: forwarder.health().errors > 1)
+        assert not forwarder._window.is_full
+        proxy.cut_and_hear()
+
+
 def test_a_side_that_is_away_is_waited_for_and_told(
     near: Side, far: Side, link: MakeLink, proxy: Proxy
 ) -> None:

@@ -123,8 +123,8 @@ def test_a_routing_key_is_mapped_exactly_or_by_the_first_pattern(key: str, new: 
     ],
 )
 def test_a_pattern_is_one_of_a_topic_exchange(pattern: str, yes: list[str], no: list[str]) -> None:
-    assert [key for key in yes if not topic_pattern(pattern).fullmatch(key)] == []
-    assert [key for key in no if topic_pattern(pattern).fullmatch(key)] == []
+    assert [key for key in yes if not topic_pattern(pattern).fullmatch(f".{key}")] == []
+    assert [key for key in no if topic_pattern(pattern).fullmatch(f".{key}")] == []
 
 
 def test_a_message_without_an_id_gets_one_that_is_the_same_the_next_time() -> None:
