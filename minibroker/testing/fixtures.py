@@ -43,6 +43,8 @@ def fresh_broker(
     kind = settings.pop("clock", "manual")
     if kind not in CLOCKS:
         raise pytest.UsageError(f"@pytest.mark.broker(clock={kind!r}): take one of {CLOCKS}")
+    if settings.get("data") is False:
+        del settings["data"]
     if settings.get("data") is True:
         settings["data"] = Path(request.getfixturevalue("tmp_path")) / "broker"
     time: Clock = SystemClock() if kind == "system" else clock

@@ -305,8 +305,21 @@ def test_one_setting_is_for_the_time_limits_of_all_waits(project: Project) -> No
                 broker.settle(consumed=["q"])
         """
     project.run_alone(tests, "-o", "minibroker_patience=0.01").assert_outcomes(passed=1)
-    result = project.run_alone(tests, "-o", "minibroker_patience=long")
+    result = project.run(tests, "-o", "minibroker_patience=long")
     assert "minibroker_patience = long: " in result.stdout.str() + result.stderr.str()
+
+
+def test_a_marker_takes_back_the_log_that_one_further_out_asks_for(project: Project) -> None:
+    tests = """
+        import pytest
+
+        pytestmark = pytest.mark.broker(data=True)
+
+        @pytest.mark.broker(data=False)
+        def test_it(broker):
+            assert broker.directory is None
+        """
+    project.run(tests).assert_outcomes(passed=1)
 
 
 def test_what_a_failed_test_left_behind_is_no_second_failure(project: Project) -> None:
