@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any, TypeAlias
 
 import pytest
 
@@ -19,9 +19,6 @@ from .lint import describe
 from .matching import a_list
 from .patches.program_time import move_program
 from .snapshots import Snapshot
-
-if TYPE_CHECKING:
-    from minibroker_client import Connection
 
 Topology: TypeAlias = "Callable[[TestBroker], object]"
 STATES = pytest.StashKey["dict[tuple[Topology, str, bool, tuple[str, ...]], Snapshot]"]()
@@ -86,27 +83,16 @@ def marked(request: pytest.FixtureRequest) -> dict[str, Any]:
 
 def _settings(config: pytest.Config) -> dict[str, Any]:
     """What the options of the run say of each broker."""
+    profile: str = config.getoption("--minibroker-profile") or DEFAULT
+    try:
+        get_profile(profile)
+    except ValueError as error:
+        raise pytest.UsageError(f"--minibroker-profile: {error}") from None
     return {
-        "profile": _profile(config),
+        "profile": profile,
         "strict": config.getoption("--minibroker-strict") or config.getini("minibroker_strict"),
         "plugins": config.getini("minibroker_plugins"),
     }
-
-
-def _profile(config: pytest.Config) -> str:
-    name: str = config.getoption("--minibroker-profile") or DEFAULT
-    try:
-        get_profile(name)
-    except ValueError as error:
-        raise pytest.UsageError(f"--minibroker-profile: {error}") from None
-    return name
-
-
-def client_connection(broker: TestBroker) -> Connection:
-    """A connection of the client, in process."""
-    from minibroker_client import Connection  # noqa: PLC0415 -- most tests use another client
-
-    return Connection(broker)
 
 
 def shared_broker(request: pytest.FixtureRequest) -> TestBroker:

@@ -173,11 +173,11 @@ def broker_url(broker: TestBroker | RealBroker) -> str:
 
 
 @pytest.fixture
-def broker_connection(
-    request: pytest.FixtureRequest, broker: TestBroker | RealBroker
-) -> Iterator[Connection]:
-    """A connection of `minibroker_client` to `broker`, in this process."""
-    with _makers(request.config).client_connection(broker) as connection:
+def broker_connection(request: pytest.FixtureRequest, broker: TestBroker) -> Iterator[Connection]:
+    """A connection of `minibroker_client` to `broker`, in this process; to a real one, by URL."""
+    from minibroker_client import Connection  # noqa: PLC0415 -- see above
+
+    with Connection(broker.url if request.config.getoption(REAL) else broker) as connection:
         yield connection
 
 

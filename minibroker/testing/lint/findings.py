@@ -40,15 +40,8 @@ def lint(
 ) -> list[Finding]:
     """What is wrong in a virtual host now, and what went wrong in it. Changes nothing.
 
-    The broker's lock is held by whoever calls.
-
-    Args:
-        vhost: what is looked at.
-        recorder: what happened there.
-        ignore: codes of rules that do not count, each for everything or, after a colon, only for
-            names that a pattern matches: `"unread-queue:parked.*"`.
-        also: codes of optional rules that count.
-        plugins: those that the RabbitMQ has which the broker stands for.
+    Called under the broker's lock. `ignore` and `also` are as of `Questions.lint`; `plugins` those
+    of the RabbitMQ that the broker stands for.
 
     Raises ValueError for a code that there is not, and names those that there are; TypeError for a
     text in place of a list.

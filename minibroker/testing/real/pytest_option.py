@@ -10,7 +10,6 @@ from contextlib import AbstractContextManager, contextmanager
 
 import pytest
 
-from minibroker_client import Connection
 from minibroker_client.exceptions import MiniBrokerClientError
 
 from ..fixtures import marked
@@ -40,11 +39,10 @@ def header(config: pytest.Config) -> str:
 
 
 def _server(config: pytest.Config) -> RealServer:
-    found = config.stash.get(SERVER, None)
-    if found is None:
-        found = config.stash[SERVER] = RealServer(_url(config))
-        config.add_cleanup(found.close)
-    return found
+    if SERVER not in config.stash:
+        config.stash[SERVER] = RealServer(_url(config))
+        config.add_cleanup(config.stash[SERVER].close)
+    return config.stash[SERVER]
 
 
 def _url(config: pytest.Config) -> str:
@@ -75,11 +73,6 @@ def fresh_broker(
         if topology is not None:
             made.begin_with(topology)
         yield made
-
-
-def client_connection(broker: RealBroker) -> AbstractContextManager[Connection]:
-    """A connection of the client, through the proxy."""
-    return Connection(broker.url)
 
 
 def shared_broker(request: pytest.FixtureRequest) -> AbstractContextManager[RealBroker]:

@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import importlib.util
-import subprocess
-import sys
 from collections.abc import Callable
 from importlib.machinery import ModuleSpec
-from pathlib import Path
 
 import pytest
 
@@ -66,11 +63,8 @@ def test_the_real_time_is_back():
 """
 
 
-def test_with_either_library_the_program_has_the_time_of_the_broker(tmp_path: Path) -> None:
-    (tmp_path / "test_it.py").write_text(PROGRAM)
-    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "test_it.py"]
-    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
-    assert "4 passed" in done.stdout, done.stdout
+def test_with_either_library_the_program_has_the_time_of_the_broker(project) -> None:
+    project.run_alone(PROGRAM).assert_outcomes(passed=4)
 
 
 def test_what_is_missing_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
