@@ -6,6 +6,7 @@ import inspect
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -65,7 +66,8 @@ def test_it_is_emptied_while_clients_stay_connected(
 
 
 def failure(call: Any, *arguments: object, **named: object) -> str:
-    with pytest.raises(AssertionError) as failed:
+    at_once = patch("minibroker.testing.real.real_broker.PATIENCE", 0)  # it will not come true
+    with at_once, pytest.raises(AssertionError) as failed:
         call(*arguments, **named)
     return str(failed.value)
 
