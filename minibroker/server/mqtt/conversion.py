@@ -124,7 +124,7 @@ def _short_text(value: bytes) -> str | None:
 def to_mqtt(properties: Properties) -> dict[str, Any]:
     """What MQTT 5 can say of a message's properties, but for its expiry."""
     values: dict[str, Any] = {}
-    if properties.content_type is not None:
+    if properties.content_type is not None and "\0" not in properties.content_type:
         values["content_type"] = properties.content_type
     if properties.correlation_id is not None:
         values["correlation_data"] = properties.correlation_id.encode()
@@ -135,18 +135,18 @@ def to_mqtt(properties: Properties) -> dict[str, Any]:
 
 def _add_headers(headers: Table, values: dict[str, Any]) -> None:
     reply, correlation = headers.get(REPLY), headers.get(CORRELATION)
-    if isinstance(reply, str):
+    if isinstance(reply, str) and _text(reply) is not None:
         values["response_topic"] = topic_of(reply)
     if isinstance(correlation, str):
         correlation = correlation.encode()
-    if isinstance(correlation, bytes):
+    if isinstance(correlation, bytes) and len(correlation) <= LONGEST:
         values.setdefault("correlation_data", correlation)
     if headers.get(FORMAT) == 1:
         values["payload_format"] = 1
     user = [
         (name, text)
         for name, value in headers.items()
-        if name not in _HIDDEN and not name.startswith(DEATH)
+        if name not in _HIDDEN and not name.startswith(DEATH) and "\0" not in name
         for each in (value if isinstance(value, list) else (value,))
         if (text := _text(each)) is not None
     ]

@@ -145,8 +145,7 @@ class MQTTConnection(ServerConnection):
         client_id = said.client_id
         if len(QUEUES[0].format(client_id).encode()) > LONGEST_NAME:
             raise MQTTError(Reason.CLIENT_ID_NOT_VALID, "the client identifier is too long")
-        if said.will is not None and said.will.qos > 1 and said.version == MQTT5:
-            raise MQTTError(Reason.QOS_NOT_SUPPORTED, "a will of QoS 2")
+        self._check_will_and_limits(said)
         self.client_properties = {"client_id": client_id, "connection_name": client_id}
         self.attach(vhost, client_id)
         shared = clients_of(self.broker.vhosts[vhost])
@@ -160,6 +159,16 @@ class MQTTConnection(ServerConnection):
         present = self.session.begin(said.clean)
         shared.sessions[client_id] = self.session
         return present
+
+    def _check_will_and_limits(self, said: Connect) -> None:
+        """Raise MQTTError for a will that cannot be published, or limits that let nothing come."""
+        if said.will is not None:
+            if said.will.qos > 1 and said.version == MQTT5:
+                raise MQTTError(Reason.QOS_NOT_SUPPORTED, "a will of QoS 2")
+            self._topic(said.will.topic, {})
+        for name in ("receive_maximum", "maximum_packet_size"):
+            if said.properties.get(name) == 0:
+                raise MQTTError(Reason.PROTOCOL_ERROR, f"the property {name} is 0")
 
     def _accept(self, said: Connect, present: bool, is_nameless: bool) -> None:
         self.state = OPEN
@@ -334,6 +343,7 @@ class MQTTConnection(ServerConnection):
             with suppress(AMQPError):  # it may do nothing more, or the broker has closed it
                 if will is not None:
                     session.publish_will(will)
+            with suppress(AMQPError):
                 session.end()
         super().close_model()
 

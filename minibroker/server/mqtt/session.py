@@ -316,6 +316,7 @@ class Session:
     def _answer(self, identifier: int, reason: Reason) -> None:
         """Tell the client that a message of its was taken over, or refused."""
         if reason >= Reason.UNSPECIFIED and not self._is_5:
+            self.unreleased.discard(identifier)
             return  # there is no word for it: the client sends it again
         kind = mqtt.PUBREC if identifier in self.unreleased else mqtt.PUBACK
         more = bytes((reason,)) if self._is_5 and reason else b""

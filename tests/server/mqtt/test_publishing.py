@@ -49,6 +49,43 @@ def test_quality_2_of_older_clients_is_one_message(make_broker: Callable[..., Br
     assert [each.kind for each in device.send(mqtt.PUBREL, mqtt.number(7), 2)] == [mqtt.PUBCOMP]
 
 
+def test_quality_2_that_was_refused_is_taken_when_it_comes_again(
+    make_broker: Callable[..., Broker],
+) -> None:
+    broker = make_broker()
+    channel = broker.connect().channel()
+    channel.declare_queue("q", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
+    channel.bind_queue("q", "amq.topic", "a")
+    channel.publish("", "q", b"in the way")
+    device = Device(broker)
+    device.connect()
+    contents = mqtt.text("a") + mqtt.number(7) + b"x"
+    assert device.send(mqtt.PUBLISH, contents, 4) == []
+    channel.purge_queue("q")
+    assert [each.kind for each in device.send(mqtt.PUBLISH, contents, 12)] == [mqtt.PUBREC]
+    assert channel.purge_queue("q") == 1
+
+
+@pytest.mark.parametrize(
+    "properties",
+    [
+        Properties(headers={"x-correlation-id": bytes(70_000)}),
+        Properties(headers={"x-reply-to-topic": "a" * 70_000}),
+        Properties(headers={"x-reply-to-topic": "a\0", "b\0": "c"}, content_type="d\0"),
+    ],
+    ids=["long bytes", "a long text", "null characters"],
+)
+def test_a_message_comes_without_the_properties_that_mqtt_cannot_say(
+    make_broker: Callable[..., Broker], properties: Properties
+) -> None:
+    broker = make_broker()
+    device = Device(broker, MQTT5)
+    device.connect()
+    device.subscribe("a")
+    broker.connect().channel().publish("amq.topic", "a", b"x", properties)
+    assert [(each.body, each.values) for each in device.hear()] == [(b"x", {})]
+
+
 def test_quality_2_ends_a_connection_of_mqtt_5(make_broker: Callable[..., Broker]) -> None:
     device = Device(make_broker(), MQTT5)
     assert device.connect().values["maximum_qos"] == 1

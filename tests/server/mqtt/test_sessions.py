@@ -296,3 +296,34 @@ def test_a_silent_client_is_gone_after_one_and_a_half_intervals(
     assert not device.server.ending
     clock.advance("16s")
     assert device.server.aborted
+
+
+@pytest.mark.parametrize("topic", ["", "a/#", "a" * 256], ids=["empty", "wildcard", "long"])
+def test_a_will_that_could_not_be_published_is_refused_at_once(
+    make_broker: Callable[..., Broker], topic: str
+) -> None:
+    device = Device(make_broker(), MQTT5)
+    assert device.connect(will=(topic, b"x", 0, True)).codes[1] >= Reason.UNSPECIFIED
+    assert device.server.ending
+
+
+@pytest.mark.parametrize("name", ["receive_maximum", "maximum_packet_size"])
+def test_a_client_that_could_get_nothing_is_refused(
+    make_broker: Callable[..., Broker], name: str
+) -> None:
+    answer = Device(make_broker(), MQTT5).connect(**{name: 0})
+    assert answer.codes[1] == Reason.PROTOCOL_ERROR
+
+
+def test_a_session_ends_as_it_was_said_though_its_will_is_refused(
+    make_broker: Callable[..., Broker],
+) -> None:
+    broker = make_broker()
+    broker.add_user("ada", password="secret")
+    broker.set_permissions("ada", write="^mqtt-")
+    device = Device(broker, MQTT5)
+    device.connect(user="ada", password="secret", will=("a", b"x", 0, False), session_expiry=100)
+    device.subscribe("b")
+    assert broker.vhosts["/"].queues
+    device.leave(Reason.DISCONNECT_WITH_WILL, session_expiry=0)
+    assert not broker.vhosts["/"].queues
