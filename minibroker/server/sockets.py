@@ -46,7 +46,7 @@ class Listener:
     ) -> Listener:
         """What listens on a socket, with TLS if there is a context."""
         name = made.getsockname()
-        address, port = (name, 0) if made.family == socket.AF_UNIX else name[:2]
+        address, port = (name, 0) if made.family == AF_UNIX else name[:2]
         return cls(protocol if context is None else f"{protocol}/ssl", address, port, context)
 
 

@@ -193,8 +193,10 @@ def test_without_unix_sockets_others_work_and_those_are_refused(
     """As on Windows, where `socket.AF_UNIX` is missing."""
     monkeypatch.setattr(sockets, "AF_UNIX", None)
     monkeypatch.setattr("minibroker.common.unix_sockets.AF_UNIX", None)
+    monkeypatch.delattr(socket, "AF_UNIX")
     [made] = listening("127.0.0.1", 0)
     with closing(made):
+        assert sockets.Listener.of(made, "amqp").address == "127.0.0.1"
         assert url_of(made, tls=False) == f"amqp://127.0.0.1:{made.getsockname()[1]}"
     with pytest.raises(OSError, match="Python has no Unix sockets on this system"):
         listening_unix(str(tmp_path / "s"))
