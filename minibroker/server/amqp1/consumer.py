@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from ...errors import SyntaxInvalid
 from ...model import credit
 from ...model.queues import Consumer, Entry
 from ...wire.amqp.table import FAILURES
@@ -83,12 +84,10 @@ class ConsumerLink(OutgoingLink):
             session.connection.outlet.told("dropped", queue=entry.queue.name, reason=str(error))
             credit.settle(session.model, (entry.tag,), "ack")
             return
-        if self._filters:
-            sections = read(message)
-            if not all(matches(sections) for matches in self._filters):
-                self._sent.append(entry.tag)
-                self._passed = True
-                return
+        if self._filters and not self._is_wanted(message):
+            self._sent.append(entry.tag)
+            self._passed = True
+            return
         if self._most and len(message) > self._most:
             session.detach(self, too_large(len(message), self._most))
             return
@@ -100,6 +99,13 @@ class ConsumerLink(OutgoingLink):
             session.unsettled[delivery] = self, entry.tag
         elif not self.consumer.no_ack:
             self._sent.append(entry.tag)
+
+    def _is_wanted(self, message: bytes) -> bool:
+        try:
+            sections = read(message)
+        except SyntaxInvalid:  # a client of AMQP 0-9-1 has said that its body is sections
+            return False
+        return all(matches(sections) for matches in self._filters)
 
     def _encoded(self, entry: Entry) -> bytes:
         """The message as bytes. The sections around the last body are used again if they fit."""

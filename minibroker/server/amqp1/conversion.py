@@ -7,6 +7,7 @@ added to its annotations. Source: RabbitMQ documentation, "Message Conversions",
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
@@ -183,7 +184,7 @@ def _id(value: Any, header: str, headers: dict[str, Any]) -> str | None:
         return str(int(value))
     short = _short(value)
     if value is not None and short is None:
-        headers[header] = value
+        headers[header] = to_field(value)
     return short
 
 
@@ -296,8 +297,12 @@ def _is_death(row: object) -> bool:
     """Whether the broker wrote this row: a client may write anything into its headers."""
     if not isinstance(row, Mapping):
         return False
-    keys, reason = row.get("routing-keys"), row.get("reason")
-    texts = [reason, row.get("queue"), row.get("exchange"), *(keys or ())]
+    keys, reason, count = row.get("routing-keys") or (), row.get("reason"), row.get("count", 1)
+    if not isinstance(keys, list | tuple) or not isinstance(count, int) or count < 0:
+        return False
+    if not re.fullmatch(r"[0-9]{1,18}", str(row.get("original-expiration", 0))):
+        return False
+    texts = [reason, row.get("queue"), row.get("exchange"), *keys]
     return all(isinstance(each, str) for each in texts) and str(reason).isascii()
 
 

@@ -59,8 +59,12 @@ class PublisherLink(IncomingLink):
             self.session.queue_deleted(self)
 
     def close(self) -> None:
-        """Delete the queue that was made for the link."""
+        """Its own queue goes with it."""
         super().close()
+        self.delete_own_queue()
+
+    def delete_own_queue(self) -> None:
+        """Delete the queue that was made for the link."""
         if self._owns_queue and self._queue is not None and not self._queue.deleted:
             self.session.model.vhost.remove_queue(self._queue)
 

@@ -61,6 +61,9 @@ class Link:
     def close(self) -> None:
         """The link is gone."""
 
+    def delete_own_queue(self) -> None:
+        """Delete the queue that was made for the link, unless it goes with its consumer."""
+
 
 class Session:
     """A session on a channel of the model, called under the broker's lock.
@@ -192,7 +195,7 @@ class Session:
         """The client ends the session, or answers that the server has."""
         if not self.ended:
             self.connection.drain()
-            self.model.close()
+            self._close()
             self.say(End())
 
     # -- what the model tells
@@ -323,11 +326,16 @@ class Session:
         self.settle_up()
         self.say(End(record))
         self.ended = True
+        self._close()
+
+    def _close(self) -> None:
+        self.model.close()
+        for link in self.links.values():
+            link.delete_own_queue()
         self.links.clear()
         self.unsettled.clear()
         self.unconfirmed.clear()
         self._waiting.clear()
-        self.model.close()
 
 
 def _settlement(outcome: Record | None) -> tuple[str, bool]:

@@ -43,6 +43,13 @@ _KINDS: dict[str, tuple[type | tuple[type, ...], Callable[[Any], Any]]] = {
     "Any": (object, lambda value: value.described() if isinstance(value, Record) else value),
 }
 """By the annotation of a field what may come in it, and the type in which it is sent."""
+_RANGES: dict[object, range] = {
+    UnsignedByte: range(1 << 8),
+    UnsignedShort: range(1 << 16),
+    UnsignedInt: range(1 << 32),
+    UnsignedLong: range(1 << 64),
+    Timestamp: range(-(1 << 63), 1 << 63),
+}
 
 
 class Record:
@@ -105,18 +112,21 @@ def record_of(value: object) -> Record:
         name = kind.__name__.lower()
         raise SyntaxInvalid(f"{name} is no list of at most {len(kind.layout)} fields")
     types = (kind, *map(type, items))
-    if types not in _fitting:
-        _check(kind, items)
-        if len(_fitting) < FITTING:
-            _fitting.add(types)
+    if types not in _fitting and _check(kind, items) and len(_fitting) < FITTING:
+        _fitting.add(types)
     return kind(*items)
 
 
-def _check(kind: type[Record], items: list[Any]) -> None:
-    for item, (field, accepted, _) in zip(items, kind.layout, strict=False):
-        if item is not None and not isinstance(item, accepted):
-            name = kind.__name__.lower()
-            raise SyntaxInvalid(f"{field} of {name} may not be {item!r:.100}")
+def _check(kind: type[Record], items: list[Any]) -> bool:
+    """Raise SyntaxInvalid for what its field cannot hold. Whether the types alone said that."""
+    by_types = True
+    for item, (field, accepted, sent) in zip(items, kind.layout, strict=False):
+        fits = item is None or isinstance(item, accepted)
+        if accepted is int and isinstance(item, int) and type(item) is not sent:
+            fits, by_types = int(item) in _RANGES[sent], False
+        if not fits:
+            raise SyntaxInvalid(f"{field} of {kind.__name__.lower()} may not be {item!r:.100}")
+    return by_types
 
 
 # -- the connection

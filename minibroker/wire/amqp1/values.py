@@ -154,11 +154,13 @@ def _map(value: Mapping[Any, Any]) -> bytes:
 
 def _array(value: Array) -> bytes:
     """Items without their constructors, behind the widest one of their type."""
-    if not value:
-        return struct.pack(">BIIB", 0xF0, 5, 0, 0x40)
-    code, make = _ITEMS.get(type(value[0])) or _of_base_class(_ITEMS, value[0])
-    items = b"".join(map(make, value))
-    return struct.pack(">BIIB", 0xF0, len(items) + 5, len(value), code) + items
+    constructor, items = b"", list(value)
+    if value and isinstance(value[0], Described):
+        constructor, items = b"\x00" + encode(value[0].descriptor), [each.value for each in value]
+    first = items[0] if items else None
+    code, make = _ITEMS.get(type(first)) or _of_base_class(_ITEMS, first)
+    data = constructor + bytes((code,)) + b"".join(map(make, items))
+    return struct.pack(">BII", 0xF0, len(data) + 4, len(items)) + data
 
 
 def _wide(data: bytes) -> bytes:
@@ -193,6 +195,7 @@ _ENCODERS: dict[type, Callable[[Any], bytes]] = {
 }
 """By type how a value is written. Three kinds of numbers have shorter forms when they are small."""
 _ITEMS: dict[type, tuple[int, Callable[[Any], bytes]]] = {
+    type(None): (0x40, lambda _: b""),
     Symbol: (0xB3, lambda value: _wide(value.encode("ascii"))),
     str: (0xB1, lambda value: _wide(value.encode())),
     bytes: (0xB0, _wide),

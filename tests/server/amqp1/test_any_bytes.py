@@ -7,12 +7,12 @@ from hypothesis import strategies as st
 
 from minibroker import Broker, ManualClock
 from minibroker.wire.amqp1.frames import frame
-from minibroker.wire.amqp1.records import RECORDS
+from minibroker.wire.amqp1.records import RECORDS, Attach, Close
 from minibroker.wire.amqp1.sections import APPLICATION, DATA, section
 from minibroker.wire.amqp1.values import Described, Symbol, UnsignedLong, encode
 from minibroker.wire.lettered import UnsignedInt
 
-from .talking import Client
+from .talking import Client, condition
 
 FIELDS = st.one_of(
     st.none(),
@@ -57,6 +57,11 @@ def test_any_records_are_answered_or_refused(asked: list[tuple[bytes, bytes]]) -
             client.send(frame(0, record + message))
         client.server.lost()
         broker._check()
+
+
+def test_a_number_that_does_not_fit_its_field_ends_the_connection(client: Client) -> None:
+    client.send(frame(0, encode(Described(UnsignedLong(Attach.code), ["a", -1, False]))))
+    assert condition(client.heard(Close).error) == "amqp:decode-error"
 
 
 @given(st.data())

@@ -19,7 +19,7 @@ from minibroker.server.amqp1.conversion import (
     to_properties,
 )
 from minibroker.wire.amqp1.frames import frame
-from minibroker.wire.amqp1.records import Header, MessageProperties, Rejected, Transfer
+from minibroker.wire.amqp1.records import Detach, Header, MessageProperties, Rejected, Transfer
 from minibroker.wire.amqp1.sections import (
     ANNOTATIONS,
     APPLICATION,
@@ -34,7 +34,7 @@ from minibroker.wire.amqp1.sections import (
 from minibroker.wire.amqp1.values import Symbol, Timestamp, UnsignedLong
 from minibroker.wire.lettered import Long, UnsignedByte
 
-from .talking import Client
+from .talking import Client, condition
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from minibroker.model.channel import Channel
 
 ID = UUID(int=5)
+DEATH = {"reason": "expired", "queue": "a", "exchange": "", "routing-keys": ["a"], "count": 1}
 PROPERTIES = MessageProperties(
     message_id=ID,
     user_id=b"guest",
@@ -205,7 +206,16 @@ def test_a_long_text_is_bytes() -> None:
 
 @pytest.mark.parametrize(
     "headers",
-    [{"x-death": [1]}, {"x-death": [{"reason": "\xe9"}]}, {"x-death": "a"}, {"x-\xe9": 1}],
+    [
+        {"x-death": [1]},
+        {"x-death": [{"reason": "\xe9"}]},
+        {"x-death": "a"},
+        {"x-\xe9": 1},
+        {"x-death": [{**DEATH, "routing-keys": 5}]},
+        {"x-death": [{**DEATH, "count": -1}]},
+        {"x-death": [{**DEATH, "count": "many"}]},
+        {"x-death": [{**DEATH, "original-expiration": "soon"}]},
+    ],
 )
 def test_a_message_with_odd_headers_arrives(
     client: Client, channel: Channel, headers: dict[str, Any]
@@ -213,6 +223,35 @@ def test_a_message_with_odd_headers_arrives(
     channel.publish("", "q", b"1", Properties(headers=headers, expiration="9999999999"))
     client.receiver("/queues/q")
     assert delivered(client).body == b"1"
+
+
+@pytest.mark.parametrize(
+    "before",
+    [
+        b"\x00\x53\x72\xc1\x0a\x02\xa3\x03x-a\xe0\x02\x02\x40",
+        MessageProperties(message_id=[ID]).encoded(),
+    ],
+    ids=["an array of nulls", "a list as identifier"],
+)
+def test_a_message_with_unusual_values_is_kept_on_the_log(tmp_path: Path, before: bytes) -> None:
+    with Broker(clock=ManualClock(), data=tmp_path) as broker:
+        broker.connect().channel().declare_queue("q", durable=True)
+        client = Client(broker).login()
+        client.sender("/queues/q")
+        client.publish(b"1", before=before)
+        client.receiver("/queues/q")
+        assert delivered(client).body == b"1"
+
+
+@pytest.mark.parametrize("priority", [300, -1])
+def test_a_priority_that_is_no_byte_is_refused_and_not_lost(
+    client: Client, channel: Channel, priority: int
+) -> None:
+    client.sender("/queues/q")
+    client.publish(b"1", before=section(Header.code, [True, 5]))
+    client.publish(b"2", before=section(Header.code, [True, priority]))
+    assert condition(client.heard(Detach).error) == "amqp:decode-error"
+    assert channel.declare_queue("q", passive=True).message_count == 1
 
 
 def some_properties(dice: random.Random) -> MessageProperties:

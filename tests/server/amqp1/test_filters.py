@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from minibroker import Properties
 from minibroker.wire.amqp1.records import (
     Detach,
     Flow,
@@ -127,3 +128,15 @@ def test_a_value_that_fits_no_filter_is_not_in_the_answer(
     stream: Client, name: str, value: object
 ) -> None:
     assert attached(stream, "s", {Symbol(f"rabbitmq:stream-{name}"): value}) is None
+
+
+def test_a_filter_passes_over_a_message_that_only_claims_to_have_sections(
+    client: Client, channel: Channel
+) -> None:
+    channel.declare_queue("s", durable=True, arguments={"x-queue-type": "stream"})
+    channel.publish("", "s", b"\xff", Properties(type="amqp-1.0", headers={"colour": "red"}))
+    channel.publish("", "s", b"good", Properties(headers={"colour": "red"}))
+    red = expression("application-properties", {"colour": "red"})
+    attached(client, "s", {**FIRST, Symbol("f"): red})
+    (message,) = client.bodies()
+    assert message.endswith(b"good")

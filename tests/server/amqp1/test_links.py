@@ -375,6 +375,16 @@ def test_a_dynamic_target_is_a_queue_of_the_link(client: Client, channel: Channe
     assert set(channel.vhost.queues) == {"q"}
 
 
+@pytest.mark.parametrize("last", [End(), Detach(7)], ids=["by the client", "by the server"])
+def test_a_dynamic_target_goes_when_its_session_is_ended(
+    client: Client, channel: Channel, last: Record
+) -> None:
+    wanted = Target(dynamic=True, capabilities=Array([Symbol("temporary-queue")]))
+    client.ask(Attach("t", 0, role=False, source=Source(), target=wanted), last)
+    client.heard(End)
+    assert set(channel.vhost.queues) == {"q"}
+
+
 def test_a_dynamic_end_says_what_it_is_to_be(client: Client) -> None:
     client.receiver(None, source=Source(dynamic=True), credit=0)
     assert condition(client.heard(Detach).error) == "amqp:not-implemented"

@@ -56,6 +56,8 @@ ARRAYS = st.one_of(
     st.lists(NAMES),
     st.lists(st.text()),
     st.lists(st.binary()),
+    st.lists(st.none()),
+    st.lists(st.builds(Described, st.just(Symbol("a")), st.text())),
     st.lists(st.integers(0, (1 << 32) - 1).map(UnsignedInt)),
     st.lists(st.dictionaries(NAMES, st.text(), max_size=3)),
 ).map(Array)
