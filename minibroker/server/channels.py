@@ -1,7 +1,7 @@
 """Channels, and the methods of AMQP 0-9-1 on them: answers and errors.
 
-`amqp` and `native` add the bytes. What most methods do is the model's; those in `HANDLERS` have a
-part in the server, too: messages, consumers, and what comes before an answer.
+`amqp` and `native` add the bytes. What most methods do is the model's; acks and those in `HANDLERS`
+have a part in the server, too: messages, consumers, and what comes before an answer.
 """
 
 from __future__ import annotations
@@ -9,24 +9,26 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections.abc import Callable
 from itertools import islice
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from ..errors import AMQPError, ChannelException, ChannelInvalid, CommandInvalid, NotAllowed
+from ..events import Blocked, Cancelled, ChannelClosed, Confirmed, Returned
+from ..model.channel import Channel
+from ..model.commits import Committed
+from ..model.message import Message
 from ..model.method_table import METHODS, call
+from ..model.queues import Entry
 from ..wire.amqp import spec
-from ..wire.amqp.constants import HEARTBEAT_FRAME
 from ..wire.amqp.frames import method_frame
-from .outgoing import Confirms, drain
+from ..wire.amqp.spec import MethodRecord
+from ..wire.properties import Properties
+from .confirms import Confirms
 from .protocol import CLOSING, OPEN, ServerConnection
+from .sasl import LoginRefused
 
 if TYPE_CHECKING:
-    from ..model.channel import Channel
-    from ..model.message import Message
-    from ..wire.amqp.spec import MethodRecord
-    from ..wire.properties import Properties
     from .amqp.deliveries import Deliveries
     from .native.deliveries import NativeDeliveries
-    from .sasl import LoginRefused
 
 OPEN_CHANNEL, CLOSE, CLOSE_OK = (20, 10), (20, 40), (20, 41)
 CLOSING_IDS = {(10, 50), (10, 51)}
@@ -34,6 +36,10 @@ REMEMBERED = 1000
 """Encodings of one kind that a connection remembers at one time."""
 SHORT = 256
 """Bytes of encoded properties up to which they are worth remembering."""
+ABSOLUTE_MAX = 512 << 20
+"""Bytes of a body above which nothing of it is read (RabbitMQ documentation, "Limits")."""
+FEW = 4
+"""Acks that are as quick one by one."""
 
 
 class PropertiesMemo:
@@ -77,9 +83,9 @@ class MethodConnection(ServerConnection):
 
     # -- what a protocol says
 
-    @abstractmethod
     def handshake_method(self, method: MethodRecord) -> bool:
         """A method for the connection, while it is not open; whether it may come."""
+        return False
 
     @abstractmethod
     def new_channel(self, number: int, model: Channel) -> ServerChannel:
@@ -102,10 +108,10 @@ class MethodConnection(ServerConnection):
         try:
             if channel is not None and channel.content is not None:
                 ids = (60, 40)
-                raise channel.content.unexpected_method()
+                raise channel.content.unexpected()
             method = decode()
             if channel is not None:
-                channel.method(method, *ids)
+                channel.method(method)
             elif number == 0:
                 self._connection_method(method)
             else:
@@ -125,7 +131,9 @@ class MethodConnection(ServerConnection):
             self.outlet.told(
                 "channel closed", channel=channel.number, reason=error.log_text, user=self.user
             )
-            channel.close(error, class_id, method_id)
+            self.drain()
+            channel.model.close()
+            channel.ended(error, class_id, method_id)
         else:
             self.fail(error, class_id, method_id)
 
@@ -169,20 +177,18 @@ class MethodConnection(ServerConnection):
         elif ids == OPEN_CHANNEL:
             self.fail(ChannelInvalid("second 'channel.open' seen"), *ids)
 
-    def drop_channel(self, channel: ServerChannel) -> None:
-        """The client closes a channel."""
-        del self.channels[channel.number]
-        channel.model.close()
-        self.deliveries.forget()
-
-    def refuse_login(self, error: LoginRefused) -> None:
-        """The login is refused: said to those who understand it, silence for the others (10)."""
-        self.outlet.told("login refused", user=error.user, reason=error.reason)
-        if "authentication_failure_close" in self.capabilities:
-            self.fail(error)
-        else:
-            self.state = CLOSING
-            self.wait_for(self.settings.refusal_delay, "")
+    def logs_in(self, mechanism: str, response: bytes) -> bool:
+        """Whether it may. A refusal is said to who understands it, silence for the others (10)."""
+        try:
+            self.log_in(mechanism, response)
+        except LoginRefused as error:
+            if "authentication_failure_close" in self.capabilities:
+                self.fail(error)
+            else:
+                self.state = CLOSING
+                self.wait_for(self.settings.refusal_delay, "")
+            return False
+        return True
 
     # -- out
 
@@ -198,13 +204,66 @@ class MethodConnection(ServerConnection):
         self.weight += len(message.body)
 
     def drain(self) -> None:
-        """Turn what lies in the outbox into frames."""
-        if self.model is not None and self.model.outbox:
-            drain(self, self.model)
+        """Turn what lies in the outbox into frames, one after the other."""
+        if self.model is None or not self.model.outbox:
+            return
+        outbox, out, deliver = self.model.outbox, self.out, self.deliveries.deliver
+        channels = self.channels
+        confirmed: dict[ServerChannel, None] = {}
+        while outbox:
+            item = outbox.popleft()
+            if isinstance(item, Entry):
+                try:
+                    deliver(item, out)
+                except (TypeError, ValueError) as error:
+                    self.undeliverable(item, error)
+            elif type(item) is not Confirmed:
+                self._tell(item)
+            elif (channel := channels.get(item.channel.number)) and channel.model is item.channel:
+                confirms = channel.confirms
+                if item.ok and item.tag == confirms.up_to + 1 and not confirms.early:
+                    confirms.up_to += 1  # as `add`, without a call for each message
+                    confirms.run += 1
+                else:
+                    confirms.add(item.tag, item.multiple, item.ok)
+                confirmed[channel] = None
+        for channel in confirmed:
+            for answer in channel.confirms.take():
+                self.send(channel.number, answer)
 
-    def beat(self) -> None:
-        """Send a heartbeat frame."""
-        self.out.append(HEARTBEAT_FRAME)
+    def undeliverable(self, entry: Entry, error: Exception) -> None:
+        """AMQP cannot carry what was published in process, without a log: it is dropped.
+
+        Dead-lettering it could bring it back here without end.
+        """
+        self.outlet.told("dropped", queue=entry.queue.name, reason=str(error))
+        consumer = entry.consumer
+        if consumer is not None and not consumer.no_ack:
+            consumer.channel.ack(entry.tag)
+
+    def _tell(self, event: object) -> None:
+        """Pass an event on. Not `Unblocked`: the gate may have another reason to be shut."""
+        if isinstance(event, Returned):
+            message = event.message
+            route = message.exchange, message.routing_key
+            method = spec.BasicReturn(event.reply_code, event.reply_text, *route)
+            self.send_content(event.channel.number, method, message)
+        elif isinstance(event, Cancelled):
+            self.deliveries.forget()
+            if "consumer_cancel_notify" in self.capabilities:
+                self.send(event.channel.number, spec.BasicCancel(event.consumer_tag, nowait=True))
+        elif isinstance(event, Blocked):
+            self.tell_blocked()
+        elif isinstance(event, ChannelClosed | Committed):
+            channel = self.channels.get(event.channel.number)
+            if channel is None or channel.model is not event.channel:
+                return
+            if isinstance(event, ChannelClosed):
+                channel.ended(event.error, 0, 0)
+            elif event.error is None:
+                self.send(channel.number, spec.TxCommitOk())
+            else:
+                self.refused(channel, event.error, 90, 20)
 
     def say_blocked(self, words: str) -> bool:
         """Send `connection.blocked`, if the client says that it understands that."""
@@ -227,15 +286,6 @@ class MethodConnection(ServerConnection):
         self.channels.clear()
 
 
-ABSOLUTE_MAX = 512 << 20
-"""Bytes of a body above which nothing of it is read (RabbitMQ documentation, "Limits")."""
-QUIET = {60: {80, 90, 120}}
-"""Class basic: ack, reject and nack have no answer that deliveries must come before."""
-FEW = 4
-"""Acks that are as quick one by one."""
-Answer: TypeAlias = spec.MethodRecord | None
-
-
 class ServerChannel:
     """One open channel, or one that the server has closed and the client not yet."""
 
@@ -250,26 +300,24 @@ class ServerChannel:
         """Whether the server sent `channel.close`: everything is ignored until it is answered."""
         self.confirms = Confirms()
 
-    # -- methods
-
-    def method(self, method: MethodRecord, class_id: int, method_id: int) -> None:
+    def method(self, method: MethodRecord) -> None:
         """Do what a method asks for, and answer. Raises AMQPError."""
-        connection = self.connection
-        if type(method) is spec.ChannelOpen:
+        kind = type(method)
+        if isinstance(method, spec.BasicAck):
+            self.model.ack(method.delivery_tag, method.multiple)
+        elif isinstance(method, spec.BasicNack):
+            self.model.nack(method.delivery_tag, method.multiple, method.requeue)
+        elif isinstance(method, spec.BasicReject):
+            self.model.reject(method.delivery_tag, method.requeue)
+        elif kind is spec.ChannelOpen:
             raise ChannelInvalid("second 'channel.open' seen")
-        if type(method) is spec.ChannelClose:
-            connection.drain()
-            connection.drop_channel(self)
-            connection.send(self.number, spec.ChannelCloseOk())
-            return
-        handler = HANDLERS.get(type(method))
-        if handler is None and type(method) not in METHODS:
+        elif kind in HANDLERS or kind in METHODS:
+            self.connection.drain()  # what was delivered before comes before the answer
+            answer = HANDLERS[kind](self, method) if kind in HANDLERS else call(self.model, method)
+            if answer is not None:
+                self.connection.send(self.number, answer)
+        else:
             raise CommandInvalid("unimplemented method")
-        if method_id not in QUIET.get(class_id, ()):
-            connection.drain()  # what was delivered before comes before the answer
-        answer = call(self.model, method) if handler is None else handler(self, method)
-        if answer is not None:
-            connection.send(self.number, answer)
 
     def ack_range(self, first: int, last: int) -> None:
         """Ack all deliveries of a range. Raises AMQPError for the first that is unknown."""
@@ -287,15 +335,6 @@ class ServerChannel:
                     model.ack(tag)
             first = end + 1
 
-    # -- the end
-
-    def close(self, error: AMQPError, class_id: int, method_id: int) -> None:
-        """Close the channel because of an error, and tell the client."""
-        connection = self.connection
-        connection.drain()
-        self.model.close()
-        self.ended(error, class_id, method_id)
-
     def ended(self, error: AMQPError, class_id: int, method_id: int) -> None:
         """The model's channel is closed: tell the client why."""
         self.closing = True
@@ -306,7 +345,7 @@ class ServerChannel:
         )
 
 
-def _consume(channel: ServerChannel, method: spec.BasicConsume) -> Answer:
+def _consume(channel: ServerChannel, method: spec.BasicConsume) -> MethodRecord | None:
     tag = channel.model.consume(
         method.queue,
         tag=method.consumer_tag,
@@ -317,13 +356,13 @@ def _consume(channel: ServerChannel, method: spec.BasicConsume) -> Answer:
     return None if method.nowait else spec.BasicConsumeOk(tag)
 
 
-def _cancel(channel: ServerChannel, method: spec.BasicCancel) -> Answer:
+def _cancel(channel: ServerChannel, method: spec.BasicCancel) -> MethodRecord | None:
     channel.model.cancel(method.consumer_tag)
     channel.connection.deliveries.forget()
     return None if method.nowait else spec.BasicCancelOk(method.consumer_tag)
 
 
-def _get(channel: ServerChannel, method: spec.BasicGet) -> Answer:
+def _get(channel: ServerChannel, method: spec.BasicGet) -> MethodRecord | None:
     got = channel.model.get(method.queue, method.no_ack)
     if got is None:
         return spec.BasicGetEmpty()
@@ -333,7 +372,7 @@ def _get(channel: ServerChannel, method: spec.BasicGet) -> Answer:
     )
     try:
         channel.connection.send_content(channel.number, answer, message)
-    except (TypeError, ValueError) as error:  # as for consumers, see `outgoing`
+    except (TypeError, ValueError) as error:  # as for consumers
         channel.connection.outlet.told("dropped", queue=entry.queue.name, reason=str(error))
         if not method.no_ack:
             channel.model.ack(entry.tag)
@@ -341,33 +380,22 @@ def _get(channel: ServerChannel, method: spec.BasicGet) -> Answer:
     return None
 
 
-def _ack(channel: ServerChannel, method: spec.BasicAck) -> Answer:
-    channel.model.ack(method.delivery_tag, method.multiple)
-    return None
+def _close(channel: ServerChannel, _: spec.ChannelClose) -> MethodRecord:
+    del channel.connection.channels[channel.number]
+    channel.model.close()
+    channel.connection.deliveries.forget()
+    return spec.ChannelCloseOk()
 
 
-def _nack(channel: ServerChannel, method: spec.BasicNack) -> Answer:
-    channel.model.nack(method.delivery_tag, method.multiple, method.requeue)
-    return None
-
-
-def _reject(channel: ServerChannel, method: spec.BasicReject) -> Answer:
-    channel.model.reject(method.delivery_tag, method.requeue)
-    return None
-
-
-def _tx_commit(channel: ServerChannel, _: spec.TxCommit) -> Answer:
+def _tx_commit(channel: ServerChannel, _: spec.TxCommit) -> None:
     channel.model.begin_commit(answers=True)
-    channel.connection.drain()  # what is returned comes before the answer (66): see `outgoing`
-    return None
+    channel.connection.drain()  # what is returned comes before the answer (66): see `_tell`
 
 
-HANDLERS: dict[type, Callable[[ServerChannel, Any], Answer]] = {
-    spec.BasicAck: _ack,
+HANDLERS: dict[type, Callable[[ServerChannel, Any], MethodRecord | None]] = {
     spec.BasicCancel: _cancel,
     spec.BasicConsume: _consume,
     spec.BasicGet: _get,
-    spec.BasicNack: _nack,
-    spec.BasicReject: _reject,
+    spec.ChannelClose: _close,
     spec.TxCommit: _tx_commit,
 }

@@ -6,12 +6,9 @@ given up. Any traffic counts (9). Source: RabbitMQ's `rabbit_heartbeat`.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from ..model.timers import Timers
+from ..model.timers import Timers
 
 SILENT = 2
 """Intervals without a byte after which a client is taken for gone."""
@@ -19,19 +16,6 @@ SILENT = 2
 
 class Heartbeats:
     """Watches both directions. Called under the broker's lock, but for `sent` and `heard`."""
-
-    __slots__ = (
-        "_gone",
-        "_half",
-        "_receiving",
-        "_send",
-        "_sending",
-        "_silence",
-        "excused",
-        "heard",
-        "interval",
-        "sent",
-    )
 
     def __init__(self, timers: Timers, send: Callable[[], None], gone: Callable[[], None]) -> None:
         self.heard = False

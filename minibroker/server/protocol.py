@@ -14,18 +14,20 @@ from abc import ABC, abstractmethod
 from enum import Enum
 from typing import TYPE_CHECKING, Protocol
 
+from ..errors import AMQPError
+from ..model.connection import Connection
 from ..model.gate import QUIET
+from ..wire.amqp.frames import Piece
+from ..wire.fields import Table
 from .heartbeats import Heartbeats
+from .sasl import LoginRefused, Peer, authenticate
+from .settings import ServerSettings
 
 if TYPE_CHECKING:
     from ..broker.broker import Broker
-    from ..errors import AMQPError
-    from ..model.connection import Connection
-    from ..wire.amqp.frames import Piece
-    from ..wire.fields import Table
-    from .sasl import Peer
-    from .settings import ServerSettings
 
+GREETING_SIZE = 8
+"""Bytes with which a client of AMQP, or of the native protocol, says what it speaks."""
 BACKLOG = 1 << 20
 """Bytes of answers that wait to be written before nothing more is read."""
 WINDOW = 1 << 18
@@ -77,6 +79,8 @@ class ServerConnection(ABC):
 
     protocol: str = "AMQP 0-9-1"
     """What administrators call what the client speaks."""
+    heartbeat_frame = b""
+    """Nothing where only the client has to show that it is there."""
 
     def __init__(
         self, broker: Broker, settings: ServerSettings, peer: Peer, outlet: Outlet
@@ -95,6 +99,9 @@ class ServerConnection(ABC):
         """The connection to the virtual host, once there is one."""
         self.channel_max = 0
         self.frame_max = 0
+        self._begun: list[bytes] = []
+        """What `keep` was given, and what came since."""
+        self._missing = 0
         self.out: list[Piece] = []
         """What is to be written."""
         self.weight = 0
@@ -111,7 +118,7 @@ class ServerConnection(ABC):
         """Whether the socket is to be closed at once."""
         self.discarding = False
         """Whether what still comes is read and passed over, until the client closes the socket."""
-        self._deadline = host.timers.new(self._overdue)
+        self._deadline = host.timers.new(lambda _: self.abort(self._late))
         self._late = ""
         self.heartbeats = Heartbeats(host.timers, self._beat, self._silent)
         self.told_blocked = False
@@ -121,7 +128,7 @@ class ServerConnection(ABC):
         """Whether it waits at the gate."""
         self._quiet = 0
         """Until when the client is not told to wait."""
-        self._later = broker.host.timers.new(self._tell_later)
+        self._later = host.timers.new(self._tell_later)
         self.begin()
         self.wait_for(settings.handshake_timeout, "the handshake took too long")
 
@@ -136,16 +143,8 @@ class ServerConnection(ABC):
         """Handle bytes, from where the last ones ended."""
 
     @abstractmethod
-    def clear(self) -> None:
-        """Nothing that came is wanted any more."""
-
-    @abstractmethod
     def drain(self) -> None:
         """Turn what lies in the outbox of the model into output."""
-
-    @abstractmethod
-    def beat(self) -> None:
-        """Send a heartbeat."""
 
     @abstractmethod
     def say_closing(self, error: AMQPError, class_id: int, method_id: int) -> None:
@@ -186,12 +185,23 @@ class ServerConnection(ABC):
             if self.held is not None:
                 self.held += data
                 return
+            if self._begun:
+                self._begun.append(data)
+                self._missing -= len(data)
+                if self._missing > 0:
+                    self._answered = False
+                    return
+                data, self._begun = b"".join(self._begun), []
             outbox = () if self.model is None else self.model.outbox
             before, self.publishes = len(self.out) + len(outbox), 0
             self.consume(data)
             self._answered = len(self.out) + len(outbox) != before
             if len(outbox) > EVENTS:
                 self.drain()  # what a client does not take is counted only as frames
+
+    def keep(self, begun: bytes, missing: int) -> None:
+        """Give these bytes to `consume` again, once at least so many have come behind them."""
+        self._begun, self._missing = [begun], missing
 
     @property
     def waits(self) -> bool:
@@ -206,25 +216,30 @@ class ServerConnection(ABC):
                     return False
         return self._answered
 
+    def log_in(self, mechanism: str, response: bytes, anonymous: str = "") -> None:
+        """Find out who the client is. Raises as `authenticate`; a refusal is logged."""
+        try:
+            self.user = authenticate(mechanism, response, self.broker.users, self.peer, anonymous)
+        except LoginRefused as error:
+            self.outlet.told("login refused", user=error.user, reason=error.reason)
+            raise
+
     def attach(self, vhost: str, client_id: str | None = None) -> None:
         """Connect to a virtual host. Raises NotAllowed."""
         self.model = model = self.broker.attach(vhost, self.user, client_id, self)
         model.room = self.room()
-        model.name = f"{model.name} ({self._client_name()})".lstrip()
-        model.address = f"{self.peer}" if self.peer.address else f"unix {model.number}"
-        self.in_time()
-        self.outlet.told("connected", user=self.user, vhost=vhost)
-
-    def _client_name(self) -> str:
-        """How the client calls itself: its name for the connection, or its library's."""
         said = self.client_properties
-        name = said.get("connection_name")
-        return str(name or f"{said.get('product', 'unknown')} {said.get('version', '')}".rstrip())
+        library = f"{said.get('product', 'unknown')} {said.get('version', '')}".rstrip()
+        model.name = f"{model.name} ({said.get('connection_name') or library})".lstrip()
+        model.address = f"{self.peer}" if self.peer.address else f"unix {model.number}"
+        self._deadline.clear()
+        self.outlet.told("connected", user=self.user, vhost=vhost)
 
     # -- out
 
-    def write(self, data: Piece) -> None:
-        """Bytes for the client."""
+    def write(self, data: bytes) -> None:
+        """An answer for the client."""
+        self.weight += len(data)
         self.out.append(data)
 
     def take(self) -> list[Piece]:
@@ -302,15 +317,9 @@ class ServerConnection(ABC):
         self._late = late
         self._deadline.set(self.now() + round(seconds * 1000))
 
-    def in_time(self) -> None:
-        """The client did what was waited for."""
-        self._deadline.clear()
-
-    def _overdue(self, now: int) -> None:
-        self.abort(self._late)
-
     def _beat(self) -> None:
-        self.beat()
+        if self.heartbeat_frame:
+            self.out.append(self.heartbeat_frame)
         self.outlet.woken()
 
     def _silent(self) -> None:
@@ -388,4 +397,4 @@ class ServerConnection(ABC):
         self.heartbeats.stop()
         self.held, self._gated = None, False
         self._later.clear()
-        self.clear()
+        self._begun = []

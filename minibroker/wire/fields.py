@@ -77,8 +77,9 @@ def _class_of(kind: type) -> str | None:
     return next((name for types, name in _CLASSES if issubclass(kind, types)), None)
 
 
-_short = Repr()
-_short.maxstring = _short.maxother = _short.maxlong = 60
+short = Repr()  # values in the texts of errors
+short.maxstring = short.maxlong = 60
+short.maxother = 80  # a datetime has 75
 
 
 def in_order(table: Table) -> dict[str, FieldValue]:
@@ -98,7 +99,7 @@ def type_class(value: object) -> str:
     name = _class_of(type(value))  # type: ignore[arg-type]  # a class can be hashed
     if name is not None:
         return name
-    raise TypeError(f"{_short.repr(value)} of type {type(value).__name__} is no AMQP field value")
+    raise TypeError(f"{short.repr(value)} of type {type(value).__name__} is no AMQP field value")
 
 
 def type_name(value: object) -> str:
@@ -170,10 +171,10 @@ def check_table(table: Mapping[str, object]) -> None:
 def _check_table(table: Mapping[str, object], path: str, depth: int) -> None:
     for key, value in table.items():
         if not isinstance(key, str):
-            raise TypeError(f"field name {_short.repr(key)} in {path or 'a table'} is not a string")
+            raise TypeError(f"field name {short.repr(key)} in {path or 'a table'} is not a string")
         _check_text(key, "field name")
         if len(key.encode()) > MAX_KEY:
-            raise ValueError(f"field name {_short.repr(key)} is longer than {MAX_KEY} bytes")
+            raise ValueError(f"field name {short.repr(key)} is longer than {MAX_KEY} bytes")
         if type(value) not in _UNCHECKED:
             _check_value(value, f"{path}.{key}" if path else key, depth)
 
@@ -193,7 +194,7 @@ def _check_value(value: object, path: str, depth: int) -> None:
             raise ValueError(f"field {path!r}: {value!r} has no time zone")
     elif kind in {"table", "array"}:
         if depth >= MAX_DEPTH:
-            raise ValueError(f"field {path[:60]!r}: {_short.repr(value)} is nested too deep")
+            raise ValueError(f"field {path[:60]!r}: {short.repr(value)} is nested too deep")
         _check_container(value, path, depth + 1)
 
 
@@ -212,15 +213,15 @@ def _check_text(text: str, what: str) -> None:
     try:
         text.encode()
     except UnicodeEncodeError:
-        raise ValueError(f"{what}: {_short.repr(text)} is not Unicode text") from None
+        raise ValueError(f"{what}: {short.repr(text)} is not Unicode text") from None
 
 
 def _check_number(value: object, path: str) -> None:
     if isinstance(value, int):
         if not _LEAST <= value <= _MOST:
-            raise ValueError(f"field {path!r}: {_short.repr(value)} does not fit 64 bits")
+            raise ValueError(f"field {path!r}: {short.repr(value)} does not fit 64 bits")
     elif isinstance(value, Decimal) and not _fits_decimal(value):
-        raise ValueError(f"field {path!r}: {_short.repr(value)} does not fit an AMQP decimal")
+        raise ValueError(f"field {path!r}: {short.repr(value)} does not fit an AMQP decimal")
 
 
 def _fits_decimal(value: Decimal) -> bool:

@@ -20,8 +20,8 @@ import msgpack
 from ..errors import AMQPError, CommandInvalid, FrameInvalid, SyntaxInvalid
 from .amqp.property_list import refuse
 from .amqp.spec import BY_ID, LAYOUTS, MethodRecord
-from .amqp.table import decode_table, encode_table, short
-from .fields import FarTimestamp
+from .amqp.table import decode_table, encode_table
+from .fields import FarTimestamp, short
 from .lettered import LETTERED, Float, OddText
 from .properties import FIELDS, PLAIN, Properties
 

@@ -1,7 +1,7 @@
 """The server's side of AMQP 0-9-1, without sockets: bytes in, bytes out.
 
-`amqp_connection` reads frames, `publishing` whole messages among them, `content` the others;
-`handshake` is all before `connection.open-ok`; `deliveries` are the way out.
+`amqp_connection` reads frames, `publishing` the messages among them; `handshake` is all before
+`connection.open-ok`; `deliveries` are the way out.
 """
 
 from __future__ import annotations

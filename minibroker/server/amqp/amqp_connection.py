@@ -6,25 +6,19 @@ Publishes and acks, of which there are most, are handled without being made into
 from __future__ import annotations
 
 import struct
-from typing import TYPE_CHECKING
 
 from ...errors import AMQPError, FrameInvalid, UnexpectedFrame
+from ...model.channel import Channel
 from ...wire.amqp import decode_method, version_0_8
-from ...wire.amqp.constants import BODY, FRAME_END, HEADER, HEARTBEAT, METHOD
+from ...wire.amqp.constants import BODY, FRAME_END, HEADER, HEARTBEAT, HEARTBEAT_FRAME, METHOD
 from ...wire.amqp.reading import LATER, STOP, FrameReader, shown
+from ...wire.amqp.spec import MethodRecord
 from ..channels import MethodConnection, PropertiesMemo
-from ..protocol import CLOSED, CLOSING, GREETING
-from .content import HEADER_SIZE, FramedChannel, decoded
+from ..protocol import CLOSED, CLOSING, GREETING, GREETING_SIZE
 from .deliveries import Deliveries
 from .handshake import STEPS, greet
-from .publishing import PUBLISH, Publisher
+from .publishing import HEADER_SIZE, PUBLISH, FramedChannel, Publisher, decoded
 
-if TYPE_CHECKING:
-    from ...model.channel import Channel
-    from ...wire.amqp.spec import MethodRecord
-
-GREETING_SIZE = 8
-CONTENT = (HEADER, BODY)
 ACK = 60 << 16 | 80
 ACK_SIZE = 13
 PUBLISH_IDS = b"\x00\x3c\x00\x28"
@@ -38,6 +32,9 @@ HIGHEST = (1 << 64) - 1
 class AMQPConnection(MethodConnection):
     """A client that speaks AMQP 0-9-1. Thread-safe as far as the broker's lock goes."""
 
+    heartbeat_frame = HEARTBEAT_FRAME
+    deliveries: Deliveries
+
     def begin(self) -> None:
         """Set up reading and writing, with the least `frame_max` until the client has chosen."""
         super().begin()
@@ -45,12 +42,7 @@ class AMQPConnection(MethodConnection):
         self.deliveries = Deliveries(least)
         self.properties = PropertiesMemo(decoded)
         self.publisher = Publisher(self.properties)
-        self.at = 0
-        """Where the message ends that is published just now; see `Publisher.run`."""
         self.reader = FrameReader(self._frame, self._hot, least)
-        self.most = 0
-        """Bytes of a body that fit one frame."""
-        self._greeting = b""
         self.speaks_0_8 = False
         """Whether the client speaks AMQP 0-8."""
 
@@ -59,11 +51,11 @@ class AMQPConnection(MethodConnection):
     def consume(self, data: bytes) -> None:
         """Handle bytes, from where the last ones ended."""
         if self.state is GREETING:
-            self._greeting += data
-            if len(self._greeting) < GREETING_SIZE:
+            if len(data) < GREETING_SIZE:
+                self.keep(data, GREETING_SIZE - len(data))
                 return
-            data = self._greeting[GREETING_SIZE:]
-            greet(self, self._greeting[:GREETING_SIZE])
+            greet(self, data[:GREETING_SIZE])
+            data = data[GREETING_SIZE:]
             if self.state is CLOSED:
                 return
         try:
@@ -83,10 +75,10 @@ class AMQPConnection(MethodConnection):
         after = at
         if code == PUBLISH:
             try:
-                after = self.publisher.run(channel, data, at, self.most)
+                after = self.publisher.run(channel, data, at, self.deliveries.most)
             except AMQPError as error:
                 self.refused(channel, error, 60, 40)
-                after = self.at
+                after = self.publisher.at
         elif code == ACK and size == ACK_SIZE and data[at + 20] == FRAME_END:
             after = self._settle(channel, data, at)
         return after if self.state is not CLOSED else len(data)
@@ -111,13 +103,10 @@ class AMQPConnection(MethodConnection):
         if self.gate.holds and self._has_to_wait(kind, number, payload):
             self._gated = True
             return LATER
-        if kind == METHOD:
-            if len(payload) < 4:
-                raise FrameInvalid(shown(kind, payload, "unknown_frame"))
-            self._method(number, payload)
-        elif kind in CONTENT:
-            if kind == HEADER and len(payload) < HEADER_SIZE:
-                raise FrameInvalid(shown(kind, payload, "unknown_frame"))
+        if kind == METHOD and len(payload) >= 4:
+            method = version_0_8.to_0_9_1(payload) if self.speaks_0_8 else payload
+            self.dispatch(number, _read_ids(method), lambda: decode_method(method))
+        elif kind == BODY or (kind == HEADER and len(payload) >= HEADER_SIZE):
             self._content(kind, number, payload)
         elif kind != HEARTBEAT or payload:
             raise FrameInvalid(shown(kind, payload, "unknown_frame"))
@@ -125,17 +114,12 @@ class AMQPConnection(MethodConnection):
             raise UnexpectedFrame(shown(kind, payload))
         return STOP if self.state is CLOSED or self.full else None
 
-    def _method(self, number: int, payload: bytes) -> None:
-        if self.speaks_0_8:
-            payload = version_0_8.to_0_9_1(payload)
-        self.dispatch(number, _read_ids(payload), lambda: decode_method(payload))
-
     def _has_to_wait(self, kind: int, number: int, payload: bytes) -> bool:
         """Whether a frame belongs to a publish, at the gate that is shut."""
         channel = self.channels.get(number)
         if channel is None or channel.closing:
             return False
-        return kind in CONTENT or (kind == METHOD and payload[:4] == PUBLISH_IDS)
+        return kind in {HEADER, BODY} or (kind == METHOD and payload[:4] == PUBLISH_IDS)
 
     def _content(self, kind: int, number: int, payload: bytes) -> None:
         """A header, or a piece of a body, came. Raises UnexpectedFrame where no channel is."""
@@ -150,7 +134,7 @@ class AMQPConnection(MethodConnection):
             )
         ids = (60, 40) if channel.content is not None else (0, 0)
         try:
-            (channel.header if kind == HEADER else channel.body)(payload)
+            channel.take_content(kind, payload)
         except AMQPError as error:
             self.refused(channel, error, *ids)
 
@@ -158,11 +142,10 @@ class AMQPConnection(MethodConnection):
         """A channel whose content comes in frames."""
         return FramedChannel(self, number, model)
 
-    def clear(self) -> None:
-        """Nothing that came is wanted any more."""
+    def end(self, reason: str) -> None:
+        """Forget the frame that has begun, too."""
+        super().end(reason)
         self.reader.clear()
-
-    # -- the handshake; see `handshake`
 
     def handshake_method(self, method: MethodRecord) -> bool:
         """Take the step of the handshake that a method stands for; whether it may come now."""
@@ -170,17 +153,3 @@ class AMQPConnection(MethodConnection):
         if step is not None:
             step(self, method)
         return step is not None
-
-    def speak_0_8(self) -> None:
-        """The client asked for AMQP 0-8."""
-        self.speaks_0_8 = True
-        self.method_frame = version_0_8.method_frame
-
-    def tuned(self, channel_max: int, frame_max: int, heartbeat: int) -> None:
-        """The client has chosen."""
-        self.channel_max = channel_max
-        self.frame_max = frame_max
-        self.reader.limit = frame_max or 1 << 31
-        self.deliveries = Deliveries(frame_max)
-        self.most = self.deliveries.most
-        self.heartbeats.start(self.now(), heartbeat)

@@ -8,27 +8,20 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
+from ...model.message import Message
+from ...model.queues import Consumer, Entry
 from ...wire.amqp import encoded_once
 from ...wire.amqp.constants import BODY, FRAME_OVERHEAD, HEADER, METHOD
 from ...wire.amqp.frames import BASIC, Piece, body_frames, content_frames
+from ...wire.amqp.layout import encode_short_text
+from ...wire.amqp.spec import MethodRecord
 from ..channels import REMEMBERED
-
-if TYPE_CHECKING:
-    from ...model.message import Message
-    from ...model.queues import Consumer, Entry
-    from ...wire.amqp.spec import MethodRecord
 
 DELIVER = b"\x00\x3c\x00\x3c"
 _pack_frame = struct.Struct(">BHI").pack
 _pack_body = struct.Struct(">BBHI").pack
 _END = b"\xce"
-
-
-def _short(text: str) -> bytes:
-    raw = text.encode()
-    return bytes((len(raw),)) + raw
 
 
 class Deliveries:
@@ -70,8 +63,8 @@ class Deliveries:
     ) -> tuple[Callable[..., bytes], bytes, bytes]:
         """What packs the frame of the method and the next one's beginning, and what is constant."""
         consumer, exchange, routing_key = key
-        tag = _short(consumer.tag)
-        route = _short(exchange) + _short(routing_key)
+        tag = encode_short_text(consumer.tag)
+        route = encode_short_text(exchange) + encode_short_text(routing_key)
         size = len(DELIVER) + len(tag) + 9 + len(route)
         head = _pack_frame(METHOD, number, size) + DELIVER + tag
         route += _END + bytes((HEADER, number >> 8, number & 0xFF))

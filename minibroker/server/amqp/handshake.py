@@ -11,16 +11,16 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from ...errors import NotAllowed
-from ...model.profile import noted, taken_by
+from ...model.profile import Profile, noted, taken_by
 from ...version import __version__
-from ...wire.amqp import spec
+from ...wire.amqp import spec, version_0_8
 from ...wire.amqp.constants import LAST_CHANNEL, PROTOCOL_HEADER
 from ...wire.fields import Table
 from ..protocol import OPEN, OPENING, STARTING, TUNING, State
-from ..sasl import LoginRefused, authenticate, mechanisms
+from ..sasl import mechanisms
+from .deliveries import Deliveries
 
 if TYPE_CHECKING:
-    from ...model.profile import Profile
     from .amqp_connection import AMQPConnection
 
 HEADERS = {PROTOCOL_HEADER, b"AMQP\x01\x01\x00\x09"}
@@ -65,7 +65,7 @@ def greet(connection: AMQPConnection, header: bytes) -> None:
         _start(connection, (0, 9), server_properties(profile))
         return
     if header in HEADERS_0_8 and profile.amqp_0_8:
-        connection.speak_0_8()
+        connection.speaks_0_8, connection.method_frame = True, version_0_8.method_frame
         _start(connection, (8, 0), {**server_properties(profile), "capabilities": {}})
         return
     connection.write(PROTOCOL_HEADER)
@@ -85,19 +85,11 @@ def _start_ok(connection: AMQPConnection, method: spec.ConnectionStartOk) -> Non
     capabilities = method.client_properties.get("capabilities")
     if isinstance(capabilities, dict) and not connection.speaks_0_8:
         connection.capabilities = frozenset(name for name, on in capabilities.items() if on is True)
-    broker = connection.broker
-    try:
-        connection.user = authenticate(
-            method.mechanism, method.response, broker.users, connection.peer
-        )
-    except LoginRefused as error:
-        connection.refuse_login(error)
-        return
-    settings = connection.settings
-    connection.state = TUNING
-    connection.send(
-        0, spec.ConnectionTune(settings.channel_max, settings.frame_max, settings.heartbeat)
-    )
+    if connection.logs_in(method.mechanism, method.response):
+        settings = connection.settings
+        tune = spec.ConnectionTune(settings.channel_max, settings.frame_max, settings.heartbeat)
+        connection.state = TUNING
+        connection.send(0, tune)
 
 
 def _tune_ok(connection: AMQPConnection, method: spec.ConnectionTuneOk) -> None:
@@ -110,7 +102,11 @@ def _tune_ok(connection: AMQPConnection, method: spec.ConnectionTuneOk) -> None:
         noted(error, lambda profile: least > method.frame_max >= profile.frame_min)
         raise
     _negotiated("channel_max", 1, settings.channel_max, method.channel_max)
-    connection.tuned(method.channel_max or LAST_CHANNEL, method.frame_max, method.heartbeat)
+    connection.channel_max = method.channel_max or LAST_CHANNEL
+    connection.frame_max = method.frame_max
+    connection.reader.limit = method.frame_max or 1 << 31
+    connection.deliveries = Deliveries(method.frame_max)
+    connection.heartbeats.start(connection.now(), method.heartbeat)
     connection.state = OPENING
 
 

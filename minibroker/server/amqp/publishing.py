@@ -1,34 +1,137 @@
-"""The way in of messages that come as they nearly always do: three whole frames in one piece.
+"""The way in of messages: a method, a header, and a body in pieces.
 
-Anything else is left to the general way, which knows every error. Here the broker spends the
-largest part of its time, so it is one loop without a call that is not needed.
+`FramedChannel` takes them frame by frame, and knows every error. `Publisher` takes those that come
+as they nearly always do: three whole frames in one piece. There the broker spends the largest part
+of its time, so it is one loop without a call that is not needed.
 """
 
 from __future__ import annotations
 
 import struct
 from bisect import bisect_left
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from ...errors import FrameInvalid, UnexpectedFrame
+from ...model.channel import Channel
 from ...model.counts import SIZES, count_size
-from ...wire.amqp import decode_method
-from ...wire.amqp.spec import BasicPublish
-from ..channels import REMEMBERED, PropertiesMemo
+from ...model.limits import check_size
+from ...wire.amqp import decode_method, decode_properties
+from ...wire.amqp.constants import FRAME_END, HEADER
+from ...wire.amqp.frames import BASIC
+from ...wire.amqp.spec import BasicPublish, MethodRecord
+from ...wire.properties import Properties
+from ..channels import ABSOLUTE_MAX, REMEMBERED, PropertiesMemo, ServerChannel
 
 if TYPE_CHECKING:
-    from ...wire.properties import Properties
-    from .content import FramedChannel
+    from .amqp_connection import AMQPConnection
 
-PUBLISH = 60 << 16 | 40
-BASIC = 60 << 16
-END = 0xCE
-_read_method = struct.Struct(">II").unpack_from
-_read_header = struct.Struct(">IIQ").unpack_from
-_read_size = struct.Struct(">I").unpack_from
+PUBLISH = BASIC << 16 | 40
+CLASS_AND_WEIGHT = BASIC << 16
+HEADER_SIZE = 12
+"""Bytes of a content header before its properties."""
 SHORTEST = 39
 """Bytes of the shortest publish that there is."""
-HEADER_SIZE = 24
+BEHIND_METHOD = 24
 """Bytes that are read from the end of the method on."""
+_read_method = struct.Struct(">II").unpack_from
+_read_header = struct.Struct(">HHQ").unpack_from
+_read_header_frame = struct.Struct(">IIQ").unpack_from
+_read_size = struct.Struct(">I").unpack_from
+
+
+@dataclass(slots=True)
+class Content:
+    """A publish whose header and body are still coming."""
+
+    method: BasicPublish
+    properties: Properties | None = None
+    """None while the header has not come."""
+    size: int = 0
+    """Bytes of the body."""
+    waiting: int = 0
+    """Bytes of it that have not come."""
+    parts: list[bytes] = field(default_factory=list)
+
+    def unexpected(self) -> UnexpectedFrame:
+        """What is said to another frame than the one that is due."""
+        if self.properties is None:
+            return UnexpectedFrame(
+                f"expected content header for class {BASIC}, got non content header frame instead"
+            )
+        return UnexpectedFrame("expected content body, got non content body frame instead")
+
+
+class FramedChannel(ServerChannel):
+    """A channel whose content comes in frames of AMQP."""
+
+    __slots__ = ("marks",)
+
+    connection: AMQPConnection
+    content: Content | None
+
+    def __init__(self, connection: AMQPConnection, number: int, model: Channel) -> None:
+        super().__init__(connection, number, model)
+        own = number.to_bytes(2, "big")
+        self.marks = b"\x01" + own, b"\xce\x02" + own, b"\xce\x03" + own
+        """How a method begins on it, a header, and a body: the latter two behind another frame."""
+
+    def method(self, method: MethodRecord) -> None:
+        """Do what a method asks for; a publish waits for its content."""
+        if type(method) is BasicPublish:
+            self.content = Content(method)
+        else:
+            super().method(method)
+
+    def take_content(self, kind: int, payload: bytes) -> None:
+        """A content header, or a piece of a body. Raises AMQPError."""
+        content = self.content
+        if content is None:
+            raise UnexpectedFrame("expected method frame, got non method frame instead")
+        if (kind == HEADER) is not (content.properties is None):
+            raise content.unexpected()
+        if kind == HEADER:
+            class_id, _, size = _read_header(payload)
+            if class_id != BASIC:
+                text = f"expected content header for class {BASIC}, got one for class {class_id}"
+                raise UnexpectedFrame(f"{text} instead")
+            if size > ABSOLUTE_MAX:
+                raise FrameInvalid(f"content of {size} bytes is over {ABSOLUTE_MAX}")
+            content.properties = self.connection.properties.get(payload[HEADER_SIZE:])
+            content.size = content.waiting = size
+        else:
+            content.waiting -= len(payload)
+            if content.waiting < 0:
+                raise FrameInvalid(f"content has {-content.waiting} bytes more than announced")
+            if payload and content.size <= self.model.max_message_size:  # else it is only counted
+                content.parts.append(payload)
+        if not content.waiting:
+            self._complete(content)
+
+    def _complete(self, content: Content) -> None:
+        self.content = None
+        check_size(content.size, self.model.max_message_size)
+        method, properties = content.method, content.properties
+        assert properties is not None
+        count_size(self.model.vhost.host.sizes, content.size)
+        self.model.publish(
+            method.exchange,
+            method.routing_key,
+            b"".join(content.parts),
+            properties,
+            method.mandatory,
+            immediate=method.immediate,
+        )
+
+
+def decoded(payload: bytes) -> Properties:
+    """The properties of a content header, which know how they are encoded."""
+    properties, end = decode_properties(payload)
+    if end != len(payload):
+        raise FrameInvalid(f"{len(payload) - end} bytes behind the properties")
+    if properties.encoded is None:
+        properties.encoded = payload
+    return properties
 
 
 class _Kind:
@@ -54,7 +157,7 @@ class _Kind:
 class Publisher:
     """Reads publishes for one connection, and remembers what repeats. Not thread-safe."""
 
-    __slots__ = ("_kind", "_last", "_methods", "_properties")
+    __slots__ = ("_kind", "_last", "_methods", "_properties", "at")
 
     def __init__(self, properties: PropertiesMemo) -> None:
         self._methods: dict[bytes, tuple[str, str, bool]] = {}
@@ -63,6 +166,8 @@ class Publisher:
         """Method and properties of the last message."""
         self._kind: _Kind | None = None
         """What the last two messages were, if they were of a kind."""
+        self.at = 0
+        """Where the message ends that is published just now."""
 
     def _method(self, payload: bytes) -> tuple[str, str, bool] | None:
         """Exchange, routing key and mandatory; None for what the general way has to look at."""
@@ -79,7 +184,7 @@ class Publisher:
         """Publish what begins at `at`, one message after the other, and return where that ends.
 
         `most` is how long a body may be. Raises AMQPError for a message that is refused, which
-        has been read to its end by then: `channel.connection.at` says where.
+        has been read to its end by then: `self.at` says where.
         """
         gate = channel.connection.gate
         while not gate.on:
@@ -95,8 +200,8 @@ class Publisher:
 
     def _alike(self, kind: _Kind, channel: FramedChannel, data: bytes, at: int, most: int) -> int:
         """Publish as long as messages are of a kind."""
-        connection, publish = channel.connection, channel.model.publish
-        gate, sizes = connection.gate, channel.model.vhost.host.sizes
+        gate, publish = channel.connection.gate, channel.model.publish
+        sizes = channel.model.vhost.host.sizes
         exchange, routing_key, mandatory = kind.target
         properties, read, size = kind.properties, kind.read, kind.size
         end = len(data)
@@ -107,9 +212,9 @@ class Publisher:
                 break
             start = at + size
             last = start + length
-            if last >= end or data[last] != END:
+            if last >= end or data[last] != FRAME_END:
                 break
-            connection.at = at = last + 1  # also where this one is refused
+            self.at = at = last + 1  # also where this one is refused
             sizes[bisect_left(SIZES, length)] += 1  # as count_size, without the call
             sizes[-1] += length
             publish(exchange, routing_key, data[start:last], properties, mandatory)
@@ -123,14 +228,14 @@ class Publisher:
             return at
         size, code = _read_method(data, at + 3)
         stop = at + 7 + size
-        if code != PUBLISH or end - stop < HEADER_SIZE or data[stop : stop + 4] != header_mark:
+        if code != PUBLISH or end - stop < BEHIND_METHOD or data[stop : stop + 4] != header_mark:
             return at
-        size, code, length = _read_header(data, stop + 4)
+        size, code, length = _read_header_frame(data, stop + 4)
         header_stop: int = stop + 8 + size
         last = header_stop
         if length:
             last += 8 + length
-        if last >= end or data[last] != END or code != BASIC:
+        if last >= end or data[last] != FRAME_END or code != CLASS_AND_WEIGHT:
             return at
         if size < 14 or size - 8 > most or length > most:
             return at
@@ -139,7 +244,7 @@ class Publisher:
             or _read_size(data, header_stop + 4)[0] != length
         ):
             return at
-        channel.connection.at = last + 1  # also where this one cannot be read
+        self.at = last + 1  # also where this one cannot be read
         key = data[at + 11 : stop]
         target = self._methods.get(key) or self._method(key)
         if target is None:

@@ -17,17 +17,8 @@ from ...wire.amqp1.frames import AMQP, SASL, SMALLEST_MAX, Frame
 from ...wire.amqp1.records import Close, End, Open, Record, Transfer, decoded, transfer_in
 from ...wire.amqp1.values import Array, Symbol
 from ..amqp.handshake import server_properties
-from ..protocol import (
-    CLOSED,
-    CLOSING,
-    GREETING,
-    OPEN,
-    OPENING,
-    STARTING,
-    TUNING,
-    ServerConnection,
-)
-from ..sasl import LoginRefused, authenticate, mechanisms
+from ..protocol import CLOSED, CLOSING, GREETING_SIZE, OPEN, STARTING, ServerConnection, State
+from ..sasl import LoginRefused, mechanisms
 from .attaching import attach
 from .conditions import NOT_ALLOWED, Refusal, error_record
 from .conversion import to_field
@@ -44,7 +35,7 @@ CAPABILITIES = ("LINK_PAIR_V1_0", "ANONYMOUS-RELAY")
 VHOST = "vhost:"
 LOGGED_IN, WRONG_LOGIN = 0, 1
 LARGEST_IDLE = 0xFFFF
-AWAITING_HEADER = {GREETING, TUNING}
+AWAITING_HEADER = {State.GREETING, State.TUNING}
 """The states in which a protocol header is due, and no frame: before the login, and after it."""
 
 _SESSION_RECORDS: dict[type[Record], Callable[[Session, Any], None]] = {
@@ -67,6 +58,7 @@ class AMQP1Connection(ServerConnection):
     """Frames in, frames out: no socket, no clock, no thread. Guarded by the broker's lock."""
 
     protocol: str = "AMQP 1-0"
+    heartbeat_frame = frames.HEARTBEAT
 
     def begin(self) -> None:
         """Set up what only this protocol has."""
@@ -77,20 +69,19 @@ class AMQP1Connection(ServerConnection):
         """Bytes of a frame that may come; `frame_max` are those that the client takes."""
         self._opened = False
         """Whether the client has heard `open`."""
-        self._rest = b""
 
     # -- in
 
     def consume(self, data: bytes) -> None:
         """Handle bytes, from where the last ones ended."""
-        data, self._rest, at = self._rest + data, b"", 0
+        at = after = 0
         try:
             while self.state is not CLOSED:
                 if self.state in AWAITING_HEADER:
-                    if len(data) - at < 8:
+                    if len(data) - at < GREETING_SIZE:
                         break
-                    at += 8
-                    self._greet(data[at - 8 : at])
+                    header, at = data[at : at + GREETING_SIZE], at + GREETING_SIZE
+                    self._greet(header)
                     continue
                 found, after = self._next(data, at)
                 if found is None:
@@ -105,8 +96,8 @@ class AMQP1Connection(ServerConnection):
                     return
         except AMQPError as error:
             self.fail(error)
-        if self.state is not CLOSED:
-            self._rest = data[at:]
+        if self.state is not CLOSED and at < len(data):
+            self.keep(data[at:], after - len(data))
 
     def _next(self, data: bytes, at: int) -> tuple[Frame | None, int]:
         """The next frame. Where none begins, the client hears so, and nothing more is read."""
@@ -130,24 +121,20 @@ class AMQP1Connection(ServerConnection):
             self._in_session(found.channel, record, found.body[end:])
         elif self.state is STARTING and isinstance(record, records.SaslInit):
             self._log_in(record)
-        elif self.state is OPENING and isinstance(record, Open):
+        elif self.state is State.OPENING and isinstance(record, Open):
             self._open(record)
         elif self.state is not CLOSING:
             name = type(record).__name__.lower()
             raise UnexpectedFrame(f"unexpected {name} in connection state {self.state.value}")
 
-    def clear(self) -> None:
-        """Forget the frame that has begun."""
-        self._rest = b""
-
     # -- the handshake
 
     def _greet(self, header: bytes) -> None:
         """A protocol header says what is spoken next: first SASL, then AMQP 1.0."""
-        if self.state is TUNING and header == frames.GREETING:
+        if self.state is State.TUNING and header == frames.GREETING:
             self.write(frames.GREETING)
-            self.state = OPENING
-        elif self.state is TUNING:
+            self.state = State.OPENING
+        elif self.state is State.TUNING:
             self.hang_up(f"{header!r} behind the login")
         elif not self.broker.profile.prefers_amqp_1:
             self.write(PROTOCOL_HEADER)
@@ -163,22 +150,17 @@ class AMQP1Connection(ServerConnection):
             self.state = STARTING
 
     def _log_in(self, init: records.SaslInit) -> None:
-        mechanism, response = init.mechanism or "", init.initial_response or b""
         anonymous = self.settings.anonymous_user
         try:
-            self.user = authenticate(mechanism, response, self.broker.users, self.peer, anonymous)
-        except LoginRefused as error:
-            self._refuse_login(error.user, error.reason)
-        except CommandInvalid as error:
-            self._refuse_login("", str(error))
+            self.log_in(init.mechanism or "", init.initial_response or b"", anonymous)
+        except (LoginRefused, CommandInvalid) as error:
+            if isinstance(error, CommandInvalid):
+                self.outlet.told("login refused", user="", reason=str(error))
+            self._say(records.SaslOutcome(WRONG_LOGIN), SASL)
+            self.hang_up("")
         else:
             self._say(records.SaslOutcome(LOGGED_IN), SASL)
-            self.state = TUNING
-
-    def _refuse_login(self, user: str, reason: str) -> None:
-        self.outlet.told("login refused", user=user, reason=reason)
-        self._say(records.SaslOutcome(WRONG_LOGIN), SASL)
-        self.hang_up("")
+            self.state = State.TUNING
 
     def _open(self, asked: Open) -> None:
         most, idle = asked.max_frame_size, asked.idle_time_out or 0
@@ -252,9 +234,7 @@ class AMQP1Connection(ServerConnection):
     # -- out
 
     def _say(self, record: Record, kind: int = AMQP) -> None:
-        data = frames.frame(0, record.encoded(), kind)
-        self.weight += len(data)
-        self.out.append(data)
+        self.write(frames.frame(0, record.encoded(), kind))
 
     def drain(self) -> None:
         """Turn what lies in the outbox of the model into frames."""
@@ -276,10 +256,6 @@ class AMQP1Connection(ServerConnection):
                 self.tell_blocked()
         for session in self.sessions.values():
             session.settle_up()
-
-    def beat(self) -> None:
-        """Send an empty frame."""
-        self.out.append(frames.HEARTBEAT)
 
     # -- the end
 

@@ -80,7 +80,7 @@ class ConsumerLink(OutgoingLink):
             return  # a reply that nobody waits for, or for an earlier link with this handle
         try:
             message = self._encoded(entry)
-        except FAILURES as error:  # published in process, see `outgoing`
+        except FAILURES as error:  # published in process, see `undeliverable`
             session.connection.outlet.told("dropped", queue=entry.queue.name, reason=str(error))
             credit.settle(session.model, (entry.tag,), "ack")
             return

@@ -14,7 +14,7 @@ from ...errors import AccessRefused, AMQPError, ConnectionForced, NotAllowed, Pr
 from ...wire import mqtt
 from ...wire.mqtt import MQTT5, Connect, MQTTError, PropertyValues, Publish, Reader, Reason
 from ..protocol import CLOSED, GREETING, OPEN, OPENING, ServerConnection
-from ..sasl import LoginRefused, authenticate
+from ..sasl import LoginRefused
 from .clients import clients_of
 from .conversion import is_valid_filter
 from .session import LONGEST_SESSION, QUEUES, Session, Subscription
@@ -53,10 +53,6 @@ class MQTTConnection(ServerConnection):
         """Set up what only this protocol has."""
         self.version = 0
         self.session: Session | None = None
-        self._pieces: list[bytes] = []
-        """The beginning of a packet whose end has not come."""
-        self._missing = 0
-        """Bytes that it lacks at least."""
         self._largest = OVERHEAD
         self._will: Publish | None = None
         self._aliases: dict[int, str] = {}
@@ -65,40 +61,27 @@ class MQTTConnection(ServerConnection):
 
     def consume(self, data: bytes) -> None:
         """Handle bytes, from where the last ones ended."""
-        if self._pieces:
-            self._pieces.append(data)
-            self._missing -= len(data)
-            if self._missing > 0:
-                return
-            data, self._pieces = b"".join(self._pieces), []
+        at = 0
         try:
-            self._read(data)
+            while at < len(data) and self.state is not CLOSED:
+                place = mqtt.split(data, at, self._largest)
+                if place is None or place[1] > len(data):
+                    self.keep(data[at:], 1 if place is None else place[1] - len(data))
+                    return
+                kind = data[at] >> 4
+                if self.full or (kind == mqtt.PUBLISH and self.gate.holds):
+                    self.hold(data[at:], not self.full)
+                    return
+                if (self.state is GREETING) is not (kind == mqtt.CONNECT):
+                    words = f"packet {kind} while {self.state.value}"
+                    raise MQTTError(Reason.PROTOCOL_ERROR, words)
+                handler = _HANDLERS.get(kind)
+                if handler is None:
+                    raise MQTTError(Reason.MALFORMED_PACKET, f"no client sends packet {kind}")
+                handler(self, Reader(data, *place), data[at] & 15)
+                at = place[1]
         except AMQPError as error:
             self.fail(error)
-
-    def _read(self, data: bytes) -> None:
-        at = 0
-        while at < len(data) and self.state is not CLOSED:
-            place = mqtt.split(data, at, self._largest)
-            if place is None or place[1] > len(data):
-                self._pieces = [data[at:]]
-                self._missing = 1 if place is None else place[1] - len(data)
-                return
-            kind = data[at] >> 4
-            if self.full or (kind == mqtt.PUBLISH and self.gate.holds):
-                self.hold(data[at:], not self.full)
-                return
-            if (self.state is GREETING) is not (kind == mqtt.CONNECT):
-                raise MQTTError(Reason.PROTOCOL_ERROR, f"packet {kind} while {self.state.value}")
-            handler = _HANDLERS.get(kind)
-            if handler is None:
-                raise MQTTError(Reason.MALFORMED_PACKET, f"no client sends packet {kind}")
-            handler(self, Reader(data, *place), data[at] & 15)
-            at = place[1]
-
-    def clear(self) -> None:
-        """Nothing that came is wanted any more."""
-        self._pieces = []
 
     def connect(self, reader: Reader, _: int) -> None:
         """CONNECT: log in, and go on with the session or begin a new one."""
@@ -110,8 +93,7 @@ class MQTTConnection(ServerConnection):
             present = self._open(said, self._log_in(said))
         except MQTTError as error:
             self._refuse(error.reason, str(error))
-        except LoginRefused as error:
-            self.outlet.told("login refused", user=error.user, reason=error.reason)
+        except LoginRefused:
             self._refuse(Reason.BAD_USER_NAME_OR_PASSWORD, "")
         except AMQPError as error:
             self._refuse(_reason_of(error), error.log_text)
@@ -129,7 +111,7 @@ class MQTTConnection(ServerConnection):
         vhost, _, user = (name or "").rpartition(":")
         response = b"\0" + user.encode() + b"\0" + (password or b"")
         self.peer.protocol = "mqtt"
-        self.user = authenticate(mechanism, response, self.broker.users, self.peer)
+        self.log_in(mechanism, response)
         vhost = vhost or "/"
         if vhost not in self.broker.vhosts:
             words = f"there is no virtual host {vhost!r}"
@@ -187,7 +169,7 @@ class MQTTConnection(ServerConnection):
             if is_nameless:
                 values["assigned_client_id"] = said.client_id
             more = mqtt.properties(values)
-        self._write(mqtt.packet(mqtt.CONNACK, bytes((present, 0)) + more))
+        self.write(mqtt.packet(mqtt.CONNACK, bytes((present, 0)) + more))
 
     def _refuse(self, reason: Reason, words: str) -> None:
         """Answer CONNECT with a reason, and hang up."""
@@ -232,7 +214,7 @@ class MQTTConnection(ServerConnection):
         """PUBREL: the client knows that its message of QoS 2 is here."""
         identifier = reader.number()
         self._session.unreleased.discard(identifier)
-        self._write(mqtt.packet(mqtt.PUBCOMP, mqtt.number(identifier)))
+        self.write(mqtt.packet(mqtt.PUBCOMP, mqtt.number(identifier)))
 
     def subscribe(self, reader: Reader, flags: int) -> None:
         """SUBSCRIBE: answered before the retained messages come."""
@@ -279,7 +261,7 @@ class MQTTConnection(ServerConnection):
 
     def ping(self, _: Reader, __: int) -> None:
         """PINGREQ."""
-        self._write(mqtt.packet(mqtt.PINGRESP))
+        self.write(mqtt.packet(mqtt.PINGRESP))
 
     def disconnect(self, reader: Reader, _: int) -> None:
         """DISCONNECT: the client leaves, and its will is void unless it says otherwise."""
@@ -304,13 +286,9 @@ class MQTTConnection(ServerConnection):
     def _values(self, reader: Reader) -> PropertyValues:
         return reader.properties() if self.version == MQTT5 else {}
 
-    def _write(self, packet: bytes) -> None:
-        self.weight += len(packet)
-        self.out.append(packet)
-
     def _reply(self, kind: int, identifier: int, codes: bytes | bytearray) -> None:
         more = b"\0" if self.version == MQTT5 else b""
-        self._write(mqtt.packet(kind, mqtt.number(identifier) + more + codes))
+        self.write(mqtt.packet(kind, mqtt.number(identifier) + more + codes))
 
     def drain(self) -> None:
         """Turn what lies in the outbox of the model into packets."""
@@ -319,9 +297,6 @@ class MQTTConnection(ServerConnection):
                 self.session.drain()
             except AMQPError as error:
                 self.fail(error)
-
-    def beat(self) -> None:
-        """Only clients of MQTT have to show that they are there."""
 
     # -- the end
 

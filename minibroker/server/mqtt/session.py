@@ -320,9 +320,7 @@ class Session:
             return  # there is no word for it: the client sends it again
         kind = mqtt.PUBREC if identifier in self.unreleased else mqtt.PUBACK
         more = bytes((reason,)) if self._is_5 and reason else b""
-        packet = mqtt.packet(kind, mqtt.number(identifier) + more)
-        self.connection.weight += len(packet)
-        self.connection.write(packet)
+        self.connection.write(mqtt.packet(kind, mqtt.number(identifier) + more))
 
     def _deliver(self, entry: Entry) -> None:
         message, to_ack = entry.message, _is_to_ack(entry)
@@ -396,7 +394,7 @@ class Session:
             return False
         if qos:
             self._unacked[identifier] = tag
-        self.connection.write(packet)
+        self.connection.out.append(packet)
         return True
 
     def _next_identifier(self) -> int:

@@ -2,36 +2,39 @@
 
 from __future__ import annotations
 
-from reprlib import Repr
+import struct
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from ...errors import FrameInvalid, SyntaxInvalid, UnexpectedFrame
+from ...errors import AMQPError, FrameInvalid, SyntaxInvalid, UnexpectedFrame
 from ...model.limits import check_size
-from ...wire.native import LongBody
+from ...wire.fields import short
+from ...wire.native import ACK, PUBLISH, SIZE, LongBody, frame, pack
+from ...wire.properties import Properties
 from ..channels import ABSOLUTE_MAX, ServerChannel
+from ..protocol import OPEN
 
 if TYPE_CHECKING:
-    from ...wire.properties import Properties
     from .native_connection import NativeConnection
 
-_repr = Repr()
-_repr.maxstring = _repr.maxother = _repr.maxlong = 60
-shown = _repr.repr
-"""A value of a client in the text of an error."""
+HIGHEST = (1 << 64) - 1
+_read_size = struct.Struct(">I").unpack_from
+UINT64 = 0xCF
+WIDTHS = {b"\xc4": 1, b"\xc5": 2}
+"""How many bytes say the size of a body, by what stands before them."""
+TAGS = struct.Struct(">BQBQ")
+"""The two tags of an ack."""
+Route = tuple[str, str, Properties, bool]
 
-Route = tuple[str, str, "Properties", bool]
 
-
+@dataclass(slots=True)
 class LargePublish:
     """A publish whose body comes in parts."""
 
-    __slots__ = ("body", "route")
+    route: Route
+    body: LongBody
 
-    def __init__(self, route: Route, size: int) -> None:
-        self.route = route
-        self.body = LongBody(size)
-
-    def unexpected_method(self) -> UnexpectedFrame:
+    def unexpected(self) -> UnexpectedFrame:
         """What is said to a method that comes before the body is whole."""
         return UnexpectedFrame("expected a part of a body, got a method instead")
 
@@ -88,10 +91,11 @@ class NativeChannel(ServerChannel):
             or type(properties) is not bytes
             or type(mandatory) is not bool
         ):
-            raise SyntaxInvalid(f"not exchange, routing key, properties, mandatory: {shown(item)}")
+            said = short.repr(item)
+            raise SyntaxInvalid(f"not exchange, routing key, properties, mandatory: {said}")
         for name in (exchange, routing_key):
             if len(name) > 63 and len(name.encode()) > 255:
-                raise SyntaxInvalid(f"{shown(name)} is longer than 255 bytes")
+                raise SyntaxInvalid(f"{short.repr(name)} is longer than 255 bytes")
         return exchange, routing_key, self.connection.properties.get(properties), mandatory
 
     def _wait(self, payload: list[Any], route: Route, index: int) -> None:
@@ -99,18 +103,18 @@ class NativeChannel(ServerChannel):
         exchange, routing_key, properties, mandatory = route
         packed = properties.packed or b""
         rest = [[exchange, routing_key, packed, mandatory], *payload[2][index:]]
-        self.connection.publish_later([*payload[:2], rest])
+        self.connection.payloads.appendleft([*payload[:2], rest])
 
     # -- bodies in parts
 
     def _begin(self, items: list[Any], index: int, route: Route | None) -> None:
         size = items[index]
         if route is None or type(size) is not int or size < 0 or index != len(items) - 1:
-            raise SyntaxInvalid(f"item {index} of PUBLISH is out of place: {shown(size)}")
+            raise SyntaxInvalid(f"item {index} of PUBLISH is out of place: {short.repr(size)}")
         if size > ABSOLUTE_MAX:
             raise FrameInvalid(f"content of {size} bytes is over {ABSOLUTE_MAX}")
         check_size(size, self.model.max_message_size)
-        self.content = LargePublish(route, size)
+        self.content = LargePublish(route, LongBody(size))
         if not size:
             self._complete(self.content)
 
@@ -162,7 +166,112 @@ class NativeChannel(ServerChannel):
         for index in range(0, len(ranges), 2):
             first, last = ranges[index], ranges[index + 1]
             if type(first) is not int or type(last) is not int or not 0 < first <= last:
-                raise SyntaxInvalid(f"{shown(first)} to {shown(last)} is no range of delivery tags")
+                said = f"{short.repr(first)} to {short.repr(last)}"
+                raise SyntaxInvalid(f"{said} is no range of delivery tags")
             self.ack_range(first, last)
         if len(ranges) == 2:
             self.connection.repeated.acked(self)
+
+
+class RepeatedFrames:
+    """Publishes like the one before, and acks of single messages: compared as bytes, not decoded.
+
+    A client that publishes one message at a time sends the same frame again and again but for the
+    body. One for a connection; not thread-safe.
+    """
+
+    def __init__(self, connection: NativeConnection) -> None:
+        self._connection = connection
+        self._publishing: NativeChannel | None = None
+        """The channel that published last."""
+        self._item: list[Any] = []
+        self._route: Route | None = None
+        """How, as it came and as it was understood."""
+        self._begin = b""
+        """What such a message begins with, behind the size of its frame."""
+        self._head = b""
+        """The same from the size of the frame to that of the body, as it came last."""
+        self._acking: NativeChannel | None = None
+        """The channel that acked last."""
+        self._ack = b""
+        """What the frame of an ack begins with there."""
+
+    def published(self, channel: NativeChannel, item: list[Any], route: Route) -> None:
+        """A single message came, and was decoded. After two of a kind the next are compared."""
+        if item != self._item:
+            self._publishing, self._item = None, item
+        elif channel is not self._publishing:
+            self._publishing, self._route = channel, route
+            self._begin = pack([PUBLISH, channel.number, [item, b""]])[:-2]
+            self._head = b""
+
+    def acked(self, channel: NativeChannel) -> None:
+        """A single ack came, and was decoded."""
+        if channel is not self._acking:
+            self._acking = channel
+            self._ack = frame([ACK, channel.number, [HIGHEST, HIGHEST]])[: -TAGS.size]
+
+    def run(self, data: bytes) -> int:
+        """Handle as much as repeats from the beginning on; where that ends."""
+        connection = self._connection
+        at, before = 0, -1
+        while before < at < len(data) and connection.state is OPEN and not connection.full:
+            before = at
+            if self._publishing is not None and self._publishing.is_free:
+                at = self._publish(self._publishing, data, at)
+            if self._acking is not None and self._acking.is_free:
+                at = self._settle(self._acking, data, at)
+        return at
+
+    def _publish(self, channel: NativeChannel, data: bytes, at: int) -> int:
+        """Publish as long as messages differ in their bodies alone; where that ends."""
+        assert self._route is not None
+        exchange, routing_key, properties, mandatory = self._route
+        connection, publish, head = self._connection, channel.model.publish, self._head
+        gate = connection.gate
+        try:
+            while not gate.on:
+                if not (head and data.startswith(head, at)):
+                    head = self._head = self._head_at(data, at)
+                    if not head:
+                        break
+                stop = at + SIZE + _read_size(head)[0]
+                if stop > len(data):
+                    break
+                body, at = data[at + len(head) : stop], stop
+                connection.publishes += 1
+                publish(exchange, routing_key, body, properties, mandatory)
+        except AMQPError as error:
+            connection.refused(channel, error, 60, 40)
+        except (TypeError, ValueError) as error:
+            connection.refused(channel, SyntaxInvalid(str(error)), 60, 40)
+        return at
+
+    def _head_at(self, data: bytes, at: int) -> bytes:
+        """What stands before the body of such a message; nothing where that is not one, or cut."""
+        kind = at + SIZE + len(self._begin)
+        body = kind + 1 + WIDTHS.get(data[kind : kind + 1], len(data))
+        if body > len(data) or not data.startswith(self._begin, at + SIZE):
+            return b""
+        size = int.from_bytes(data[kind + 1 : body], "big")
+        return data[at:body] if body + size == at + SIZE + _read_size(data, at)[0] else b""
+
+    def _settle(self, channel: NativeChannel, data: bytes, at: int) -> int:
+        """Ack one message, and the next ones where their acks follow it; where that ends."""
+        begin, size = self._ack, len(self._ack) + TAGS.size
+        if at + size > len(data) or not data.startswith(begin, at):
+            return at
+        mark, first, again, last = TAGS.unpack_from(data, at + len(begin))
+        if not (mark == again == UINT64 and 0 < first == last):
+            return at
+        at += size
+        while last < HIGHEST:
+            tag = last + 1
+            if not data.startswith(begin + TAGS.pack(UINT64, tag, UINT64, tag), at):
+                break
+            last, at = tag, at + size
+        try:
+            channel.ack_range(first, last)
+        except AMQPError as error:
+            self._connection.refused(channel, error, 60, 80)
+        return at

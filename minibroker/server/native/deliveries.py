@@ -7,18 +7,14 @@ take waits here, at most one window of it, for the model pauses consumers meanwh
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable
+from typing import Any
 
-from ...wire.amqp.spec import BasicGetOk, BasicReturn
+from ...model.message import Message
+from ...model.queues import Consumer, Entry
+from ...wire.amqp.frames import Piece
+from ...wire.amqp.spec import BasicGetOk, BasicReturn, MethodRecord
 from ...wire.native import BULK, DELIVER, GOT, RETURN, frame, pack_properties, part_frames
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from ...model.message import Message
-    from ...model.queues import Consumer, Entry
-    from ...wire.amqp.frames import Piece
-    from ...wire.amqp.spec import MethodRecord
 
 BOUNDLESS = 1 << 62
 NAMES = 1024
@@ -30,15 +26,14 @@ PER_BODY = 5
 class NativeDeliveries:
     """Encodes for one connection. Not thread-safe."""
 
-    def __init__(self, frame_max: int, credit: int | None = None) -> None:
-        self.frame_max = frame_max
+    def __init__(self, frame_max: int, credit: int = 0) -> None:
         self.most = frame_max - NAMES
         """Bytes of one frame's bodies and properties."""
         self.bulk = min(self.most + 1, BULK)
         """Bytes of a body that comes in parts."""
         self.bulky = False
         """Whether there is a large piece in the output since somebody last asked."""
-        self.credit = BOUNDLESS if credit is None else credit
+        self.credit = credit or BOUNDLESS
         self.held: deque[Entry] = deque()
         """Deliveries that wait for credit, in order."""
         self._consumer: Consumer | None = None
@@ -50,8 +45,6 @@ class NativeDeliveries:
 
     def forget(self) -> None:
         """Consumers have ended: nothing is remembered of them."""
-
-    # -- deliveries
 
     def deliver(self, entry: Entry, out: list[Piece]) -> None:
         """Put a delivery into the frame that is made. Raises what `pack_properties` raises."""
@@ -105,14 +98,11 @@ class NativeDeliveries:
 
     def _large(self, body: bytes, out: list[Piece]) -> None:
         """A body that needs frames of its own; its route is the last item."""
-        number = self._number()
+        assert self._consumer is not None
+        number = self._consumer.channel.number
         self._items.append(len(body))
         self.finish(out)
         self._parts(number, body, out)
-
-    def _number(self) -> int:
-        assert self._consumer is not None
-        return self._consumer.channel.number
 
     def _parts(self, number: int, body: bytes, out: list[Piece]) -> None:
         out += part_frames(number, body, self.most)
@@ -129,8 +119,6 @@ class NativeDeliveries:
         self._items = []
         self._size = 0
         self._last = ()
-
-    # -- credit
 
     def grant(self, size: int) -> None:
         """The client takes so many more bytes."""
@@ -150,8 +138,6 @@ class NativeDeliveries:
                 except (TypeError, ValueError) as error:
                     drop(entry, error)
         self.held = waiting
-
-    # -- other content
 
     def content(
         self, number: int, method: MethodRecord, message: Message, out: list[Piece]

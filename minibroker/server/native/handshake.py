@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import platform
 from typing import TYPE_CHECKING, Any
 
 from ...errors import CommandInvalid, NotAllowed, SyntaxInvalid
-from ...version import __version__
+from ...wire.fields import short
 from ...wire.native import FRAME_MIN, HELLO, MAGIC, OPEN, frame
-from ..protocol import STARTING
-from ..sasl import LoginRefused, authenticate, mechanisms
-from .batches import shown
+from ..amqp.handshake import server_properties
+from ..protocol import STARTING, State
+from ..sasl import mechanisms
+from .deliveries import NativeDeliveries
 
 if TYPE_CHECKING:
     from .native_connection import NativeConnection
@@ -39,21 +39,15 @@ def greet(connection: NativeConnection, header: bytes) -> None:
         connection.hang_up(f"it speaks another version: {header!r}")
         return
     connection.state = STARTING
-    profile, settings = connection.broker.profile, connection.settings
-    connection.write(
-        frame([
-            HELLO, 0, {
-                "product": profile.product,
-                "version": profile.version,
-                "information": f"MiniBroker {__version__}, profile {profile.name}",
-                "platform": f"Python {platform.python_version()}",
-                "mechanisms": mechanisms(connection.peer).split(),
-                "frame_max": settings.native_frame_max,
-                "channel_max": settings.channel_max or 0xFFFF,
-                "heartbeat": settings.heartbeat,
-            },
-        ])
-    )  # fmt: skip
+    own, settings = server_properties(connection.broker.profile), connection.settings
+    hello = {
+        **{name: own[name] for name in ("product", "version", "information", "platform")},
+        "mechanisms": mechanisms(connection.peer).split(),
+        "frame_max": settings.native_frame_max,
+        "channel_max": settings.channel_max or 0xFFFF,
+        "heartbeat": settings.heartbeat,
+    }
+    connection.write(frame([HELLO, 0, hello]))
 
 
 def login(connection: NativeConnection, _: int, payload: list[Any]) -> None:
@@ -61,22 +55,19 @@ def login(connection: NativeConnection, _: int, payload: list[Any]) -> None:
     if connection.state is not STARTING:
         raise CommandInvalid("LOGIN comes once, as the first frame")
     said = _fields(payload)
-    properties = said["properties"] or {}
-    connection.client_properties = properties
-    try:
-        connection.user = authenticate(
-            said["mechanism"], said["response"], connection.broker.users, connection.peer
-        )
-    except LoginRefused as error:
-        connection.refuse_login(error)
+    connection.client_properties = said["properties"] or {}
+    if not connection.logs_in(said["mechanism"], said["response"]):
         return
     most = connection.settings.native_frame_max
     frame_max = min(said["frame_max"] or most, most)
     if frame_max < FRAME_MIN:
         raise NotAllowed(f"frame_max = {frame_max} is lower than the minimum ({FRAME_MIN})")
-    connection.agreed(frame_max, said["heartbeat"], said["credit"] or None)
+    connection.frame_max = connection.reader.limit = frame_max
+    connection.channel_max = connection.settings.channel_max or 0xFFFF
+    connection.deliveries = NativeDeliveries(frame_max, said["credit"])
+    connection.heartbeats.start(connection.now(), said["heartbeat"])
     connection.attach(said["vhost"])
-    connection.open()
+    connection.state = State.OPEN
     connection.write(frame([OPEN, 0, {"frame_max": frame_max, "heartbeat": said["heartbeat"]}]))
 
 
@@ -88,7 +79,7 @@ def _fields(payload: list[Any]) -> dict[str, Any]:
     for name, (kind, default) in FIELDS.items():
         value = given.get(name, default)
         if value is not default and type(value) is not kind:
-            raise SyntaxInvalid(f"{name} of LOGIN is {shown(value)}, not {kind.__name__}")
+            raise SyntaxInvalid(f"{name} of LOGIN is {short.repr(value)}, not {kind.__name__}")
         said[name] = value
     for name in ("frame_max", "heartbeat", "credit"):
         if said[name] < 0:

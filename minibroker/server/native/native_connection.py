@@ -8,11 +8,14 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ...errors import AMQPError, ChannelInvalid, CommandInvalid, SyntaxInvalid, UnexpectedFrame
+from ...model.channel import Channel
 from ...wire.amqp import spec
+from ...wire.amqp.frames import Piece
+from ...wire.amqp.spec import MethodRecord
+from ...wire.fields import short
 from ...wire.native import (
     ACK,
     CREDIT,
@@ -20,7 +23,6 @@ from ...wire.native import (
     HEARTBEAT,
     HEARTBEAT_FRAME,
     LOGIN,
-    MAGIC,
     METHOD,
     PART,
     PUBLISH,
@@ -31,18 +33,10 @@ from ...wire.native import (
     unpack_properties,
 )
 from ..channels import MethodConnection, PropertiesMemo
-from ..outgoing import undeliverable
-from ..protocol import CLOSED, CLOSING, GREETING, OPEN, WINDOW
-from .batches import NativeChannel, shown
+from ..protocol import CLOSED, CLOSING, GREETING, GREETING_SIZE, OPEN, WINDOW
+from .batches import NativeChannel, RepeatedFrames
 from .deliveries import NativeDeliveries
 from .handshake import CAPABILITIES, greet, login
-from .repeated import RepeatedFrames
-
-if TYPE_CHECKING:
-    from ...model.channel import Channel
-    from ...model.message import Message
-    from ...wire.amqp.frames import Piece
-    from ...wire.amqp.spec import MethodRecord
 
 LONG = 64 << 10
 """Bytes of a part from which on they are read into the place where they stay."""
@@ -52,51 +46,52 @@ class NativeConnection(MethodConnection):
     """A client of the native protocol. Thread-safe as far as the broker's lock goes."""
 
     protocol: str = "MiniBroker"
+    heartbeat_frame = HEARTBEAT_FRAME
+    deliveries: NativeDeliveries
 
     def begin(self) -> None:
         """Set up reading and writing, with the least `frame_max` until the client has chosen."""
         super().begin()
-        self.deliveries = self.batches = NativeDeliveries(FRAME_MIN)
+        self.deliveries = NativeDeliveries(FRAME_MIN)
         self.capabilities = CAPABILITIES
         self.frame_max = self.settings.native_frame_max
         self.reader = Reader(FRAME_MIN)
         self.properties = PropertiesMemo(unpack_properties)
         self.repeated = RepeatedFrames(self)
-        self._payloads: deque[list[Any]] = deque()
+        self.payloads: deque[list[Any]] = deque()
         """What came and was not handled: it has to wait."""
-        self._greeting = b""
 
     # -- in
 
     def consume(self, data: bytes) -> None:
         """Handle bytes, from where the last ones ended."""
         if self.state is GREETING:
-            self._greeting += data
-            if len(self._greeting) < len(MAGIC):
+            if len(data) < GREETING_SIZE:
+                self.keep(data, GREETING_SIZE - len(data))
                 return
-            data = self._greeting[len(MAGIC) :]
-            greet(self, self._greeting[: len(MAGIC)])
+            greet(self, data[:GREETING_SIZE])
+            data = data[GREETING_SIZE:]
             if self.state is CLOSED:
                 return
         try:
-            if self.state is OPEN and self.reader.is_between and not self._payloads:
+            if self.state is OPEN and self.reader.is_between and not self.payloads:
                 data = self.reader.joined(data)
                 data = data[self.repeated.run(data) :]
-            self._payloads += self.reader.feed(data)
+            self.payloads += self.reader.feed(data)
             self._handle()
         except AMQPError as error:
             self.fail(error)
 
     def _handle(self) -> None:
-        payloads = self._payloads
+        payloads = self.payloads
         while payloads and self.state is not CLOSED:
             payload = payloads.popleft()
             kind, number = payload[0], payload[1]
             if type(number) is not int or not 0 <= number <= 0xFFFF:
-                raise SyntaxInvalid(f"{shown(number)} is no number of a channel")
+                raise SyntaxInvalid(f"{short.repr(number)} is no number of a channel")
             handle = HANDLERS.get(kind) if type(kind) is int else None
             if handle is None:
-                raise CommandInvalid(f"frame of unknown kind {shown(kind)}")
+                raise CommandInvalid(f"frame of unknown kind {short.repr(kind)}")
             if self.gate.holds and kind in _CONTENT and self._publishes(number):
                 payloads.appendleft(payload)
                 self.hold(b"", at_gate=True)
@@ -112,19 +107,10 @@ class NativeConnection(MethodConnection):
         channel = self.channels.get(number)
         return channel is not None and not channel.closing
 
-    def publish_later(self, payload: list[Any]) -> None:
-        """The gate was shut within a batch: this is its rest."""
-        self._payloads.appendleft(payload)
-
-    def clear(self) -> None:
-        """Drop the frames that were not handled."""
-        self._payloads.clear()
-
-    # -- what the base asks
-
-    def handshake_method(self, method: MethodRecord) -> bool:
-        """There is none: the handshake has frames of its own."""
-        return False
+    def end(self, reason: str) -> None:
+        """Drop the frames that were not handled, too."""
+        super().end(reason)
+        self.payloads.clear()
 
     def new_channel(self, number: int, model: Channel) -> NativeChannel:
         """A channel whose messages come in batches."""
@@ -135,7 +121,7 @@ class NativeConnection(MethodConnection):
         number, left = self.reader.part
         if left < LONG or self.state is not OPEN or self.discarding:
             return None
-        if self.held is not None or self._payloads or self.gate.holds:
+        if self.held is not None or self.payloads or self.gate.holds:
             return None
         channel: NativeChannel | None = self.channels.get(number)
         return None if channel is None else channel.place(left)
@@ -157,54 +143,32 @@ class NativeConnection(MethodConnection):
 
     def room(self) -> int:
         """Bytes of deliveries that the client has credit for, up to a window."""
-        return min(WINDOW, self.batches.credit)
+        return min(WINDOW, self.deliveries.credit)
 
     # -- out
 
     def take(self) -> list[Piece]:
         """What is to be written now; large bodies are not copied."""
         pieces = super().take()
-        if self.batches.bulky:
-            self.batches.bulky = False
+        if self.deliveries.bulky:
+            self.deliveries.bulky = False
             self.bulky = True
             return list(grouped(pieces))
         return pieces
 
     def send(self, number: int, method: MethodRecord) -> None:
         """A method for the client, behind the deliveries that were collected."""
-        self.batches.finish(self.out)
+        self.deliveries.finish(self.out)
         frame = method_frame(number, method)
         self.weight += len(frame)
         self.out.append(frame)
 
-    def send_content(self, number: int, method: MethodRecord, message: Message) -> None:
-        """A method with a message for the client, behind the deliveries that were collected."""
-        self.batches.finish(self.out)
-        super().send_content(number, method, message)
-
     def drain(self) -> None:
         """Turn deliveries that waited for credit, and what lies in the outbox, into frames."""
-        if self.batches.held:
-            self.batches.release(self.out, partial(undeliverable, self))
+        if self.deliveries.held:
+            self.deliveries.release(self.out, self.undeliverable)
         super().drain()
-        self.batches.finish(self.out)
-
-    def beat(self) -> None:
-        """Send a heartbeat frame."""
-        self.out.append(HEARTBEAT_FRAME)
-
-    def agreed(self, frame_max: int, heartbeat: int, credit: int | None) -> None:
-        """The client has said what it takes."""
-        self.frame_max = frame_max
-        self.reader.limit = frame_max
-        self.batches = NativeDeliveries(frame_max, credit)
-        self.deliveries = self.batches
-        self.channel_max = self.settings.channel_max or 0xFFFF
-        self.heartbeats.start(self.now(), heartbeat)
-
-    def open(self) -> None:
-        """The handshake is done."""
-        self.state = OPEN
+        self.deliveries.finish(self.out)
 
 
 # -- what a client may send, by the kind of its frame
@@ -233,21 +197,15 @@ def _method(connection: NativeConnection, number: int, payload: list[Any]) -> No
     connection.dispatch(number, ids, decode)
 
 
-def _channel_for(connection: NativeConnection, number: int) -> NativeChannel | None:
-    """The channel that content is for; None where it is to be ignored. Raises AMQPError."""
+def _content(connection: NativeConnection, number: int, payload: list[Any]) -> None:
     if connection.state is CLOSING:
-        return None
+        return
     channel: NativeChannel | None = connection.channels.get(number)
     if channel is None:
         raise ChannelInvalid("expected 'channel.open'")
     if channel.model.closed:
         connection.drain()  # the broker may have closed it just now
-    return None if channel.closing else channel
-
-
-def _content(connection: NativeConnection, number: int, payload: list[Any]) -> None:
-    channel = _channel_for(connection, number)
-    if channel is None:
+    if channel.closing:
         return
     kind = payload[0]
     try:
@@ -268,8 +226,8 @@ def _heartbeat(_: NativeConnection, number: int, payload: list[Any]) -> None:
 
 def _credit(connection: NativeConnection, _: int, payload: list[Any]) -> None:
     if len(payload) != 3 or type(payload[2]) is not int or payload[2] < 0:
-        raise SyntaxInvalid(f"credit is a number of bytes, not {shown(payload[2:])}")
-    connection.batches.grant(payload[2])
+        raise SyntaxInvalid(f"credit is a number of bytes, not {short.repr(payload[2:])}")
+    connection.deliveries.grant(payload[2])
     connection.outlet.woken()
 
 

@@ -10,8 +10,9 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, TypeAlias
 
 from ...errors import FrameInvalid
+from ..fields import short
 from ..properties import MAX_TEXT
-from .table import FAILURES, Reader, decode_short_text, decode_table, encode_table, short
+from .table import FAILURES, Reader, decode_short_text, decode_table, encode_table
 
 SHOWN = 60
 """Octets that an error shows; RabbitMQ cuts its texts at 255 bytes."""
@@ -28,7 +29,8 @@ def _number(layout: str) -> tuple[Reader, _Writer]:
     return read, form.pack
 
 
-def _write_short_text(text: str) -> bytes:
+def encode_short_text(text: str) -> bytes:
+    """A short string with its length. Raises ValueError for one that is too long."""
     raw = text.encode()
     if len(raw) > MAX_TEXT:
         raise ValueError(f"{short.repr(text)} is longer than {MAX_TEXT} bytes")
@@ -51,7 +53,7 @@ _DOMAINS: dict[str, tuple[Reader, _Writer]] = {
     "short": _number(">H"),
     "long": _number(">I"),
     "longlong": _number(">Q"),
-    "shortstr": (decode_short_text, _write_short_text),
+    "shortstr": (decode_short_text, encode_short_text),
     "longstr": (_read_long_bytes, _write_long_bytes),
     "table": (decode_table, encode_table),
 }

@@ -14,7 +14,7 @@ from functools import lru_cache
 from typing import Any
 
 from ...errors import SyntaxInvalid
-from ..fields import FarTimestamp
+from ..fields import FarTimestamp, short
 from ..properties import FIELDS, MAX_OCTET, MAX_TEXT, PERSISTENT, PLAIN, Properties
 from .table import (
     EPOCH,
@@ -26,7 +26,6 @@ from .table import (
     decode_timestamp,
     encode_table,
     encode_timestamp,
-    short,
 )
 
 MAX_SECONDS = (1 << 64) - 1

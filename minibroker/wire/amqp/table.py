@@ -26,7 +26,6 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from functools import partial
-from reprlib import Repr
 from typing import Any, TypeAlias, cast
 
 from ...errors import SyntaxInvalid
@@ -38,6 +37,7 @@ from ..fields import (
     Table,
     check_table,
     scaled,
+    short,
     type_class,
 )
 from ..lettered import LETTERED, OddText
@@ -69,10 +69,6 @@ _pack_size = struct.Struct(">cI").pack
 _read_u32 = struct.Struct(">I").unpack_from
 _read_u64 = struct.Struct(">Q").unpack_from
 _read_decimal = struct.Struct(">Bi").unpack_from
-
-short = Repr()  # values in the texts of errors
-short.maxstring = short.maxlong = 60
-short.maxother = 80  # a datetime has 75
 
 
 def encode_table(table: Table) -> bytes:

@@ -34,12 +34,12 @@ def frame(channel: int, body: bytes, kind: int = AMQP) -> bytes:
 
 
 def read(data: bytes, at: int, most: int) -> tuple[Frame | None, int]:
-    """The frame at an offset, and the offset behind it; None while it is not whole.
+    """The frame at an offset, None while it is not whole, and where it ends, or its head does.
 
     `most` is how many bytes it may have. Raises FrameInvalid.
     """
     if len(data) - at < HEAD:
-        return None, at
+        return None, at + HEAD
     size, offset, kind, channel = _unpack(data, at)
     if size < HEAD:
         raise FrameInvalid(f"frame size ({size} bytes) < minimum frame size ({HEAD} bytes)")
@@ -50,5 +50,5 @@ def read(data: bytes, at: int, most: int) -> tuple[Frame | None, int]:
     if 4 * offset > size:
         raise FrameInvalid(f"data offset ({4 * offset} bytes) > frame size ({size} bytes)")
     if len(data) - at < size:
-        return None, at
+        return None, at + size
     return Frame(kind, channel, data[at + 4 * offset : at + size]), at + size

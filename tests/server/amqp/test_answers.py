@@ -92,9 +92,8 @@ def test_nobody_is_answered_who_does_not_wait(prepared: Client, method: MethodRe
 
 def test_the_table_of_handlers_is_complete() -> None:
     asked = {type(method) for method, _ in ANSWERED} | {type(method) for method, *_ in REFUSED}
-    elsewhere = {spec.ChannelClose, spec.BasicPublish}  # in `channel`
-    handled = {*METHODS, *HANDLERS}
-    assert handled == asked - elsewhere
+    handled = {*METHODS, *HANDLERS, spec.BasicAck, spec.BasicNack, spec.BasicReject}
+    assert handled == {*asked, spec.ChannelClose} - {spec.BasicPublish}
     silent = {spec.BasicAck, spec.BasicNack, spec.BasicReject, spec.BasicRecoverAsync}
     answers = {record.__name__ for record in LAYOUTS if record.__name__.endswith("Ok")}
     assert {each.__name__ + "Ok" for each in handled - silent} <= answers
@@ -319,7 +318,8 @@ def test_no_name_is_the_queue_declared_last_and_without_one_not_found(
 def test_the_general_way_of_an_ack_does_the_same_as_the_quick_one(prepared: Client) -> None:
     prepared.send(1, spec.BasicGet("q"), spec.BasicGet("q"))
     channel = prepared.server.channels[1]
-    assert HANDLERS[spec.BasicAck](channel, spec.BasicAck(2, multiple=True)) is None
+    channel.method(spec.BasicAck(2, multiple=True))
+    assert prepared.said() == []
     assert channel.model.unacked == {}
 
 

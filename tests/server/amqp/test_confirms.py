@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from minibroker.server.outgoing import Confirms
+from minibroker.server.confirms import Confirms
 from minibroker.wire.amqp.spec import BasicAck, BasicNack
 
 

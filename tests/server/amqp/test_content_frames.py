@@ -10,7 +10,7 @@ import pytest
 from minibroker import Properties
 from minibroker.errors import FrameInvalid
 from minibroker.model.profile import get_profile
-from minibroker.server.amqp.content import decoded
+from minibroker.server.amqp.publishing import decoded
 from minibroker.wire.amqp import encode_properties, spec
 from minibroker.wire.amqp.constants import BODY, HEADER
 from minibroker.wire.amqp.frames import header_frame, method_frame

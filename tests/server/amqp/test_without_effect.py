@@ -180,7 +180,8 @@ def test_methods_of_other_specifications_are_no_commands(
     assert (said.method.reply_code, *said.method[2:]) == (503, class_id, method_id)
 
 
-OF_CLIENTS = {*METHODS, *HANDLERS, spec.BasicPublish, spec.ChannelOpen, spec.ChannelClose}
+SETTLING = {spec.BasicAck, spec.BasicNack, spec.BasicReject}
+OF_CLIENTS = {*METHODS, *HANDLERS, *SETTLING, spec.BasicPublish, spec.ChannelOpen}
 
 
 @pytest.mark.parametrize(

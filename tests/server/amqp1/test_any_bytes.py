@@ -7,11 +7,12 @@ from hypothesis import strategies as st
 
 from minibroker import Broker, ManualClock
 from minibroker.wire.amqp1.frames import frame
-from minibroker.wire.amqp1.records import RECORDS, Attach, Close
+from minibroker.wire.amqp1.records import RECORDS, Attach, Close, Transfer
 from minibroker.wire.amqp1.sections import APPLICATION, DATA, section
 from minibroker.wire.amqp1.values import Described, Symbol, UnsignedLong, encode
 from minibroker.wire.lettered import UnsignedInt
 
+from ...counting import calls
 from .talking import Client, condition
 
 FIELDS = st.one_of(
@@ -77,3 +78,17 @@ def test_a_changed_byte_is_answered_or_refused(data: st.DataObject) -> None:
         client.send(whole[:at] + bytes((byte,)) + whole[at + 1 :])
         client.server.lost()
         broker._check()
+
+
+def test_a_frame_that_comes_byte_by_byte_is_joined_once(broker: Broker) -> None:
+    client = connected(broker)
+    client.said.clear()
+    whole = frame(0, Transfer(0, 1, b"1", 0, True).encoded() + section(DATA, bytes(500)))
+
+    def trickle() -> None:
+        for byte in whole:
+            client.server.receive(bytes((byte,)))
+
+    assert calls(trickle).count("AMQP1Connection.consume") <= 3
+    client.look()
+    assert len(client.bodies()) == 1

@@ -84,7 +84,7 @@ def check(client: NativeClient, piece: bytes) -> None:
     assert server.weight <= BACKLOG
     assert server.out == []
     assert len(server.properties.known) <= REMEMBERED
-    assert len(server.batches.held) <= 1000
+    assert len(server.deliveries.held) <= 1000
 
 
 @pytest.mark.parametrize("part", range(PARTS))

@@ -125,7 +125,7 @@ def test_a_consumer_that_grants_nothing_makes_nothing_grow(broker: Broker) -> No
         publisher.publish(1, *[bytes(100)] * 20)
         got += len(bodies(client.said()))
     assert got == 10
-    held = len(client.server.batches.held) + len(client.server.model.outbox)  # type: ignore[union-attr]  # open
+    held = len(client.server.deliveries.held) + len(client.server.model.outbox)  # type: ignore[union-attr]  # open
     assert held <= 20
     assert publisher.ready() + held + got == 1000
 
