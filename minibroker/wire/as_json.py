@@ -18,13 +18,13 @@ import base64
 import binascii
 import math
 from collections.abc import Callable, Mapping, Sequence
-from datetime import datetime, timedelta
+from datetime import datetime
 from decimal import Decimal, InvalidOperation
 from typing import Any, TypeAlias, cast
 
-from .amqp import encode_properties
-from .amqp.table import EPOCH, MAX_SECONDS, SECOND
-from .fields import FarTimestamp, FieldValue, Table, check_table
+from .amqp import encode_properties, encode_table
+from .amqp.table import EPOCH, SECOND, timestamp_of
+from .fields import FarTimestamp, FieldValue, Table
 from .lettered import LETTERED, OddText
 from .properties import FIELDS, PLAIN, Properties
 
@@ -135,7 +135,7 @@ def table_from_json(found: Json) -> dict[str, FieldValue]:
     if not isinstance(found, dict):
         raise ValueError(f"{found!r} is not a table")
     table = _table(found)
-    check_table(table)
+    encode_table(table)  # it names what cannot be carried
     return table
 
 
@@ -164,9 +164,7 @@ def _timestamp(seconds: Json) -> datetime | FarTimestamp:
     """As the wire's codec reads it. Raises TypeError for what is no number."""
     if not isinstance(seconds, int):
         raise TypeError(f"{seconds!r} is not a number of seconds")
-    if seconds > MAX_SECONDS:
-        return FarTimestamp(seconds)
-    return EPOCH + timedelta(seconds=seconds)
+    return timestamp_of(seconds)
 
 
 READERS: dict[str, Callable[[Any], FieldValue]] = {

@@ -12,7 +12,7 @@ from datetime import datetime
 from decimal import Decimal
 from functools import lru_cache
 from reprlib import Repr
-from typing import TypeAlias, cast
+from typing import TypeAlias
 
 from .lettered import OddText
 
@@ -47,11 +47,6 @@ MAX_DEPTH = 100
 """Tables within tables that are taken: deeper ones would exhaust Python's stack."""
 MAX_KEY = 255
 """Bytes of UTF-8 in a field's name (AMQP 0-9-1 section 4.2.5.3: a short string)."""
-
-MAX_SCALE = 255
-"""Digits behind the point of a decimal."""
-MAX_DIGITS = 10
-"""More of them do not fit the 32 bits of a decimal."""
 
 _INT32 = 1 << 31
 _LEAST, _MOST = -(1 << 63), (1 << 63) - 1
@@ -156,80 +151,6 @@ def is_plain(table: Table) -> bool:
         elif kind not in _UNCHECKED:
             return False
     return True
-
-
-def check_table(table: Mapping[str, object]) -> None:
-    """Refuse what AMQP cannot carry, naming the field and its value.
-
-    Raises TypeError for a type that no field has (a set, an object of your own) and ValueError
-    for a value out of its type's range: an integer beyond 64 bits, a decimal beyond 32, a naive
-    datetime, text that is not Unicode, a name over 255 bytes, tables nested over 100 deep.
-    """
-    _check_table(table, "", 0)
-
-
-def _check_table(table: Mapping[str, object], path: str, depth: int) -> None:
-    for key, value in table.items():
-        if not isinstance(key, str):
-            raise TypeError(f"field name {short.repr(key)} in {path or 'a table'} is not a string")
-        _check_text(key, "field name")
-        if len(key.encode()) > MAX_KEY:
-            raise ValueError(f"field name {short.repr(key)} is longer than {MAX_KEY} bytes")
-        if type(value) not in _UNCHECKED:
-            _check_value(value, f"{path}.{key}" if path else key, depth)
-
-
-def _check_value(value: object, path: str, depth: int) -> None:
-    try:
-        kind = type_class(value)
-    except TypeError as error:
-        raise TypeError(f"field {path!r}: {error}") from None
-    if kind == "longstr":
-        if not isinstance(value, OddText):
-            _check_text(str(value), f"field {path!r}")
-    elif kind == "int":
-        _check_number(value, path)
-    elif isinstance(value, datetime):
-        if value.utcoffset() is None:
-            raise ValueError(f"field {path!r}: {value!r} has no time zone")
-    elif kind in {"table", "array"}:
-        if depth >= MAX_DEPTH:
-            raise ValueError(f"field {path[:60]!r}: {short.repr(value)} is nested too deep")
-        _check_container(value, path, depth + 1)
-
-
-def _check_container(value: object, path: str, depth: int) -> None:
-    if isinstance(value, Mapping):
-        _check_table(value, path, depth)
-        return
-    for index, element in enumerate(cast("Sequence[object]", value)):
-        if type(element) not in _UNCHECKED:
-            _check_value(element, f"{path}[{index}]", depth)
-
-
-def _check_text(text: str, what: str) -> None:
-    if text.isascii():
-        return
-    try:
-        text.encode()
-    except UnicodeEncodeError:
-        raise ValueError(f"{what}: {short.repr(text)} is not Unicode text") from None
-
-
-def _check_number(value: object, path: str) -> None:
-    if isinstance(value, int):
-        if not _LEAST <= value <= _MOST:
-            raise ValueError(f"field {path!r}: {short.repr(value)} does not fit 64 bits")
-    elif isinstance(value, Decimal) and not _fits_decimal(value):
-        raise ValueError(f"field {path!r}: {short.repr(value)} does not fit an AMQP decimal")
-
-
-def _fits_decimal(value: Decimal) -> bool:
-    # amqp 4.2.5.5: an octet of scale and a 32-bit integer. Ten digits are over 32 bits anyway.
-    _, digits, exponent = value.as_tuple()
-    if not isinstance(exponent, int) or not -MAX_SCALE <= exponent <= MAX_DIGITS:
-        return False
-    return len(digits) <= MAX_DIGITS and abs(scaled(value)[1]) < _INT32
 
 
 def scaled(value: Decimal) -> tuple[int, int]:

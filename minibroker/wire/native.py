@@ -22,7 +22,7 @@ from .amqp.property_list import refuse
 from .amqp.spec import BY_ID, LAYOUTS, MethodRecord
 from .amqp.table import decode_table, encode_table
 from .fields import FarTimestamp, short
-from .lettered import LETTERED, Float, OddText
+from .lettered import LETTERED
 from .properties import FIELDS, PLAIN, Properties
 
 MAGIC = b"MiniBrk\x01"
@@ -59,7 +59,7 @@ FIELD = 1
 NAME = b"\x01v"
 """A field's name, as it stands in a table."""
 _TABLE_OR_NONE = dict, type(None)
-_FIELDS = (datetime, Decimal, FarTimestamp, OddText, Float, *LETTERED.values())
+_FIELDS = (datetime, Decimal, FarTimestamp, *LETTERED.values())
 
 
 def _extended(value: object) -> object:
@@ -241,7 +241,7 @@ def _part_head(data: bytes, at: int) -> tuple[int, int, int] | None:
         return None
     if head[behind] != 0xC6:
         return None
-    return channel, _read_size(head, behind + 1)[0] if behind < 6 else 0, at + behind + 5
+    return channel, _read_size(head, behind + 1)[0], at + behind + 5
 
 
 class Reader:
@@ -250,32 +250,27 @@ class Reader:
     A long PART is given on as it comes, in as many parts as its bytes come in.
     """
 
-    __slots__ = ("_missing", "_part", "_parts", "failure", "limit")
+    __slots__ = ("_missing", "_parts", "failure", "limit", "part")
 
     def __init__(self, limit: int) -> None:
         self.limit = limit
         """Bytes of a payload that are taken."""
         self._parts: list[bytes] = []
         self._missing = 0
-        self._part = (0, 0)
+        self.part = (0, 0)
         """The channel of a PART of which so many bytes are still to come."""
         self.failure: AMQPError | None = None
         """What is wrong behind the payloads that `feed` returned last; nothing more is read."""
 
     @property
-    def part(self) -> tuple[int, int]:
-        """The channel of a PART that is coming, and how many bytes of it are still to come."""
-        return self._part
-
-    @property
     def is_between(self) -> bool:
         """Whether the next bytes are those of frames, and not of a PART that is coming."""
-        return not (self._part[1] or self.failure is not None)
+        return not (self.part[1] or self.failure is not None)
 
     def passed(self, size: int) -> None:
         """So many bytes of the PART have come, and are where they belong."""
-        channel, left = self._part
-        self._part = channel, left - size
+        channel, left = self.part
+        self.part = channel, left - size
 
     def feed(self, data: bytes) -> list[list[Any]]:
         """The payloads that are whole now, each a list of at least two, a kind and a channel.
@@ -286,7 +281,7 @@ class Reader:
         if self.failure is not None:
             raise self.failure
         payloads: list[list[Any]] = []
-        if self._part[1]:
+        if self.part[1]:
             data = self._go_on(data, payloads)
         data = self.joined(data)
         if not data:
@@ -299,7 +294,7 @@ class Reader:
             self.failure = error
             return payloads
         if at < len(data):
-            self._parts = [data[at:] if at else data]
+            self._parts = [data[at:]]
         return payloads
 
     def joined(self, data: bytes) -> bytes:
@@ -318,11 +313,11 @@ class Reader:
 
     def _go_on(self, data: bytes, payloads: list[list[Any]]) -> bytes:
         """The next bytes of a PART; what comes behind it."""
-        channel, left = self._part
-        piece = data if len(data) <= left else data[:left]
-        self._part = (channel, left - len(piece))
+        channel, left = self.part
+        piece = data[:left]
+        self.part = (channel, left - len(piece))
         payloads.append([PART, channel, piece])
-        return data[left:] if len(data) > left else b""
+        return data[left:]
 
     def _whole(self, data: bytes, payloads: list[list[Any]]) -> int:
         at, end = 0, len(data)
@@ -335,7 +330,7 @@ class Reader:
             if stop > end:
                 found = _part_head(data, at + SIZE) if size >= BULK else None
                 if found is not None and found[2] + found[1] == stop and found[2] < end:
-                    self._part = (found[0], stop - end)
+                    self.part = (found[0], stop - end)
                     payloads.append([PART, found[0], data[found[2] :]])
                     return end
                 self._missing = stop - end

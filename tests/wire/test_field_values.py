@@ -10,7 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from minibroker.wire.fields import check_table, copy_table, same_value, type_class, type_name
+from minibroker.wire.amqp import encode_table
+from minibroker.wire.fields import copy_table, same_value, type_class, type_name
 
 if TYPE_CHECKING:
     from minibroker.wire.fields import Table
@@ -120,45 +121,7 @@ def nested(depth: int) -> dict[str, object]:
     nested(99),
 ])  # fmt: skip
 def test_a_table_that_amqp_can_carry_is_accepted(table: Table) -> None:
-    check_table(table)
-
-
-@pytest.mark.parametrize(
-    ("table", "error", "words"),
-    [
-        ({"tags": {1, 2}}, TypeError, ["'tags'", "{1, 2}", "set"]),
-        ({"a": {"b": [0, object()]}}, TypeError, ["'a.b[1]'", "object"]),
-        ({1: "a"}, TypeError, ["field name 1", "not a string"]),
-        ({"a": {None: "a"}}, TypeError, ["field name None in a"]),
-        ({"n": 2**63}, ValueError, ["'n'", str(2**63), "64 bits"]),
-        ({"n": -(2**63) - 1}, ValueError, ["'n'", "64 bits"]),
-        ({"k" * 256: 1}, ValueError, ["kkk", "longer than 255 bytes"]),
-        ({"é" * 128: 1}, ValueError, ["longer than 255 bytes"]),
-        ({"when": datetime(2026, 1, 1)}, ValueError, ["'when'", "no time zone"]),  # noqa: DTZ001 -- a naive one is the point
-        ({"d": Decimal("NaN")}, ValueError, ["'d'", "NaN", "decimal"]),
-        ({"d": Decimal("1E-256")}, ValueError, ["'d'", "decimal"]),
-        ({"d": Decimal(2**31)}, ValueError, ["'d'", str(2**31), "decimal"]),
-        ({"d": Decimal("1E99")}, ValueError, ["'d'", "decimal"]),
-        ({"d": Decimal("12345678901")}, ValueError, ["'d'", "decimal"]),
-        ({"text": "\ud800"}, ValueError, ["'text'", "not Unicode"]),
-        ({"\ud800": 1}, ValueError, ["field name", "not Unicode"]),
-        (nested(102), ValueError, ["in.in", "nested too deep"]),
-    ],
-)
-def test_a_table_that_amqp_cannot_carry_is_refused_by_name_and_value(
-    table: Table, error: type[Exception], words: list[str]
-) -> None:
-    with pytest.raises(error) as caught:
-        check_table(table)
-    for word in words:
-        assert word in str(caught.value)
-
-
-def test_a_table_that_contains_itself_is_refused_instead_of_recursing_for_ever() -> None:
-    table: dict[str, object] = {}
-    table["self"] = [table]
-    with pytest.raises(ValueError, match="nested too deep"):
-        check_table(table)
+    encode_table(table)
 
 
 def test_a_copy_shares_no_table_and_no_array_with_the_original() -> None:
@@ -193,7 +156,7 @@ VALUES = st.recursive(
 
 @given(st.dictionaries(st.text(max_size=4), VALUES, max_size=4))
 def test_a_copy_is_the_same_as_its_original(table: Table) -> None:
-    check_table(table)
+    encode_table(table)
     copy = copy_table(table)
     assert copy is not table
     assert same_value(copy, table)

@@ -19,7 +19,7 @@ from uuid import UUID
 from ...model.message import Message, copied
 from ...model.queues import Entry
 from ...wire.amqp import encoded_once
-from ...wire.amqp.table import EPOCH, MAX_SECONDS
+from ...wire.amqp.table import EPOCH, timestamp_of
 from ...wire.amqp1 import sections
 from ...wire.amqp1.records import Header, MessageProperties, decoded
 from ...wire.amqp1.sections import KeptProperties, KeptSections, Sections
@@ -83,7 +83,7 @@ def to_properties(message: Sections) -> Properties:
         reply_to=_short(_queue_of(given.reply_to)),
         expiration=None if header.ttl is None else str(int(header.ttl)),
         message_id=message_id,
-        timestamp=None if created is None or created < 0 else _time(created // 1000),
+        timestamp=None if created is None or created < 0 else timestamp_of(created // 1000),
         type=_short(kind),
         user_id=None if user is None else _short(user.decode(errors="replace")),
         app_id=_short(given.group_id),
@@ -146,7 +146,7 @@ def to_field(value: Any) -> Any:
     if isinstance(value, UUID):
         return value.urn
     if isinstance(value, Timestamp):
-        return _time(max(value // 1000, 0))
+        return timestamp_of(max(value // 1000, 0))
     if isinstance(value, UnsignedLong):
         return Long(value if value < 1 << 63 else value - (1 << 64))
     if isinstance(value, Symbol | Char):
@@ -163,12 +163,6 @@ def to_field(value: Any) -> Any:
 def _fields(table: dict[str, Any]) -> dict[str, Any]:
     """The entries whose names are short enough for a field table."""
     return {name: value for name, value in table.items() if len(name.encode()) <= MAX_KEY}
-
-
-def _time(seconds: int) -> datetime | FarTimestamp:
-    if seconds > MAX_SECONDS:
-        return FarTimestamp(seconds)
-    return EPOCH + timedelta(seconds=seconds)
 
 
 def _short(text: object) -> str | None:

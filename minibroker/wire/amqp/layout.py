@@ -68,15 +68,12 @@ class Layout:
     when it is written.
     """
 
-    __slots__ = ("_fields",)
+    __slots__ = ("_fields", "domains")
 
     def __init__(self, words: str) -> None:
         self._fields = [(word.lstrip("-"), word.startswith("-")) for word in words.split()]
-
-    @property
-    def domains(self) -> list[str]:
-        """The domains of the fields that are not reserved."""
-        return [domain for domain, reserved in self._fields if not reserved]
+        self.domains = [domain for domain, reserved in self._fields if not reserved]
+        """Those of the fields that are not reserved."""
 
     def check(self, values: Sequence[Any]) -> None:
         """Raise TypeError or ValueError that names the first value that cannot be carried."""
@@ -101,17 +98,14 @@ class Layout:
         bits = count = 0
         for domain, reserved in self._fields:
             value = _BLANK[domain] if reserved else next(given)
-            if domain == "bit":
-                if count == 8:
-                    parts.append(bytes((bits,)))
-                    bits = count = 0
-                bits |= bool(value) << count
-                count += 1
-                continue
-            if count:
+            if count and (domain != "bit" or count == 8):
                 parts.append(bytes((bits,)))
                 bits = count = 0
-            parts.append(_DOMAINS[domain][1](value))
+            if domain == "bit":
+                bits |= bool(value) << count
+                count += 1
+            else:
+                parts.append(_DOMAINS[domain][1](value))
         if count:
             parts.append(bytes((bits,)))
         return b"".join(parts)

@@ -29,23 +29,15 @@ from functools import partial
 from typing import Any, TypeAlias, cast
 
 from ...errors import SyntaxInvalid
-from ..fields import (
-    MAX_DEPTH,
-    MAX_DIGITS,
-    FarTimestamp,
-    FieldValue,
-    Table,
-    check_table,
-    scaled,
-    short,
-    type_class,
-)
+from ..fields import MAX_DEPTH, MAX_KEY, FarTimestamp, FieldValue, Table, scaled, short, type_class
 from ..lettered import LETTERED, OddText
 
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 SECOND = timedelta(seconds=1)
 MAX_SECONDS = (datetime.max.replace(tzinfo=UTC) - EPOCH) // SECOND
 """The last timestamp that a datetime can say: the end of the year 9999."""
+MAX_DIGITS = 10
+"""More of them do not fit the 32 bits of a decimal."""
 
 # What the optimistic encoders run into where a value is not what they take it for.
 FAILURES = (ArithmeticError, AttributeError, LookupError, TypeError, ValueError, struct.error)
@@ -74,15 +66,19 @@ _read_decimal = struct.Struct(">Bi").unpack_from
 def encode_table(table: Table) -> bytes:
     """A table with its 32-bit length in front.
 
-    Raises what `fields.check_table` raises, TypeError or ValueError that names the field and its
-    value. What that check lets pass and the wire cannot carry, a timestamp before 1970 or 4 GiB of
-    text, is a ValueError that names the outermost field.
+    What AMQP cannot carry is refused with the field and its value: by TypeError a type that no
+    field has (a set, an object of your own), by ValueError a value out of its type's range: an
+    integer beyond 64 bits, a decimal beyond 32, a datetime that is naive or before 1970, text that
+    is not Unicode, a name over 255 bytes, tables nested over 100 deep.
     """
     try:
         body = _encode_fields(table, 0)
         return _pack_u32(len(body)) + body
     except FAILURES as error:
-        raise _refusal(table, error) from error
+        if not isinstance(table, Mapping):
+            raise TypeError(f"{short.repr(table)} is not a field table") from error
+        _refuse_fields(table, "", 0)
+        raise ValueError(f"{short.repr(table)}: {error}") from error  # over 4 GiB in all
 
 
 def encode_timestamp(when: datetime | FarTimestamp) -> bytes:
@@ -99,17 +95,50 @@ def encode_timestamp(when: datetime | FarTimestamp) -> bytes:
     return _pack_u64(seconds)
 
 
-def _refusal(table: Table, error: Exception) -> Exception:
-    """What is wrong with a table that could not be encoded, or raises it where a check finds it."""
-    if not isinstance(table, Mapping):
-        return TypeError(f"{short.repr(table)} is not a field table")
-    check_table(table)
+def _refuse_fields(table: Mapping[Any, object], path: str, depth: int) -> None:
+    """Raise what is wrong with the first field that cannot be encoded."""
     for name, value in table.items():
+        if not isinstance(name, str):
+            where = path or "a table"
+            raise TypeError(f"field name {short.repr(name)} in {where} is not a string")
         try:
-            _encode_value(value, 0)
-        except FAILURES as reason:
-            return ValueError(f"field {short.repr(name)}: {short.repr(value)}: {reason}")
-    return ValueError(f"{short.repr(table)}: {error}")  # pragma: no cover -- takes over 4 GiB
+            size = len(name.encode())
+        except UnicodeEncodeError:
+            raise ValueError(f"field name: {short.repr(name)} is not Unicode text") from None
+        if size > MAX_KEY:
+            raise ValueError(f"field name {short.repr(name)} is longer than {MAX_KEY} bytes")
+        _refuse_value(value, f"{path}.{name}" if path else name, depth)
+
+
+def _refuse_value(value: object, path: str, depth: int) -> None:
+    try:
+        kind = type_class(value)
+    except TypeError as error:
+        raise TypeError(f"field {path!r}: {error}") from None
+    if kind in {"table", "array"} and depth >= MAX_DEPTH:
+        raise ValueError(f"field {path[:60]!r}: {short.repr(value)} is nested too deep")
+    if isinstance(value, Mapping):
+        _refuse_fields(value, path, depth + 1)
+    elif isinstance(value, list | tuple):
+        for index, element in enumerate(value):
+            _refuse_value(element, f"{path}[{index}]", depth + 1)
+    else:
+        try:
+            _encode_value(value, depth)
+        except FAILURES as error:
+            raise ValueError(f"field {path!r}: {short.repr(value)}{_why(value, error)}") from None
+
+
+def _why(value: object, error: Exception) -> str:
+    if isinstance(value, str):
+        return " is not Unicode text"
+    if isinstance(value, Decimal):
+        return " does not fit an AMQP decimal"
+    if isinstance(value, datetime) and value.utcoffset() is None:
+        return " has no time zone"
+    if isinstance(value, int) and not -(1 << 63) <= value < 1 << 63:
+        return " does not fit 64 bits"
+    return f": {error}"
 
 
 def _encode_fields(table: Mapping[str, object], depth: int) -> bytes:
@@ -222,6 +251,11 @@ def decode_short_text(data: bytes, at: int) -> tuple[str, int]:
     if end > len(data):
         raise IndexError
     return data[at + 1 : end].decode(), end
+
+
+def timestamp_of(seconds: int) -> datetime | FarTimestamp:
+    """What so many seconds since 1970 are in a field."""
+    return FarTimestamp(seconds) if seconds > MAX_SECONDS else EPOCH + timedelta(seconds=seconds)
 
 
 def decode_timestamp(data: bytes, at: int) -> tuple[datetime | FarTimestamp, int]:

@@ -3,5 +3,3 @@
 
 Nothing here knows what a record asks for.
 """
-
-from __future__ import annotations

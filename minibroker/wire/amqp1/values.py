@@ -167,9 +167,9 @@ def _wide(data: bytes) -> bytes:
     return struct.pack(">I", len(data)) + data
 
 
-def _wide_many(count: int, values: list[Any]) -> bytes:
+def _wide_list(values: list[Any]) -> bytes:
     items = b"".join(map(encode, values))
-    return struct.pack(">II", len(items) + 4, count) + items
+    return struct.pack(">II", len(items) + 4, len(values)) + items
 
 
 _ENCODERS: dict[type, Callable[[Any], bytes]] = {
@@ -203,11 +203,8 @@ _ITEMS: dict[type, tuple[int, Callable[[Any], bytes]]] = {
     **{kind: (code, struct.Struct(f">{layout}").pack) for kind, (code, layout) in _NUMBERS.items()},
     bool: (0x56, lambda value: bytes((value,))),
     int: (0x81, struct.Struct(">q").pack),
-    dict: (
-        0xD1,
-        lambda each: _wide_many(2 * len(each), [x for pair in each.items() for x in pair]),
-    ),
-    list: (0xD0, lambda each: _wide_many(len(each), each)),
+    dict: (0xD1, lambda value: _wide_list([each for pair in value.items() for each in pair])),
+    list: (0xD0, _wide_list),
 }
 """By type the constructor of an array's items, and how one of them is written."""
 
@@ -324,10 +321,6 @@ def _read_array(wide: bool, data: bytes, at: int, depth: int) -> tuple[Array, in
     return items, end
 
 
-def _symbol(data: bytes) -> Symbol:
-    return Symbol(data, "ascii")
-
-
 _DECODERS: dict[int, _Reader] = {
     **{code: _number(layout, kind) for kind, (code, layout) in _NUMBERS.items()},
     0x40: _always(None),
@@ -349,10 +342,10 @@ _DECODERS: dict[int, _Reader] = {
     0x98: _fixed(16, lambda data: UUID(bytes=data)),
     0xA0: _variable(wide=False, kind=bytes),
     0xA1: _variable(wide=False, kind=bytes.decode),
-    0xA3: _variable(wide=False, kind=_symbol),
+    0xA3: _variable(wide=False, kind=lambda data: Symbol(data, "ascii")),
     0xB0: _variable(wide=True, kind=bytes),
     0xB1: _variable(wide=True, kind=bytes.decode),
-    0xB3: _variable(wide=True, kind=_symbol),
+    0xB3: _variable(wide=True, kind=lambda data: Symbol(data, "ascii")),
     0xC0: partial(_read_list, False),
     0xC1: partial(_read_map, False),
     0xD0: partial(_read_list, True),

@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 
 from minibroker.errors import SyntaxInvalid
 from minibroker.wire.amqp import decode_table, encode_table
-from minibroker.wire.fields import MAX_DEPTH, FarTimestamp, check_table, type_class
+from minibroker.wire.fields import MAX_DEPTH, FarTimestamp, type_class
 
 from .strategies import SIMPLE, TABLES, carried, damaged
 
@@ -217,7 +217,6 @@ def test_tables_and_arrays_are_carried_up_to_the_depth_that_is_checked() -> None
     deep: dict[str, Any] = {}
     for _ in range(MAX_DEPTH):
         deep = {"in": deep}
-    check_table(deep)
     assert decode_table(encode_table(deep))[0] == deep
     with pytest.raises(ValueError, match="nested too deep"):
         encode_table({"in": deep})
@@ -245,6 +244,7 @@ def test_tables_and_arrays_are_carried_up_to_the_depth_that_is_checked() -> None
         ({"d": Decimal("1E-256")}, ValueError, ["'d'", "decimal"]),
         ({"d": Decimal(2**31)}, ValueError, ["'d'", str(2**31), "decimal"]),
         ({"d": Decimal("1E999999")}, ValueError, ["'d'", "decimal"]),
+        ({"d": Decimal("12345678901")}, ValueError, ["'d'", "decimal"]),
         ({"d": Decimal("0E11")}, ValueError, ["'d'", "decimal"]),
         ({"text": "\ud800"}, ValueError, ["'text'", "not Unicode"]),
         ({"\ud800": 1}, ValueError, ["field name", "not Unicode"]),
@@ -252,7 +252,7 @@ def test_tables_and_arrays_are_carried_up_to_the_depth_that_is_checked() -> None
         (
             {"ok": 1, "then": [datetime(1969, 12, 31, 23, 59, 59, tzinfo=UTC)]},
             ValueError,
-            ["'then'", "1969", "no timestamp is before 1970"],
+            ["'then[0]'", "1969", "no timestamp is before 1970"],
         ),
         ({"ok": 1, "huge": Claimed(b"abc")}, ValueError, ["'huge'", "b'abc'", "4294967295"]),
         ([1], TypeError, ["[1] is not a field table"]),
@@ -276,7 +276,6 @@ def test_a_table_that_contains_itself_is_refused() -> None:
         encode_table(values)
 
 
-LEAST = Decimal(-(2**31)).as_tuple().digits
 DOUBTFUL = st.one_of(
     SIMPLE,
     st.decimals(),
@@ -289,16 +288,11 @@ DOUBTFUL = st.one_of(
 
 
 @given(st.dictionaries(st.text(max_size=3) | st.just("k" * 256) | st.just(5), DOUBTFUL, max_size=3))
-def test_exactly_what_passes_the_check_of_a_table_is_written(values: Any) -> None:
+def test_a_table_is_written_as_it_is_or_refused_by_a_field(values: Any) -> None:
     try:
-        check_table(values)
+        encode_table(values)
     except (TypeError, ValueError) as error:
-        # The one decimal that the 32 bits hold and the check refuses: it can be read.
-        if any(isinstance(v, Decimal) and v.as_tuple().digits == LEAST for v in values.values()):
-            return
-        with pytest.raises(type(error)) as caught:
-            encode_table(values)
-        assert str(caught.value) == str(error)
+        assert str(error).startswith("field ")
     else:
         assert decode_table(encode_table(values))[0] == values
 
