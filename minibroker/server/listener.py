@@ -7,15 +7,20 @@ confirmed is committed, then each connection writes once.
 from __future__ import annotations
 
 import asyncio
+import socket
+import ssl
 import threading
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from ..common.forks import on_fork
+from ..common.unix_sockets import AF_UNIX
 from ..errors import ConnectionForced, InternalError
+from ..wire.amqp.frames import Piece
 from ..wire.amqp1.frames import GREETING, SASL_GREETING
 from ..wire.native import MAGIC
 from .accepting import Acceptor, new_shortage
@@ -25,6 +30,7 @@ from .event_log import log_event
 from .mqtt import MQTTConnection
 from .native import NativeConnection
 from .pacing import Pacer
+from .protocol import ServerConnection
 from .sasl import Peer
 from .settings import ServerSettings
 from .sockets import (
@@ -38,13 +44,7 @@ from .sockets import (
 )
 
 if TYPE_CHECKING:
-    import socket
-    import ssl
-    from collections.abc import Callable
-
     from ..broker.broker import Broker
-    from ..wire.amqp.frames import Piece
-    from .protocol import ServerConnection
 
 READ_SIZE = 128 << 10
 """Bytes that are read at one time: it takes some milliseconds to publish so many."""
@@ -91,10 +91,8 @@ class Server:
         self._servers: list[Acceptor | asyncio.Server] = []
         self._shortage = new_shortage(self.loop.time)
         self._places: list[tuple[Any, socket.AddressFamily, ssl.SSLContext | None, bool]] = []
-        self._paths: list[str] = []
         self._listeners: list[Listener] = []
         self._dirty: list[_Socket] = []
-        self._turning = False
         self._closing = False
         self.empty = asyncio.Event()
         self._closer: asyncio.Task[None] | None = None
@@ -133,7 +131,6 @@ class Server:
     async def listen_unix(self, path: str) -> None:
         """Listen on a Unix socket. Raises OSError."""
         await self._serve(listening_unix(path), None)
-        self._paths.append(path)
 
     async def _serve(
         self, made: socket.socket, tls: ssl.SSLContext | None, mqtt: bool = False
@@ -194,13 +191,11 @@ class Server:
         """A connection has to be looked at when this turn ends."""
         if not connection.marked:
             connection.marked = True
-            self._dirty.append(connection)
-            if not self._turning:
-                self._turning = True
+            if not self._dirty:
                 self.loop.call_soon(self._turn)
+            self._dirty.append(connection)
 
     def _turn(self) -> None:
-        self._turning = False
         dirty, self._dirty = self._dirty, []
         host = self.broker.host
         if host.journal is not None and host.journal.confirms:
@@ -257,9 +252,9 @@ class Server:
             await asyncio.sleep(0)
 
     def _remove_paths(self) -> None:
-        for path in self._paths:
-            with suppress(FileNotFoundError):
-                Path(path).unlink()
+        for path, family, *_ in self._places:
+            if family == AF_UNIX:
+                Path(path).unlink(missing_ok=True)
 
     def close_soon(self) -> None:
         """Close, from any thread, without waiting for it."""
@@ -287,23 +282,6 @@ class Server:
 class _Socket(asyncio.BufferedProtocol):
     """One socket: what came goes to the protocol, what it has is written."""
 
-    __slots__ = (
-        "_first",
-        "_held",
-        "_known",
-        "_lost",
-        "_placed",
-        "_reads",
-        "_rest",
-        "_slow",
-        "is_mqtt",
-        "marked",
-        "name",
-        "protocol",
-        "server",
-        "transport",
-    )
-
     transport: asyncio.Transport
     protocol: ServerConnection
 
@@ -325,9 +303,8 @@ class _Socket(asyncio.BufferedProtocol):
         """Whether there is no client: not yet, or no more."""
         self._placed: memoryview | None = None
         """Where the next bytes go, if not into the server's buffer."""
-        self._known = False
-        """Whether it is clear which protocol the client speaks."""
-        self._first = b""
+        self._first: bytes | None = b""
+        """What came while it is not clear which protocol the client speaks; then None."""
 
     # -- what asyncio calls
 
@@ -346,7 +323,7 @@ class _Socket(asyncio.BufferedProtocol):
             own[:2] if isinstance(own, tuple) else None,
             transport.get_extra_info("cipher"),
         )
-        self._known = self.is_mqtt
+        self._first = None if self.is_mqtt else b""
         protocol = MQTTConnection if self.is_mqtt else AMQPConnection
         self.protocol = protocol(server.broker, server.settings, client, self)
         self._lost = False
@@ -370,8 +347,8 @@ class _Socket(asyncio.BufferedProtocol):
             self._handle(self.protocol.placed, nbytes)
         else:
             data = bytes(self.server.buffer[:nbytes])
-            if not self._known:
-                data = self._begin(data)
+            if self._first is not None:
+                data = self._begin(self._first + data)
             self._handle(self.protocol.receive, data)
         if self.server._pacer is not None:
             self.server._pacer.note(nbytes, self.protocol.publishes, self.protocol.waits)
@@ -388,23 +365,18 @@ class _Socket(asyncio.BufferedProtocol):
             self.server.broker.host.failed(what, error)
             self.protocol.fail(InternalError("an error of the broker, see its log"))
 
-    def _begin(self, data: bytes) -> bytes:
+    def _begin(self, first: bytes) -> bytes:
         """The first bytes say which protocol it is. Nothing as long as that is not clear."""
-        self._first += data
-        first = self._first
+        self._first = first
         if any(len(first) < len(each) and each.startswith(first) for each in PROTOCOLS):
             return b""
-        self._first, self._known = b"", True
+        self._first = None
         for begins, protocol in PROTOCOLS.items():
             if first.startswith(begins):
                 self.protocol.end("")  # it has not begun
                 server = self.server
                 self.protocol = protocol(server.broker, server.settings, self.protocol.peer, self)
         return first
-
-    def eof_received(self) -> bool:
-        """The client sends nothing more: the transport closes."""
-        return False
 
     def pause_writing(self) -> None:
         """The client is slow: it gets nothing more before it has taken what there is."""
@@ -421,7 +393,7 @@ class _Socket(asyncio.BufferedProtocol):
             return
         self._lost = True
         try:
-            if isinstance(exc, ConnectionError) and self._known:
+            if isinstance(exc, ConnectionError) and self._first is None:
                 self._read_rest()
             self.protocol.lost()
         except Exception as error:  # noqa: BLE001 -- it is told

@@ -301,7 +301,7 @@ def test_what_a_client_sent_before_it_was_killed_is_read_when_writing_to_it_fail
     ours, theirs = socket.socketpair()
     heard: list[bytes] = []
     made = _Socket(cast("Any", SimpleNamespace(gone=lambda _: None)))
-    made._known, made._lost = True, False
+    made._first, made._lost = None, False
     made.protocol = cast("Any", SimpleNamespace(receive=heard.append, lost=lambda: None))
     made.transport = cast(
         "Any", SimpleNamespace(get_extra_info={"socket": ours, "ssl_object": None}.get)

@@ -1,4 +1,7 @@
-"""A link on which a client consumes from a queue, a stream, or a direct reply-to address."""
+"""Links on which a client receives: from a queue, a stream, or a direct reply-to address.
+
+Source: AMQP 1.0 part 2, 2.6.7 "Flow Control".
+"""
 
 from __future__ import annotations
 
@@ -13,11 +16,29 @@ from ...wire.amqp1.sections import read
 from .conditions import too_large
 from .conversion import DeliverySections, wrapping
 from .filters import Matches
-from .flow_control import OutgoingLink
-from .session import NUMBERS, Session
+from .session import NUMBERS, Link, Session
 
 SETTLED = 1
 """`snd-settle-mode`: what is sent needs no answer."""
+
+
+class OutgoingLink(Link):
+    """A link on which the client receives, as many messages as it wants."""
+
+    def take_credit(self, said: Flow) -> None:
+        """Note how many more the client wants."""
+        wanted = ((said.delivery_count or 0) + (said.link_credit or 0) - self._count) % NUMBERS
+        self._credit = wanted if wanted < NUMBERS // 2 else 0
+
+    def use_up(self) -> None:
+        """A client that drains the link gets nothing more for the credit that is left."""
+        self._count, self._credit = (self._count + self._credit) % NUMBERS, 0
+
+    def report(self, available: int, drain: bool = False) -> None:
+        """Tell the client its credit, and how many messages there are for it."""
+        flow = Flow(handle=self.handle, delivery_count=self._count, link_credit=self._credit)
+        flow.available, flow.drain = min(available, NUMBERS - 1), drain
+        self.session.flow(flow)
 
 
 class ConsumerLink(OutgoingLink):

@@ -23,8 +23,9 @@ from ...wire.amqp1.sections import APPLICATION, VALUE, read, section
 from ...wire.amqp1.values import Array, Described, UnsignedLong, decode
 from ...wire.lettered import UnsignedInt
 from .conditions import INVALID_FIELD, PRECONDITION_FAILED, Refusal
+from .consumer import OutgoingLink
 from .conversion import from_field, to_field
-from .flow_control import IncomingLink, OutgoingLink
+from .publisher import IncomingLink
 from .session import NUMBERS, Session
 
 NODE = "rabbit@localhost"

@@ -1,25 +1,85 @@
-"""A link on which a client publishes: to one exchange and key, or to where each message says."""
+"""Links on which a client sends: to one exchange and key, or to where each message says.
+
+Source: AMQP 1.0 part 2, 2.6.7 "Flow Control".
+"""
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from typing import Any
 
 from ...errors import AccessRefused, AMQPError, NotFound
 from ...model.counts import count_size
 from ...model.queues import BaseQueue
-from ...wire.amqp1.records import Attach, Disposition, Rejected, Released
+from ...wire.amqp1.records import Attach, Disposition, Flow, Rejected, Released, Transfer
 from ...wire.amqp1.sections import Sections, plain_body, read
 from ...wire.amqp1.values import Symbol
 from ...wire.properties import Properties
 from .addresses import Place, place_in
 from .conditions import PRECONDITION_FAILED, Refusal, error_record, too_large
 from .conversion import carried_properties, to_properties
-from .flow_control import IncomingLink
-from .session import Session
+from .session import NUMBERS, Link, Session
 
+OVERHEAD = 1 << 20
+"""Bytes that all but the body of a message may have."""
 REMEMBERED = 100
 SHORT = 256
 """Bytes before a body that are worth remembering."""
+
+
+class IncomingLink(Link, ABC):
+    """A link on which the client sends messages, in one piece or in several."""
+
+    credit_max = 1000
+
+    def __init__(self, session: Session, asked: Attach) -> None:
+        super().__init__(session, asked)
+        self._count = asked.initial_delivery_count or 0
+        self._parts: list[bytes] = []
+        self._size = 0
+        self.first = Transfer()
+        """The first piece of the message that comes: only that one says which delivery it is."""
+
+    def renew(self) -> None:
+        """Give new credit when half is used, unless many messages wait for their outcome."""
+        if self._credit <= self.credit_max // 2 and self.pending < self.credit_max:
+            self._credit = self.credit_max
+            self.session.flow(
+                Flow(handle=self.handle, delivery_count=self._count, link_credit=self._credit)
+            )
+
+    def transfer(self, record: Transfer, payload: bytes) -> None:
+        """Collect the pieces of a message, and pass it to `message` when it is whole."""
+        if not self._parts:
+            self.first = record
+            if self._credit <= 0:
+                text = "a message without credit for it"
+                raise Refusal("amqp:link:transfer-limit-exceeded", text)
+        self._size += len(payload)
+        most = self.session.model.max_message_size
+        if self._size > most + OVERHEAD:
+            raise too_large(self._size, most)
+        self._parts.append(payload)
+        if record.more and not record.aborted:
+            return
+        data = b"".join(self._parts) if len(self._parts) > 1 else payload
+        self._parts.clear()
+        self._size = 0
+        self._credit -= 1
+        self._count = (self._count + 1) % NUMBERS
+        if not record.aborted:
+            self.message(
+                data, self.first.delivery_id or 0, bool(self.first.settled or record.settled)
+            )
+        self.renew()
+
+    def close(self) -> None:
+        """What is confirmed from now on renews nothing."""
+        self._credit = self.credit_max
+
+    @abstractmethod
+    def message(self, data: bytes, delivery: int, settled: bool) -> None:
+        """A whole message came."""
 
 
 class PublisherLink(IncomingLink):

@@ -39,6 +39,9 @@ class Link:
         self.session = session
         self.name = asked.name
         self.handle = asked.handle or 0
+        self._count = 0
+        """Deliveries so far, and those that the client wanted and that were not there."""
+        self._credit = 0
         self.pending = 0
         """Messages from the client whose outcome is not known yet."""
 
