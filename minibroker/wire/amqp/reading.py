@@ -63,11 +63,6 @@ class FrameReader:
         self._missing = 0
         """Bytes without which nothing more can be read: what comes byte by byte is joined once."""
 
-    @property
-    def waiting(self) -> int:
-        """Bytes that are kept of a frame that is not whole."""
-        return sum(map(len, self._parts))
-
     def clear(self) -> None:
         """Nothing of what came is wanted any more."""
         self._parts = []

@@ -118,7 +118,7 @@ def hear(client: Client, piece: bytes) -> list[Said]:
 def check_size(client: Client, piece: bytes) -> None:
     """Nothing in a connection grows beyond its limits."""
     server = client.server
-    buffered = server.reader.waiting
+    buffered = sum(map(len, server.reader._parts))
     assert buffered <= server.reader.limit + 8 + len(piece), "too much is buffered"
     assert server.weight <= BACKLOG
     assert server.out == []

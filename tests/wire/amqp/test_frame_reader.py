@@ -37,7 +37,7 @@ def frames(*pieces: bytes) -> list[tuple[int, int, bytes]]:
     reader = FrameReader(lambda *frame: found.append(frame))
     for piece in pieces:
         assert reader.read(piece) == b""
-    assert reader.waiting == 0
+    assert reader._parts == []
     return found
 
 
@@ -62,7 +62,7 @@ def test_who_takes_frames_can_have_the_rest_wait() -> None:
     for wish, rest in ((STOP, two), (LATER, one + two)):
         reader = FrameReader(lambda *_, wish=wish: wish)
         assert reader.read(one + two) == rest
-        assert reader.waiting == 0
+        assert reader._parts == []
 
 
 def test_methods_may_be_taken_where_they_lie() -> None:
@@ -97,7 +97,7 @@ def test_what_came_of_a_frame_can_be_forgotten() -> None:
     found: list[int] = []
     reader = FrameReader(lambda kind, *_: found.append(kind))
     reader.read(DATA[:5])
-    assert reader.waiting == 5
+    assert sum(map(len, reader._parts)) == 5
     reader.clear()
     reader.read(HEARTBEAT_FRAME)
     assert found == [8]
