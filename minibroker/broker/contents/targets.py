@@ -11,7 +11,7 @@ from typing import TypeAlias
 
 from ...model.dead_letter import origin_of, without_deaths
 from ...model.exchanges import Exchange
-from ...model.message import MarkedMessage, Message, copied
+from ...model.message import MarkedMessage, Message, copied, counted_up
 from ...model.queues import BaseQueue
 from ...model.vhost import VHost
 from ...wire.fields import in_order
@@ -100,7 +100,7 @@ def to_origin(vhost: VHost, source: str, only: str | None, message: Message) -> 
     headers = without_deaths(message.headers)
     before = headers.get(REQUEUE_COUNT)
     headers[REQUEUED_FROM] = source
-    headers[REQUEUE_COUNT] = Long(before + 1 if isinstance(before, int) else 1)
+    headers[REQUEUE_COUNT] = Long(counted_up(before) if isinstance(before, int) else 1)
     properties = message.properties.replace(headers=in_order(headers))
     keys = origin.routing_keys or (message.routing_key,)
     sent = _addressed(message, origin.exchange, keys, properties, dead=False)

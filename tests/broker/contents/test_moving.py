@@ -12,6 +12,7 @@ from minibroker import Broker, ManualClock, Properties
 from minibroker.errors import NotFound, NotImplementedByBroker
 from minibroker.model.queues import Entry
 from minibroker.model.queues.paged import PAGE
+from minibroker.wire.amqp import encode_properties
 
 from ..restarts import PERSISTENT, Restarts, persistent
 
@@ -254,6 +255,17 @@ def test_dead_letters_go_back_to_where_they_died_first_and_begin_anew(
     (back,) = broker.contents.peek("work").messages
     assert back.properties.headers is not None
     assert back.properties.headers["x-requeue-count"] == 2
+
+
+@pytest.mark.parametrize("before", [2**63 - 1, -(2**63), "many", None])
+def test_a_dead_letter_that_goes_back_can_be_sent_over_amqp_whatever_its_count_was(
+    broker, letters, before
+):
+    fill(letters, "work", 1, Properties(headers={"x-requeue-count": before}))
+    die(letters)
+    broker.contents.requeue("dead")
+    (back,) = broker.contents.peek("work").messages
+    assert b"x-requeue-count" in encode_properties(back.properties)
 
 
 def test_of_several_queues_with_the_same_dead_letters_one_gets_its_own_back(
