@@ -100,12 +100,8 @@ class EndFailed(Exception):
         self.end = end
 
 
-class TargetBlocked(Exception):
-    """The target takes no messages at present; nothing was published."""
-
-
-class TargetRefused(Exception):
-    """The target did not take a message for now; the connection is fine."""
+class TargetBusy(Exception):
+    """The target takes no messages at present, or not this one; the connection is fine."""
 
 
 class UnfitMessage(Exception):
@@ -423,7 +419,7 @@ class TargetEnd(End):
     def publish(self, outgoing: OutgoingMessage) -> None:
         """Publish, and set the number by which it is answered.
 
-        Raises EndFailed, TargetBlocked or UnfitMessage.
+        Raises EndFailed, TargetBusy or UnfitMessage.
         """
         channel = self.channel
         outgoing.number = ATTEMPTED
@@ -435,7 +431,7 @@ class TargetEnd(End):
             )  # fmt: skip
         except PublisherBlocked as error:
             outgoing.number = 0
-            raise TargetBlocked(f"{self.side} {self.where}: {error}") from error
+            raise TargetBusy(f"{self.side} {self.where}: {error}") from error
         except ERRORS as error:
             raise EndFailed(self, error) from error
         except (TypeError, ValueError, OverflowError) as error:

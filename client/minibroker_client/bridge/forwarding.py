@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Literal
 
-from .ends import EndFailed, SourceEnd, TargetBlocked, TargetEnd, TargetRefused, UnfitMessage
+from .ends import EndFailed, SourceEnd, TargetBusy, TargetEnd, UnfitMessage
 from .health import Health
 from .link import BridgeLink, Policy
 from .transforms import DEAD_LETTERED, DROPPED, EXPIRED, OutgoingMessage, SourceQueue, Transforms
@@ -105,7 +105,7 @@ class Forwarder:
             while not self._stopping.is_set():
                 try:
                     self._forward()
-                except (EndFailed, TargetBlocked, TargetRefused) as error:
+                except (EndFailed, TargetBusy) as error:
                     self._recover(error)
             self._finish()
         except BaseException as error:
@@ -167,11 +167,11 @@ class Forwarder:
                 if outgoing.unfit is not None:
                     raise UnfitMessage(outgoing.unfit)
                 target.publish(outgoing)
-            except (UnfitMessage, TargetBlocked) as error:
+            except (UnfitMessage, TargetBusy) as error:
                 held.sent.pop()
                 window.under_way -= outgoing.size
                 outgoing.published = before
-                if isinstance(error, TargetBlocked):
+                if isinstance(error, TargetBusy):
                     unsent.appendleft(outgoing)
                     raise
                 self._refuse(outgoing, str(error), self.link.unfit)
@@ -218,7 +218,7 @@ class Forwarder:
     def _settle(self) -> bool:
         """Delete at the source what the target has confirmed; whether there was anything.
 
-        Raises TargetRefused when it has not taken one for now.
+        Raises TargetBusy when it has not taken one for now.
         """
         target, held = self._target, self._held
         refused: list[OutgoingMessage] = []
@@ -342,7 +342,7 @@ class Forwarder:
     def _put_back(self, refused: list[OutgoingMessage]) -> None:
         """What was refused for now goes again, with what is behind it, one by one.
 
-        Raises TargetRefused.
+        Raises TargetBusy.
         """
         target, held = self._target, self._held
         for outgoing in refused:
@@ -355,7 +355,7 @@ class Forwarder:
             raise EndFailed(target, TimeoutError(f"no answer for others after {text}"))
         held.one_by_one(len(held.take_back()))
         self._window.under_way = 0
-        raise TargetRefused(f"to {target.where}: {text}")
+        raise TargetBusy(f"to {target.where}: {text}")
 
     def _recover(self, error: Exception) -> None:
         """Put everything back to where it can go on from, and wait."""
@@ -444,7 +444,7 @@ class Forwarder:
     def _finish(self) -> None:
         """Delete what the target still confirms. Nothing more is published, the rest goes back."""
         source, target = self._source, self._target
-        with suppress(EndFailed, TargetRefused):
+        with suppress(EndFailed, TargetBusy):
             if source.is_open and target.is_open:
                 target.wait(0, PATIENCE)
                 self._settle()

@@ -8,6 +8,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from graphlib import CycleError, TopologicalSorter
 
 from minibroker.wire.amqp.spec import QueueDeclare
 
@@ -37,33 +38,21 @@ def refuse_circles(links: Sequence[BridgeLink]) -> None:
     """`LinkError` when a message comes back into a queue that a link has taken it from."""
     sources = [places_of(link.source_connection()) for link in links]
     targets = [places_of(link.target_connection()) for link in links]
-    leads_to = [
-        [
-            other
-            for other, source in enumerate(sources)
-            if source & target and _feeds(link, links[other])
-        ]
-        for link, target in zip(links, targets, strict=True)
-    ]
-    for start, first in enumerate(links):
-        circle = _way_back(leads_to, [start])
-        if not circle:
-            continue
+    ways: TopologicalSorter[int] = TopologicalSorter()
+    for number, (link, source) in enumerate(zip(links, sources, strict=True)):
+        here = [other for other, target in enumerate(targets) if source & target]
+        ways.add(number, *(other for other in here if _feeds(links[other], link)))
+    try:
+        ways.prepare()
+    except CycleError as error:
+        circle = [links[number] for number in error.args[1][:-1]]
+        first = circle[0]
         place = f"queue {first.queue!r} of {first.source_connection().as_uri()}"
         if len(circle) == 1:
-            raise LinkError(f"link {first.name!r} leads from {place} into the same queue")
-        names = ", ".join(repr(links[each].name) for each in circle)
-        raise LinkError(f"links {names} lead in a circle, from {place} into the same queue")
-
-
-def _way_back(leads_to: list[list[int]], way: list[int]) -> list[int]:
-    """A way of links, continued until it leads back to its first one; empty if it never does."""
-    for number in leads_to[way[-1]]:
-        if number == way[0]:
-            return way
-        if number not in way and (found := _way_back(leads_to, [*way, number])):
-            return found
-    return []
+            text = f"link {first.name!r} leads"
+        else:
+            text = f"links {', '.join(repr(each.name) for each in circle)} lead in a circle,"
+        raise LinkError(f"{text} from {place} into the same queue") from None
 
 
 def _feeds(link: BridgeLink, other: BridgeLink) -> bool:

@@ -111,12 +111,11 @@ class Inbox(deque["SocketDelivery | Callable[[], None]"]):
         return taken
 
     def _emptied(self) -> list[SocketDelivery | Callable[[], None]]:
-        """All there is, taken out one by one: another thread may take some at the same time."""
-        items = []
+        """All there is. Taken from the end: a thread that drains meanwhile keeps the order."""
+        items: list[SocketDelivery | Callable[[], None]] = []
         with suppress(IndexError):
-            while True:
-                items.append(self.popleft())
-        return items
+            items.extend(iter(self.pop, None))
+        return items[::-1]
 
     def end(self) -> None:
         """The connection is closed: keep only what the broker has forgotten, as it was `no_ack`."""

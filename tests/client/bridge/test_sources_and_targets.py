@@ -14,7 +14,7 @@ from minibroker_client.bridge.ends import (
     EndFailed,
     Receipts,
     SourceEnd,
-    TargetBlocked,
+    TargetBusy,
     TargetEnd,
     UnfitMessage,
 )
@@ -181,7 +181,7 @@ def test_a_target_that_takes_no_messages_is_blocked_and_nothing_is_published(
     with far.where.host.guard:
         far.where.host.gate.shut(MEMORY, lambda: "")
     made = outgoing()
-    with pytest.raises(TargetBlocked, match="memory"):
+    with pytest.raises(TargetBusy, match="memory"):
         target.publish(made)
     assert (made.number, target.unconfirmed, far.count()) == (0, 0, 0)
     with far.where.host.guard:
