@@ -7,16 +7,11 @@ are the tags that a program and its record speak of, and `tags` leads back to th
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
-from ...errors import ResourceLocked
 from ...wire.amqp import spec
 from ...wire.as_json import Json
-from .raw_connection import RawConnection
 
-Counts: TypeAlias = dict[str, tuple[int, int] | None]
-"""Ready messages and consumers by queue; None for a queue that is not there."""
 UNKNOWN = "?"
 """Where a delivery belongs whose consumer tag is of no consumer."""
 
@@ -148,50 +143,3 @@ class ChannelView:
         self.unsettled = [each for each in self.unsettled if each not in gone]
         if self.transactional:
             self.pending += sorted(gone)
-
-
-class QueueCounter:
-    """Asks for the counts of many queues at once, by passive declares on a channel of its own."""
-
-    def __init__(self, channel: int) -> None:
-        self.channel = channel
-        self._open = False
-        self._asked: list[str] = []
-        self._counts: Counts = {}
-
-    @property
-    def busy(self) -> bool:
-        """Whether an answer has to come still."""
-        return bool(self._asked)
-
-    def reset(self) -> None:
-        """The connection is gone, and the answers with it."""
-        self._open = False
-        self._asked.clear()
-
-    def ask(self, link: RawConnection, queues: Iterable[str]) -> None:
-        """Ask for each queue."""
-        if not self._open:
-            link.send(self.channel, spec.ChannelOpen())
-            self._open = True
-        for queue in queues:
-            self._asked.append(queue)
-            link.send(self.channel, spec.QueueDeclare(queue, passive=True))
-
-    def take_counts(self) -> Counts:
-        """The answers since the last call. An exclusive queue of another connection has none."""
-        counts, self._counts = self._counts, {}
-        return counts
-
-    def take(self, link: RawConnection, method: spec.MethodRecord) -> None:
-        """Take an answer, that of the queue that was asked for first."""
-        if isinstance(method, spec.QueueDeclareOk):
-            self._counts[self._asked.pop(0)] = (method.message_count, method.consumer_count)
-        elif isinstance(method, spec.ChannelClose):
-            link.send(self.channel, spec.ChannelCloseOk())
-            self._open = False
-            queue, *others = self._asked
-            self._asked = []
-            if method.reply_code != ResourceLocked.reply_code:
-                self._counts[queue] = None
-            self.ask(link, others)

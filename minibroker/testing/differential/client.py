@@ -6,21 +6,23 @@ it needs them.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections import defaultdict
+from collections.abc import Sequence
 from typing import Any
 
 from ...common.real_time import monotonic
 from ...wire.amqp import encode_properties, spec
 from ...wire.amqp.reading import Command
 from ...wire.as_json import properties_from_json, table_from_json
-from .channel_view import Arrival, ChannelView, Counts, QueueCounter
+from .channel_view import Arrival, ChannelView
 from .method_json import as_event, method_called, name_of, reply_of
 from .program import Operation, Symbols
 from .raw_connection import END, TIMEOUT, Address, RawConnection
 
 SPARE_CHANNEL = 1999
 """Opened where there is no other to be asked on."""
-COUNTING_CHANNEL = 2000
+CALL_CHANNEL = 2000
+"""For what is no part of a program: see `Client.call`."""
 
 
 class Client:
@@ -34,33 +36,43 @@ class Client:
         """Whether the connection is coming to its end."""
         self.ended = False
         """Whether it came to its end, since this was last set to False."""
-        self.channels: dict[int, ChannelView] = {0: ChannelView()}
-        self.counter = QueueCounter(COUNTING_CHANNEL)
+        self.channels: defaultdict[int, ChannelView] = defaultdict(ChannelView)
         self.events = 0
-        """How many methods came, not counting the answers to `ask` and `count`."""
+        """How many methods came, not counting the answers to `ask` and `call`."""
+        self._calls: list[spec.MethodRecord] = []
+        """Those that are not answered yet."""
+        self._answers: list[Command] = []
+        self._is_call_channel_open = False
 
     @property
     def busy(self) -> bool:
         """Whether something has to come still."""
         return self.link is not None and (
-            self.closing or self.counter.busy or any(each.busy for each in self.channels.values())
+            self.closing or bool(self._calls) or any(each.busy for each in self.channels.values())
         )
 
     # -- out
 
+    def connect(self) -> RawConnection:
+        """The connection, which is opened if it is not. Raises CannotConnect."""
+        self.link = self.link or RawConnection(self.address)
+        return self.link
+
     def perform(self, operation: Operation) -> bool:
-        """Send what an operation is; False if there is nothing to send."""
+        """Send what an operation is; False if there is nothing to send. Raises ValueError."""
         if operation.method == "connection.drop":
             self._drop()
             return True
-        link = self.link = self.link or RawConnection(self.address)
+        link = self.connect()
         if operation.method == "connection.close":
             self.close()
             return True
-        view = self.channels.setdefault(operation.channel, ChannelView())
-        if not view.open and not operation.raw and operation.method != "channel.open":
-            self._open(link, operation.channel, view)
-        return self._send(link, view, operation)
+        if not operation.raw and operation.method != "channel.open":
+            self._open(link, operation.channel)
+        try:
+            return self._send(link, self.channels[operation.channel], operation)
+        except TypeError as error:
+            raise ValueError(f"{operation} cannot be sent: {error}") from None
 
     def competing(self) -> list[int]:
         """The channels that consume or hold something, if there are several.
@@ -91,29 +103,40 @@ class Client:
         if self.link is None or self.closing:
             return
         if not any(each.open for each in self.channels.values()):
-            view = self.channels.setdefault(SPARE_CHANNEL, ChannelView())
-            self._open(self.link, SPARE_CHANNEL, view)
+            self._open(self.link, SPARE_CHANNEL)
         for number, view in self.channels.items():
             if view.open:
                 view.barriers += 1
                 self.link.send(number, spec.ChannelFlow(active=True))
 
-    def count(self, queues: Iterable[str]) -> Counts:
-        """The counts of those of these queues that this connection may look at, if it is open."""
-        if self.link is None or self.closing:
-            return {}
-        self.counter.ask(self.link, queues)
-        deadline = monotonic() + TIMEOUT
-        while self.counter.busy and monotonic() < deadline:
-            self.read(deadline)
-        return self.counter.take_counts()
+    def call(self, methods: Sequence[spec.MethodRecord]) -> list[Command]:
+        """Send methods at once, if the connection is open, and wait for their answers.
 
-    def _open(self, link: RawConnection, channel: int, view: ChannelView) -> None:
-        """Open a channel without the program saying so."""
-        link.send(channel, spec.ChannelOpen())
-        view.open = True
-        view.opening += 1
-        view.awaiting.append("channel.open-ok")
+        What closes the channel is an answer. What ends the connection is the last one; there are
+        fewer, too, when the broker is silent.
+        """
+        if not methods or self.link is None or self.closing:
+            return []
+        self._calls, self._answers = list(methods), []
+        self._send_calls(self.link)
+        wait_for([self], TIMEOUT)
+        return self._answers
+
+    def _send_calls(self, link: RawConnection) -> None:
+        if not self._is_call_channel_open:
+            link.send(CALL_CHANNEL, spec.ChannelOpen())
+            self._is_call_channel_open = True
+        for method in self._calls:
+            link.send(CALL_CHANNEL, method)
+
+    def _open(self, link: RawConnection, channel: int) -> None:
+        """Open a channel that is not open, without the program saying so."""
+        view = self.channels[channel]
+        if not view.open:
+            link.send(channel, spec.ChannelOpen())
+            view.open = True
+            view.opening += 1
+            view.awaiting.append("channel.open-ok")
 
     def give_up(self) -> None:
         """Record what should have come, and wait for it no longer."""
@@ -127,7 +150,7 @@ class Client:
                 view.arrivals.append(Arrival({"method": "nothing came", **waited}))
                 view.awaiting, view.barriers = [], 0
                 view.unconfirmed.clear()
-        if self.closing or self.counter.busy:
+        if self.closing or self._calls:
             self.channels[0].arrivals.append(Arrival({"method": "no end came"}))
             self._drop()
 
@@ -140,7 +163,7 @@ class Client:
         self._reset_channels()
 
     def _reset_channels(self) -> None:
-        self.counter.reset()
+        self._calls, self._is_call_channel_open = [], False
         for view in self.channels.values():
             view.reset()
 
@@ -196,15 +219,17 @@ class Client:
 
     def _take(self, incoming: Command) -> None:
         method = incoming.method
+        if self._calls and isinstance(method, spec.ConnectionClose):
+            self._answers.append(incoming)
         if incoming is END or self.link is None:
             self.channels[0].arrivals.append(Arrival({"method": "end of connection"}))
             self.events += 1
             self._drop()
             return
-        if incoming.channel == COUNTING_CHANNEL:
-            self.counter.take(self.link, method)
+        if incoming.channel == CALL_CHANNEL:
+            self._take_answer(self.link, incoming)
             return
-        view = self.channels.setdefault(incoming.channel, ChannelView())
+        view = self.channels[incoming.channel]
         name = name_of(method)
         if name == "channel.flow-ok" and name not in view.awaiting:
             view.barriers -= 1
@@ -228,6 +253,15 @@ class Client:
             view.arrivals.append(Arrival(event))
             self._react(self.link, view, incoming)
 
+    def _take_answer(self, link: RawConnection, incoming: Command) -> None:
+        if self._calls and not isinstance(incoming.method, spec.ChannelOpenOk):
+            del self._calls[0]
+            self._answers.append(incoming)
+        if isinstance(incoming.method, spec.ChannelClose):
+            link.send(CALL_CHANNEL, spec.ChannelCloseOk())
+            self._is_call_channel_open = False
+            self._send_calls(link)  # the broker has dropped the others
+
     def _react(self, link: RawConnection, view: ChannelView, incoming: Command) -> None:
         """Keep track of consumers and gets, and answer a close."""
         match incoming.method:
@@ -248,3 +282,15 @@ class Client:
                 self._reset_channels()
             case spec.ConnectionCloseOk():
                 self._drop()
+
+
+def wait_for(clients: Sequence[Client], timeout: float) -> None:
+    """Wait until every answer is there; what is not after so many seconds is given up."""
+    deadline = monotonic() + timeout
+    while busy := [each for each in clients if each.busy]:
+        over = monotonic() >= deadline
+        for client in busy:
+            if over:
+                client.give_up()
+            else:
+                client.read(deadline)

@@ -15,11 +15,10 @@ from __future__ import annotations
 import time
 from typing import NamedTuple
 
-from ...common.real_time import monotonic
 from ...wire.as_json import Json
-from .channel_view import ChannelView, Counts
-from .client import Client
-from .observer import Observer
+from .channel_view import ChannelView
+from .client import Client, wait_for
+from .observer import Counts, Observer
 from .program import Operation, Program, Symbols
 
 MOST_ROUNDS = 60
@@ -101,7 +100,7 @@ class _Run:
 
     def _settle(self, pause: float = 0.0) -> None:
         quiet = 0
-        self._await()
+        wait_for(self.clients, self.limits.timeout)
         pause = max(pause, self.limits.pause)
         for _ in range(MOST_ROUNDS):
             if quiet >= self.limits.rounds:
@@ -117,22 +116,11 @@ class _Run:
             self.observer.settle_quorum()
         for client in self.clients:
             client.ask()
-        self._await()
+        wait_for(self.clients, self.limits.timeout)
         counts = self.observer.counts(self.queues.values(), self.clients)
         changed = counts != self.counts or events != sum(each.events for each in self.clients)
         self.counts = counts
         return changed
-
-    def _await(self) -> None:
-        """Wait until every answer is there."""
-        deadline = monotonic() + self.limits.timeout
-        while busy := [each for each in self.clients if each.busy]:
-            over = monotonic() >= deadline
-            for client in busy:
-                if over:
-                    client.give_up()
-                else:
-                    client.read(deadline)
 
     # -- observations
 
@@ -212,6 +200,6 @@ class _Run:
     def clean(self) -> None:
         for client in self.clients:
             client.close()
-        self._await()
+        wait_for(self.clients, self.limits.timeout)
         exchanges = self.symbols.actual(self.program.names("exchange"))
         self.observer.clean(sorted(self.made), exchanges)

@@ -7,8 +7,7 @@ from time import monotonic
 import pytest
 
 from minibroker import Broker
-from minibroker.testing.differential.channel_view import QueueCounter
-from minibroker.testing.differential.client import Client
+from minibroker.testing.differential.client import Client, wait_for
 from minibroker.testing.differential.observer import Observer
 from minibroker.testing.differential.program import Operation, Symbols
 from minibroker.testing.differential.raw_connection import Address, CannotConnect, RawConnection
@@ -69,14 +68,19 @@ def test_a_broker_that_closes_the_connection_is_asked_again(
     address: Address, observer: Observer
 ) -> None:
     declared = spec.ExchangeDeclare("e", "nonsense")
-    assert isinstance(observer._request(declared).method, spec.ConnectionClose)
+    assert isinstance(observer._call(declared).method, spec.ConnectionClose)
     assert observer.exists("amq.topic")
 
 
-def test_a_connection_that_is_gone_is_made_again(address: Address) -> None:
+def test_a_connection_that_is_silent_is_made_again(
+    address: Address, monkeypatch: pytest.MonkeyPatch
+) -> None:
     observer = Observer(address, "token")
-    observer._link.close()
-    assert list(observer.drain("q")) == [
+    observer._client.connect().close()
+    with monkeypatch.context() as patch:
+        patch.setattr("minibroker.testing.differential.client.TIMEOUT", 0.01)
+        events = list(observer.drain("q"))
+    assert events == [
         {
             "method": "connection.close",
             "reply_code": 0,
@@ -99,35 +103,24 @@ def test_a_broker_that_goes_away_is_not_asked_again() -> None:
 # -- counts
 
 
-def look(counter: QueueCounter, link: RawConnection, *queues: str) -> None:
-    counter.ask(link, queues)
-    while counter.busy:
-        for incoming in link.receive(monotonic() + 10):
-            if incoming.channel == counter.channel and incoming.method is not None:
-                counter.take(link, incoming.method)
+def test_counts_also_behind_queues_that_are_not_there(address: Address, observer: Observer) -> None:
+    client = Client(address, Symbols("p"))
+    client.perform(Operation(0, 1, "queue.declare", {"queue": "here"}))
+    client.perform(Operation(0, 1, "queue.declare", {"queue": "mine", "exclusive": True}))
+    client.perform(Operation(0, 1, "basic.publish", {"routing_key": "here"}))
+    client.perform(Operation(0, 1, "basic.consume", {"queue": "mine"}))
+    wait_for([client], 10)
+    counts = observer.counts(["none", "here", "gone", "mine"], [client])
+    assert counts == {"none": None, "here": (1, 0), "gone": None, "mine": (0, 1)}
+    assert observer.counts(["mine", "here"], []) == {"here": (1, 0)}
+    client.perform(Operation(0, 0, "connection.drop"))
 
 
-def test_counts_also_behind_queues_that_are_not_there(
-    address: Address, link: RawConnection
-) -> None:
-    link.send(1, spec.ChannelOpen())
-    link.send(1, spec.QueueDeclare("here"))
-    link.send(1, spec.QueueDeclare("mine", exclusive=True))
-    link.publish(1, spec.BasicPublish("", "here"), encode_properties(Properties()), b"")
-    link.send(1, spec.BasicConsume("mine"))
-    counter = QueueCounter(9)
-    look(counter, link, "none", "here", "gone", "mine")
-    assert counter.take_counts() == {"none": None, "here": (1, 0), "gone": None, "mine": (0, 1)}
-    other = RawConnection(address)
-    stranger = QueueCounter(9)
-    look(stranger, other, "mine", "here")
-    assert stranger.take_counts() == {"here": (1, 0)}
-    other.close()
-
-
-def test_without_its_connection_it_begins_anew(link: RawConnection) -> None:
-    counter = QueueCounter(9)
-    counter.ask(link, ["q"])
-    assert counter.busy
-    counter.reset()
-    assert not counter.busy
+def test_the_end_of_the_connection_is_the_last_answer(address: Address) -> None:
+    client = Client(address, Symbols("p"))
+    client.connect()
+    methods = [spec.QueueDeclare("q"), spec.ExchangeDeclare("e", "nonsense"), spec.QueuePurge("q")]
+    answers = [type(each.method) for each in client.call(methods)]
+    assert answers == [spec.QueueDeclareOk, spec.ConnectionClose]
+    assert not client.busy
+    assert client.call(methods) == []
