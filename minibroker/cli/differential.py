@@ -90,8 +90,12 @@ def _programs(options: argparse.Namespace) -> Iterator[Program]:
         return
     path = Path(options.replay)
     for file in sorted(path.glob("*.json")) if path.is_dir() else [path]:
-        saved = json.loads(read_text(file))
-        yield Program.from_json(saved.get("program", saved))
+        try:
+            saved = json.loads(read_text(file))
+            is_difference = isinstance(saved, dict) and "program" in saved
+            yield Program.from_json(saved["program"] if is_difference else saved)
+        except ValueError as error:
+            raise ValueError(f"{file}: {error}") from None
 
 
 @contextmanager

@@ -105,3 +105,23 @@ def test_a_broker_that_is_not_there_is_2(capsys: Capture, program: Path) -> None
     program.write_text("{}", encoding="utf-8")
     assert main(["differential", "--against", url, "--replay", str(program)]) == 2
     assert "no program" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("saved", "said"),
+    [
+        ("[]", "program.json: no program"),
+        ("{", "program.json: Expecting"),
+        ('{"operations": [{"on": ["a", 1], "do": "tx.select"}]}', "program.json: no operation"),
+        (
+            '{"operations": [{"on": [0, 1], "do": "basic.qos", "arguments": {"most": 1}}]}',
+            "0.1 basic.qos(most=1) cannot be sent",
+        ),
+    ],
+)
+def test_what_is_wrong_with_a_saved_program_is_said(
+    like_3_10: str, program: Path, capsys: Capture, saved: str, said: str
+) -> None:
+    program.write_text(saved, encoding="utf-8")
+    assert main(["differential", "--against", like_3_10, "--replay", str(program)]) == 2
+    assert said in capsys.readouterr().err

@@ -101,7 +101,11 @@ class Comparison:
         self.token = f"d{secrets.token_hex(3)}"
         self._number = 0
         self._measure = Observer(measure, self.token)
-        self._target = Observer(target, self.token)
+        try:
+            self._target = Observer(target, self.token)
+        except BaseException:
+            self._measure.close()
+            raise
 
     def close(self) -> None:
         """Leave both brokers as they were."""

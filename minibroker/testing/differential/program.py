@@ -7,6 +7,7 @@ of four things that are no method: `connection.drop` closes the socket, `pause` 
 
 from __future__ import annotations
 
+import operator
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
@@ -58,7 +59,7 @@ class Operation:
     def from_json(cls, shown: Json) -> Operation:
         """The operation. Raises ValueError for what is none."""
         try:
-            connection, channel = shown["on"]
+            connection, channel = map(operator.index, shown["on"])
             method = shown["do"]
             known = {"on", "do", *_DEFAULTS}
             if not known.issuperset(shown):
@@ -66,7 +67,7 @@ class Operation:
             rest = {name: shown[name] for name in _DEFAULTS if name in shown}
             for name in rest.keys() & {"arguments", "properties"}:
                 rest[name] = _upgraded(rest[name])
-        except (KeyError, TypeError) as error:
+        except (AttributeError, KeyError, TypeError) as error:
             raise ValueError(f"no operation: {shown!r}: {error}") from None
         return cls(connection, channel, method, **rest)
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+import socket
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 
@@ -22,7 +24,7 @@ from minibroker.testing.differential.execute import WaitLimits
 from minibroker.testing.differential.generate import generate
 from minibroker.testing.differential.observer import Observer
 from minibroker.testing.differential.program import Operation, Program
-from minibroker.testing.differential.raw_connection import Address
+from minibroker.testing.differential.raw_connection import Address, CannotConnect
 from minibroker.wire.as_json import Json
 
 PROGRAM = Program(
@@ -65,6 +67,14 @@ def test_a_difference_is_found_and_shrunk(compare_profiles: Callable[..., Compar
     kept = outcome.as_json()
     assert Program.from_json(kept["program"]) == outcome.program
     assert kept["record"][0]["0.0"] == kept["expected"]["0.0"]
+
+
+def test_no_socket_is_left_open_when_the_second_broker_is_not_there(address: Address) -> None:
+    with socket.socket() as nobody:
+        nobody.bind(("127.0.0.1", 0))
+        with pytest.raises(CannotConnect):
+            Comparison(address, address._replace(port=nobody.getsockname()[1]))
+    gc.collect()  # an open socket warns, which is an error
 
 
 Answer = Callable[[int], Json]
