@@ -6,13 +6,14 @@ exchanges with their last binding; what is unacked goes back.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from operator import attrgetter
 
 from ...broker.broker import Broker
 from ...model.connection import Connection
 from ...model.exchanges import DelayedExchange, Destination, Exchange, ExchangeDeclaration
+from ...model.message import Message
 from ...model.queues import BaseQueue, Entry, Queue, QuorumQueue, Stream
 from ...model.queues.paged import Page, Piece
 from ...model.queues.quorum import QuorumEntry
@@ -22,42 +23,38 @@ from ...model.timers import Timer
 from ...model.vhost import VHost
 from ..watching.messages import ready_entries
 from .images import (
-    BindingImage,
     Deadline,
     Due,
     ExchangeImage,
     HeldMessages,
     QueueImage,
-    ReturnedEntries,
     Row,
     Snapshot,
     VHostImage,
 )
 
 
-def take(broker: Broker) -> Snapshot:
+def take(broker: Broker, kept: Callable[[Message], Message] = lambda message: message) -> Snapshot:
     """Everything that the broker holds, as if all its connections were lost at this moment.
 
     What is unacked is ready again and redelivered; exclusive queues, and auto-delete ones that are
     consumed from, are not in it. The broker itself goes on as it was. Thread-safe. A broker with a
     log may be taken, too: then InternalError says that its log cannot be read.
+
+    `kept` gives the object that the snapshot has for a message.
     """
     host = broker.host
     with host.guard:
-        builder = _SnapshotBuilder(host.now())
+        builder = _SnapshotBuilder(host.now(), kept)
         vhosts = [builder.vhost(vhost) for vhost in host.vhosts.values()]
-        for vhost in host.vhosts.values():
-            builder.lose_connections(vhost)
-        deadlines = [builder.due[timer] for timer in host.timers if timer in builder.due]
-        users = {name: user.copy() for name, user in broker.users.by_name.items()}
         return Snapshot(
             broker.profile,
             builder.now,
             replace(host.limits),
             dict(host.parameters),
-            users,
+            {name: user.copy() for name, user in broker.users.by_name.items()},
             vhosts,
-            deadlines,
+            [builder.due[timer] for timer in host.timers if timer in builder.due],
             builder.left,
             builder.returned,
         )
@@ -66,48 +63,36 @@ def take(broker: Broker) -> Snapshot:
 class _SnapshotBuilder:
     """One snapshot on its way."""
 
-    def __init__(self, now: int) -> None:
+    def __init__(self, now: int, kept: Callable[[Message], Message]) -> None:
         self.now = now
-        self.numbers: dict[Destination, int] = {}
-        """Of the queues and exchanges that stay."""
+        self.kept = kept
         self.due: dict[Timer, Deadline] = {}
-        self.left: list[int] = []
-        self.returned: list[ReturnedEntries] = []
-        self._queues = 0
-        self._exchanges = 0
+        self.left: list[QueueImage] = []
+        self.returned: list[tuple[QueueImage, list[Row]]] = []
 
     def vhost(self, vhost: VHost) -> VHostImage:
         """A virtual host, without what ends with its connections."""
         gone = _ending(vhost)
-        staying = [each for each in vhost.exchanges.values() if each not in gone]
-        exchanges = [self._exchange(each) for each in staying]
-        queues = [self._queue(each) for each in vhost.queues.values() if each not in gone]
-        bindings = [image for each in staying if each.name for image in self._bindings(each, gone)]
-        policies = vhost.policies.copy()
-        return VHostImage(vhost.name, replace(vhost.limits), policies, exchanges, queues, bindings)
-
-    def lose_connections(self, vhost: VHost) -> None:
-        """What becomes of queues that consumers had entries of."""
+        exchanges = {
+            each: self._exchange(each) for each in vhost.exchanges.values() if each not in gone
+        }
+        queues = {each: self._queue(each) for each in vhost.queues.values() if each not in gone}
+        for exchange, image in exchanges.items():
+            for binding in exchange.bindings if exchange.name else ():
+                end = binding.destination
+                if end not in gone:
+                    destination = exchanges[end] if isinstance(end, Exchange) else queues[end]
+                    image.bindings.append((destination, binding.routing_key, binding.arguments))
         for queue in _consumed(vhost):
-            if queue in self.numbers and queue.settings.expires is not None:
-                self.left.append(self.numbers[queue])
+            if queue in queues and queue.settings.expires is not None:
+                self.left.append(queues[queue])
         for queue, entries in _coming_back(vhost):
-            if queue in self.numbers and isinstance(queue, Queue) and (entries or queue.expiring):
-                self.returned.append(
-                    ReturnedEntries(self.numbers[queue], self._rows(queue, entries))
-                )
-
-    # -- exchanges
+            if queue in queues and isinstance(queue, Queue) and (entries or queue.expiring):
+                self.returned.append((queues[queue], self._rows(entries)))
+        limits, policies = replace(vhost.limits), vhost.policies.copy()
+        return VHostImage(vhost.name, limits, policies, [*exchanges.values()], [*queues.values()])
 
     def _exchange(self, exchange: Exchange) -> ExchangeImage:
-        number = self.numbers[exchange] = self._exchanges
-        self._exchanges += 1
-        if isinstance(exchange, DelayedExchange):
-            held = [(due - self.now, arrival, each) for due, arrival, each in exchange.all_held()]
-            if held:
-                self._note(
-                    exchange.timer, Due.RELEASE, number, HeldMessages(held, exchange.arrivals)
-                )
         declaration = ExchangeDeclaration(
             exchange.name,
             exchange.type,
@@ -116,62 +101,50 @@ class _SnapshotBuilder:
             exchange.internal,
             exchange.arguments,
         )
-        return ExchangeImage(declaration, _is_predeclared(exchange), exchange.alternate)
-
-    def _bindings(self, exchange: Exchange, gone: set[Destination]) -> Iterator[BindingImage]:
-        source = self.numbers[exchange]
-        for binding in exchange.bindings:
-            destination = binding.destination
-            if destination not in gone:
-                to_queue = not isinstance(destination, Exchange)
-                number = self.numbers[destination]
-                key, arguments = binding.routing_key, binding.arguments
-                yield BindingImage(source, to_queue, number, key, arguments)
-
-    # -- queues
+        image = ExchangeImage(declaration, exchange.alternate)
+        if isinstance(exchange, DelayedExchange):
+            held = [
+                (due - self.now, arrival, self.kept(message))
+                for due, arrival, message in exchange.all_held()
+            ]
+            if held:
+                self._note(exchange.timer, image, HeldMessages(held, exchange.arrivals))
+        return image
 
     def _queue(self, queue: BaseQueue) -> QueueImage:
-        number = self.numbers[queue] = self._queues
-        self._queues += 1
-        image = QueueImage(queue.declaration, queue.declared, queue.settings, number, queue.seq)
-        self._note(queue.expiry, Due.UNUSED, number)
+        image = QueueImage(queue.declaration, queue.declared, queue.settings, queue.seq)
+        self._note(queue.expiry, image, "unused")
         if isinstance(queue, Stream):
             image.next_offset = queue.offsets.next
-            image.levels[0] = self._rows(queue, ready_entries(queue))
+            image.levels[0] = self._rows(ready_entries(queue))
         elif isinstance(queue, Queue):
             self._fill(image, queue)
         return image
 
     def _fill(self, image: QueueImage, queue: Queue) -> None:
-        self._note(queue.deadline, Due.HEAD, image.number)
+        self._note(queue.deadline, image, "head")
         image.expiring = queue.expiring
         for priority, came_back, piece in queue.ready.pieces():
             rows = image.came_back if came_back else image.levels.setdefault(priority, [])
-            rows += self._rows(queue, _entries(queue, piece))
+            rows += self._rows(_entries(queue, piece))
         if isinstance(queue.ready, TwoLevels):
             image.turn = queue.ready.turn
         if isinstance(queue, QuorumQueue):
             for entry, timer in queue.delayed.items():
-                self._note(timer, Due.RETRY, image.number, self._row(queue, entry))
+                self._note(timer, image, self._row(entry))
 
-    def _rows(self, queue: BaseQueue, entries: Iterable[Entry]) -> list[Row]:
-        return [self._row(queue, entry) for entry in entries]
+    def _rows(self, entries: Iterable[Entry]) -> list[Row]:
+        return [self._row(entry) for entry in entries]
 
-    def _row(self, queue: BaseQueue, entry: Entry) -> Row:
+    def _row(self, entry: Entry) -> Row:
         time = None if entry.expires is None else entry.expires - self.now
         acquired = entry.acquired if isinstance(entry, QuorumEntry) else 0
-        message = queue.original(entry)
+        message = self.kept(entry.queue.original(entry))
         return Row(message, entry.seq, time, entry.redelivered, entry.deliveries, acquired)
 
-    def _note(
-        self, timer: Timer | None, due: Due, number: int, what: Row | HeldMessages | None = None
-    ) -> None:
+    def _note(self, timer: Timer | None, where: QueueImage | ExchangeImage, what: Due) -> None:
         if timer is not None and timer.when is not None:
-            self.due[timer] = Deadline(due, number, timer.when - self.now, what)
-
-
-def _is_predeclared(exchange: Exchange) -> bool:
-    return not exchange.name or exchange.name.startswith("amq.")
+            self.due[timer] = Deadline(where, timer.when - self.now, what)
 
 
 def _entries(queue: BaseQueue, piece: Piece) -> list[Entry]:

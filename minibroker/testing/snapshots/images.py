@@ -4,15 +4,13 @@ Everything that never changes is shared with the broker it comes from: messages,
 settings, arguments, policies, permissions. No queue, exchange or entry is in here, so that a
 snapshot does not keep a broker alive.
 
-Exchanges and queues are numbered across all virtual hosts, in the order in which they are made. All
-times are milliseconds from the moment at which the snapshot was taken, and may be below 0.
+All times are milliseconds from the moment at which the snapshot was taken, and may be below 0.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
-from enum import Enum, auto
-from typing import NamedTuple
+from typing import Literal, NamedTuple, TypeAlias
 
 from ...model.arguments import QueueDeclaration, QueueSettings
 from ...model.exchanges import ExchangeDeclaration
@@ -22,6 +20,7 @@ from ...model.parameters import Parameters
 from ...model.policy import PolicySet
 from ...model.profile import Profile
 from ...model.users import User
+from ...model.vhost import PREDECLARED
 from ...wire.fields import Table
 
 
@@ -48,14 +47,20 @@ class HeldMessages(NamedTuple):
     """The number of the last one that ever arrived."""
 
 
+Due: TypeAlias = Literal["head", "unused"] | Row | HeldMessages
+"""A queue looks whether its head expires; it was not used for too long; an entry that came back is
+ready again; an exchange lets go of what it holds."""
+
+
 @dataclass(slots=True, eq=False)
 class ExchangeImage:
-    """An exchange that is not predeclared, or what is special about one that is."""
+    """An exchange, with the bindings that it is the source of."""
 
     declaration: ExchangeDeclaration
-    predeclared: bool
     alternate: str | None
     """The alternate exchange in force."""
+    bindings: list[tuple[QueueImage | ExchangeImage, str, Table]] = field(default_factory=list)
+    """Destination, routing key and arguments of each, in their order."""
 
 
 @dataclass(slots=True, eq=False)
@@ -67,7 +72,6 @@ class QueueImage:
     """The settings of the arguments alone."""
     settings: QueueSettings
     """The settings in force."""
-    number: int
     seq: int
     """The number of the last entry."""
     levels: dict[int, list[Row]] = field(default_factory=dict)
@@ -80,16 +84,6 @@ class QueueImage:
     """Of a stream."""
 
 
-class BindingImage(NamedTuple):
-    """A binding, by the numbers of its ends."""
-
-    source: int
-    to_queue: bool
-    destination: int
-    routing_key: str
-    arguments: Table
-
-
 @dataclass(slots=True, eq=False)
 class VHostImage:
     """A virtual host."""
@@ -99,37 +93,14 @@ class VHostImage:
     policies: PolicySet
     exchanges: list[ExchangeImage]
     queues: list[QueueImage]
-    bindings: list[BindingImage]
-    """Those of each exchange in their order."""
-
-
-class Due(Enum):
-    """What falls due."""
-
-    HEAD = auto()
-    """A queue looks whether its head expires."""
-    UNUSED = auto()
-    """A queue was not used for too long."""
-    RETRY = auto()
-    """An entry that came back is ready again; `what` is its row."""
-    RELEASE = auto()
-    """An exchange lets go of what it holds; `what` is that."""
 
 
 class Deadline(NamedTuple):
-    """Something that falls due, at a queue or an exchange of this number."""
+    """Something that falls due at a queue or an exchange."""
 
-    due: Due
-    number: int
+    where: QueueImage | ExchangeImage
     when: int
-    what: Row | HeldMessages | None = None
-
-
-class ReturnedEntries(NamedTuple):
-    """What comes back to a queue when the connections are gone; nothing, if only consumers left."""
-
-    number: int
-    rows: list[Row]
+    what: Due
 
 
 @dataclass(slots=True, eq=False)
@@ -148,17 +119,22 @@ class Snapshot:
     vhosts: list[VHostImage]
     deadlines: list[Deadline]
     """In the order in which they fall due, those of one time in the order of their setting."""
-    left: list[int]
+    left: list[QueueImage]
     """Queues that expire unused from now on, as their consumers are gone."""
-    returned: list[ReturnedEntries]
-    """In the order in which it happens."""
+    returned: list[tuple[QueueImage, list[Row]]]
+    """What comes back to queues when the connections are gone, in the order in which it happens;
+    nothing to one that only loses consumers."""
 
     def emptied(self) -> Snapshot:
         """Only what an administrator has set up: virtual hosts, users, limits and policies."""
         vhosts = []
         for vhost in self.vhosts:
-            exchanges = [each for each in vhost.exchanges if each.predeclared]
-            vhosts.append(replace(vhost, exchanges=exchanges, queues=[], bindings=[]))
+            exchanges = [
+                replace(each, bindings=[])
+                for each in vhost.exchanges
+                if each.declaration.name in {"", *PREDECLARED}
+            ]
+            vhosts.append(replace(vhost, exchanges=exchanges, queues=[]))
         return replace(self, vhosts=vhosts, deadlines=[], left=[], returned=[])
 
     def __repr__(self) -> str:

@@ -6,9 +6,6 @@ again, and what it has then is the new snapshot.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import replace
-
 from ...broker.broker import Broker
 from ...clock import ManualClock
 from ...model.exchanges import DelayedExchange
@@ -17,7 +14,7 @@ from ...model.queues import QuorumQueue
 from ...model.vhost import VHost
 from ..watching.messages import ready_entries
 from .from_broker import take
-from .images import Deadline, HeldMessages, QueueImage, Row, Snapshot
+from .images import Snapshot
 from .memory_files import MemoryFiles
 from .to_broker import apply, fill
 
@@ -42,16 +39,15 @@ def after_restart(snapshot: Snapshot) -> Snapshot:
     # First what was unacked comes back, and may be dead-lettered: a log wants each queue in order.
     with opened(None) as broker:
         apply(broker, snapshot)
-        at_rest = take(broker)
+        at_rest = take(broker, for_the_log)
     with opened(files) as broker, broker.host.guard:
         broker.delete_vhost("/")  # a record: without one, closing would write no checkpoint
-        fill(broker.host, _with_messages(at_rest, for_the_log), {})
+        fill(broker.host, at_rest, {})
         for vhost in broker.vhosts.values():
             _write_messages(vhost, originals)
     by_position = {copy.position: message for copy, message in originals.items()}
     with opened(files) as broker:
-        left = take(broker)
-    return _with_messages(left, lambda each: by_position.get(each.position) or copied(each))
+        return take(broker, lambda each: by_position.get(each.position) or copied(each))
 
 
 def _write_messages(vhost: VHost, originals: dict[Message, Message]) -> None:
@@ -68,26 +64,3 @@ def _write_messages(vhost: VHost, originals: dict[Message, Message]) -> None:
             message = entry.message
             queue.place.entered(entry)
             originals[entry.message] = originals[message]  # the log may have made a copy
-
-
-def _with_messages(snapshot: Snapshot, other: Callable[[Message], Message]) -> Snapshot:
-    """A snapshot without unacked entries, with another object for each message."""
-
-    def rows(old: list[Row]) -> list[Row]:
-        return [row._replace(message=other(row.message)) for row in old]
-
-    def queue(old: QueueImage) -> QueueImage:
-        levels = {priority: rows(level) for priority, level in old.levels.items()}
-        return replace(old, levels=levels, came_back=rows(old.came_back))
-
-    def deadline(old: Deadline) -> Deadline:
-        if isinstance(old.what, HeldMessages):
-            held = [(due, arrival, other(message)) for due, arrival, message in old.what.rows]
-            return old._replace(what=HeldMessages(held, old.what.arrivals))
-        return old if old.what is None else old._replace(what=rows([old.what])[0])
-
-    return replace(
-        snapshot,
-        vhosts=[replace(each, queues=list(map(queue, each.queues))) for each in snapshot.vhosts],
-        deadlines=list(map(deadline, snapshot.deadlines)),
-    )

@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from itertools import groupby
-from operator import attrgetter
 from typing import cast
 
 from ...broker.broker import Broker
 from ...errors import ConnectionForced
-from ...model.exchanges import Binding, DelayedExchange, Exchange
+from ...model.exchanges import Binding, DelayedExchange, Destination, Exchange
 from ...model.host import Host
 from ...model.queues import BaseQueue, Entry, Queue, QuorumQueue, Stream
 from ...model.queues.entry import MarkedEntry
@@ -20,17 +18,7 @@ from ...model.queues.quorum import QuorumEntry
 from ...model.queues.ready import TwoLevels
 from ...model.timers import Timer
 from ...model.vhost import PREDECLARED, VHost
-from .images import (
-    BindingImage,
-    Deadline,
-    Due,
-    ExchangeImage,
-    HeldMessages,
-    QueueImage,
-    Row,
-    Snapshot,
-    VHostImage,
-)
+from .images import Deadline, ExchangeImage, HeldMessages, QueueImage, Row, Snapshot, VHostImage
 
 
 def apply(broker: Broker, snapshot: Snapshot) -> None:
@@ -60,9 +48,9 @@ def fill(host: Host, snapshot: Snapshot, unused: dict[str, VHost]) -> None:
     host.limits = replace(snapshot.limits)
     host.parameters = dict(snapshot.parameters)
     host.users.by_name = {name: user.copy() for name, user in snapshot.users.items()}
-    builder = _BrokerBuilder(host, unused)
+    builder = _BrokerBuilder(host)
     for image in snapshot.vhosts:
-        builder.add_vhost(image)
+        builder.add_vhost(unused.get(image.name) or VHost(image.name, host), image)
     for deadline in snapshot.deadlines:
         builder.set_deadline(deadline)
     builder.lose_connections(snapshot)
@@ -106,67 +94,60 @@ def _is_new(vhost: VHost) -> bool:
 class _BrokerBuilder:
     """One broker that becomes what a snapshot is."""
 
-    def __init__(self, host: Host, unused: dict[str, VHost]) -> None:
+    def __init__(self, host: Host) -> None:
         self.host = host
-        self.unused = unused
         self.now = host.now()
-        self.queues: list[BaseQueue] = []
-        """By their numbers in the snapshot."""
-        self.exchanges: list[Exchange] = []
+        self.made: dict[QueueImage | ExchangeImage, Destination] = {}
 
     # -- virtual hosts
 
-    def add_vhost(self, image: VHostImage) -> None:
-        """Make a virtual host, with everything in it but deadlines."""
-        vhost = self.unused.get(image.name) or VHost(image.name, self.host)
+    def add_vhost(self, vhost: VHost, image: VHostImage) -> None:
+        """Give a new virtual host everything but deadlines."""
         self.host.vhosts[image.name] = vhost
         vhost.limits = replace(image.limits)
-        for exchange in image.exchanges:
-            self._add_exchange(vhost, exchange)
+        exchanges = {each: self._add_exchange(vhost, each) for each in image.exchanges}
         for queue in image.queues:
             self._add_queue(vhost, queue)
-        for number, bindings in groupby(image.bindings, attrgetter("source")):
-            source = self.exchanges[number]
-            vhost.bind_later(source, self._bindings(source, tuple(bindings)))
+        for each, source in exchanges.items():
+            if each.bindings:
+                vhost.bind_later(source, self._bindings(source, each))
         # Not before: all settings are merged with them already.
         vhost.policies = image.policies.copy()
 
-    def _bindings(self, source: Exchange, images: tuple[BindingImage, ...]) -> Iterator[Binding]:
-        for _, to_queue, destination, key, arguments in images:
-            end = (self.queues if to_queue else self.exchanges)[destination]
-            yield Binding(source, end, key, arguments)
-
-    def _add_exchange(self, vhost: VHost, image: ExchangeImage) -> None:
-        if image.predeclared:
-            exchange = vhost.exchanges[image.declaration.name]
-        else:
+    def _add_exchange(self, vhost: VHost, image: ExchangeImage) -> Exchange:
+        exchange = vhost.exchanges.get(image.declaration.name)  # a predeclared one
+        if exchange is None:
             exchange = vhost.add_exchange(image.declaration)
         exchange.alternate = image.alternate
-        self.exchanges.append(exchange)
+        self.made[image] = exchange
+        return exchange
+
+    def _bindings(self, source: Exchange, image: ExchangeImage) -> Iterator[Binding]:
+        for destination, key, arguments in image.bindings:
+            yield Binding(source, self.made[destination], key, arguments)
 
     def _add_queue(self, vhost: VHost, image: QueueImage) -> None:
         journal, declaration = self.host.journal, image.declaration
         place = journal.new_place(declaration) if journal and declaration.lasting else None
         queue = vhost.install_queue(declaration, image.settings, None, place)
-        if image.levels or image.came_back:
+        if isinstance(queue, Stream):
+            self._fill_stream(queue, image)
+        elif image.levels or image.came_back:
+            assert isinstance(queue, Queue)
             self._fill(queue, image)
         queue.declared = image.declared
         queue.seq = queue.before = image.seq
         queue.discarded = -queue.message_count
-        self.queues.append(queue)
+        self.made[image] = queue
 
     # -- entries
 
-    def _fill(self, queue: BaseQueue, image: QueueImage) -> None:
-        if isinstance(queue, Stream):
-            self._fill_stream(queue, image)
-            return
-        assert isinstance(queue, Queue)
+    def _fill(self, queue: Queue, image: QueueImage) -> None:
         levels = {
             priority: cast("list[Piece]", self._entries(queue, rows))
             for priority, rows in image.levels.items()
         }
-        came_back = self._entries(queue, image.came_back) if image.came_back else []
+        came_back = self._entries(queue, image.came_back)
         queue.refill(levels, came_back, image.seq)
         queue.expiring = image.expiring
         if isinstance(queue.ready, TwoLevels):
@@ -206,34 +187,28 @@ class _BrokerBuilder:
 
     def set_deadline(self, deadline: Deadline) -> None:
         """Let something fall due as it would have where the snapshot was taken."""
-        due, number, when, what = deadline
-        when += self.now
-        if isinstance(what, HeldMessages):
-            exchange = self.exchanges[number]
-            assert isinstance(exchange, DelayedExchange)
-            held = [(time + self.now, arrival, message) for time, arrival, message in what.rows]
-            exchange.restore(held, what.arrivals)
-            return
-        queue = self.queues[number]
-        if isinstance(what, Row):
-            assert isinstance(queue, QuorumQueue)
-            entry = _quorum_entry(queue, what, self.now)
-            self._count([entry])
-            queue.hold(entry, when)
-        elif due is Due.HEAD:
-            assert isinstance(queue, Queue)
-            queue.look_at(when)
-        else:
-            _set_anew(queue.expiry, when)
+        where, when = self.made[deadline.where], deadline.when + self.now
+        match where, deadline.what:
+            case DelayedExchange() as exchange, HeldMessages(rows, arrivals):
+                held = [(time + self.now, arrival, message) for time, arrival, message in rows]
+                exchange.restore(held, arrivals)
+            case QuorumQueue() as quorum, Row() as row:
+                entry = _quorum_entry(quorum, row, self.now)
+                self._count([entry])
+                quorum.hold(entry, when)
+            case Queue() as queue, "head":
+                queue.look_at(when)
+            case BaseQueue(expiry=Timer() as timer), "unused":
+                timer.clear()  # behind all that were set before, also if it is set for this time
+                timer.set(when)
 
     def lose_connections(self, snapshot: Snapshot) -> None:
         """What was unacked comes back, as from a connection that is lost now."""
-        for number in snapshot.left:
-            queue = self.queues[number]
-            assert queue.settings.expires is not None
-            _set_anew(queue.expiry, self.now + queue.settings.expires)
-        for number, rows in snapshot.returned:
-            queue = self.queues[number]
+        for image in snapshot.left:
+            assert image.settings.expires is not None
+            self.set_deadline(Deadline(image, image.settings.expires, "unused"))
+        for image, rows in snapshot.returned:
+            queue = self.made[image]
             assert isinstance(queue, Queue)
             if rows:
                 queue.requeue(self._entries(queue, rows), "lost")
@@ -245,10 +220,3 @@ def _quorum_entry(queue: QuorumQueue, row: Row, now: int) -> QuorumEntry:
     message, seq, time, _, deliveries, acquired = row
     expires = None if time is None else time + now
     return queue.revive(message, seq, expires, deliveries, acquired)
-
-
-def _set_anew(timer: Timer | None, when: int) -> None:
-    """Set a timer behind all that were set before, also if it is set for this time already."""
-    assert timer is not None
-    timer.clear()
-    timer.set(when)
