@@ -80,6 +80,8 @@ class PlaceState:
     """The first offset of a stream."""
     size: int = 0
     """Bytes of the bodies in a stream."""
+    _kept: int = 0
+    """How many of `settled` could not be forgotten the last time, for pages may have them."""
 
     def level(self, priority: int) -> Level:
         """The level of a priority."""
@@ -95,7 +97,7 @@ class PlaceState:
         if self.rows:
             for seq in seqs:
                 self.rows.pop(seq, None)
-        if len(self.settled) > MANY:
+        if len(self.settled) > self._kept + MANY:
             self._forget_settled()
 
     def _forget_settled(self) -> None:
@@ -105,6 +107,7 @@ class PlaceState:
         self.delivered -= self.settled
         if not any(level.pages for level in self.levels.values()):
             self.settled.clear()
+        self._kept = len(self.settled)
 
     def come_back(self, rows: list[list[Any]]) -> None:
         """Entries came back to a quorum queue, each with another number."""

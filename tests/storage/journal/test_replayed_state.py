@@ -61,6 +61,20 @@ def test_numbers_of_settled_entries_are_kept_while_a_page_may_have_them(
     assert (list(place.levels[0].seqs), place.settled) == ([5], {2, 4})
 
 
+def test_the_entries_behind_pages_are_not_gone_through_for_each_settlement(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(module, "MANY", 100)
+    fills: list[object] = []
+    monkeypatch.setattr(Level, "fill", lambda _, rows: fills.append(rows))
+    place = PlaceState()
+    place.levels[0] = filled([1001, 1002])
+    place.levels[0].pages.append(Page(range(1, 1001), array("Q", range(1, 1001)), 1000))
+    for seq in range(1, 1001):
+        place.settle(array("Q", [seq]))
+    assert len(fills) <= 10
+
+
 def test_what_came_back_and_is_settled_or_came_back_again_is_not_there_twice() -> None:
     place = PlaceState()
     place.come_back([[1, 5, 100, 10, 1, 1, None, False]])
