@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterator
 from contextlib import closing
+from itertools import pairwise
 from typing import NamedTuple, TypeAlias
 from zlib import crc32
 
@@ -162,15 +163,13 @@ def sparse_items(file: File, segment: Segment) -> Iterator[Item]:
     """The records of a sparse segment, as its index has them. Raises OSError."""
     assert segment.index is not None
     data = file.read(0, segment.size)
-    for position, offset in zip(segment.index.positions, segment.index.offsets, strict=True):
+    spans = pairwise([*segment.index.offsets, segment.size])
+    for position, (offset, end) in zip(segment.index.positions, spans, strict=True):
         found = record.parse(data, offset)
-        if found is not None:
+        if found is None:
+            yield DamagedRange(segment.name, offset, end, "the record is damaged")
+        else:
             yield Record(segment.name, offset, position, *found)
-            continue
-        end = min(_behind(data, offset, False)[0], segment.size)
-        after = [each for each in segment.index.offsets if each > offset]
-        end = min([end, *after[:1]])
-        yield DamagedRange(segment.name, offset, end, "the record is damaged")
 
 
 def dense_items(frames: Frames) -> Iterator[Item]:
@@ -248,7 +247,6 @@ class LogScanner:
         self.problems: list[Problem] = []
         self.recovery = Recovery(files, since, newest_identity(files), self._note)
         """Which files there are; once `items` were read, also where and how the log ends."""
-        self.recovery.end = since
 
     def _note(self, error: LogDamaged) -> None:
         self.problems.append(Problem.of(error))
@@ -259,27 +257,16 @@ class LogScanner:
         for segment in recovery.segments:
             if segment.end < start and segment is not recovery.segments[-1]:
                 continue
-            with closing(recovery.files.open(segment.name)) as file:
-                if segment.index is not None:
+            if segment.index is not None:
+                with closing(recovery.files.open(segment.name)) as file:
                     yield from sparse_items(file, segment)
-                    recovery.end = max(recovery.end, segment.end)
-                else:
-                    yield from self._dense(file, segment)
-
-    def _dense(self, file: File, segment: Segment) -> Iterator[Item]:
-        recovery = self.recovery
-        last, size = segment is recovery.segments[-1], recovery.sizes[segment.name]
-        limit = None if last else segment.end
-        frames = Frames(file, segment, segment.base, size, limit, recovery.may_end_before(segment))
-        yield from dense_items(frames)
-        recovery.end = max(recovery.end, frames.end)
-        if last or frames.may_end_before:
-            segment.end_at(frames.end)
-        if last and frames.torn:
-            recovery.torn = segment.name, segment.size
-        if last and frames.end < recovery.since:
-            what = "the segment is shorter than it was"
-            self.problems.append(Problem(segment.name, min(segment.size, size), what))
+                recovery.end = max(recovery.end, segment.end)
+                continue
+            with recovery.reading(segment, segment.base) as frames:
+                yield from dense_items(frames)
+            if frames.limit is None and frames.end < recovery.since:
+                what = "the segment is shorter than it was"
+                self.problems.append(Problem(segment.name, min(segment.size, frames.size), what))
 
     def log(self) -> Log:
         """To read records by their positions; to be closed. Nothing may be written to it."""

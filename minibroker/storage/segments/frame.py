@@ -120,31 +120,28 @@ class Frames:
     torn: bool = False
     synced: int = 0
     """What the last good frame knew to be on the disk."""
-    _offset: int = field(init=False, default=0)
     _window: tuple[int, bytes] = field(init=False, default=(0, b""))
 
     def __iter__(self) -> Iterator[tuple[int, bytes]]:
         """The position of the first record, and the records, of each frame in turn."""
         self.end = self.start
-        self._offset = self.segment.place(self.start)
         while self.limit is None or self.end < self.limit:
             records = self._next()
             if records is None:
                 break
             yield self.end + HEADER_SIZE, records
             self.end += OVERHEAD + len(records)
-            self._offset += OVERHEAD + len(records)
         if self.limit is not None and self.end != self.limit and not self.may_end_before:
-            raise self._damaged("frames are missing before the next segment", self._offset)
+            raise self._damaged("frames are missing before the next segment")
 
     def _next(self) -> bytes | None:
-        """The records of the frame at the current offset; None where the log ends."""
-        offset = self._offset
+        """The records of the frame at `end`; None where the log ends."""
+        offset = self.segment.place(self.end)
         head = self._read(offset, HEADER_SIZE)
         header = parse(head)
         if header is None or header.position != self.end:
             if resembles(head, self.end, offset) and not self._is_cut(head, offset):
-                raise self._damaged("the header of the frame is damaged", offset)
+                raise self._damaged("the header of the frame is damaged")
             self._end_here("a frame is missing", torn=any(head))
             return None
         if self.may_end_before and self.limit is not None and header.end > self.limit:
@@ -158,7 +155,7 @@ class Frames:
             return records
         whole = len(data) == header.length + len(END)
         if whole and not is_torn(records, mark, offset + HEADER_SIZE):
-            raise self._damaged("the records of the frame are damaged", offset)
+            raise self._damaged("the records of the frame are damaged")
         self._end_here("the records of the frame are damaged", torn=True)
         return None
 
@@ -171,12 +168,13 @@ class Frames:
         return window[offset - start : offset - start + size]
 
     def _end_here(self, what: str, torn: bool) -> None:
-        """The log ends at the current offset, unless a later frame knew that it was on the disk."""
-        for later in frames_behind(self.file, self.segment, self._offset + 1, self.size):
+        """The log ends at `end`, unless a later frame knew that it was on the disk."""
+        offset = self.segment.place(self.end)
+        for later in frames_behind(self.file, self.segment, offset + 1, self.size):
             torn = True
             if later.synced > self.end:
-                raise self._damaged(what, self._offset)
-        self.torn = torn or self._is_used(self._offset)
+                raise self._damaged(what)
+        self.torn = torn or self._is_used(offset)
 
     def _is_cut(self, head: bytes, offset: int) -> bool:
         """Whether writing a header ended within its checksum: nothing but zeros follows."""
@@ -189,8 +187,8 @@ class Frames:
                 return True
         return False
 
-    def _damaged(self, what: str, offset: int) -> LogDamaged:
-        return LogDamaged(what, self.segment.name, offset)
+    def _damaged(self, what: str) -> LogDamaged:
+        return LogDamaged(what, self.segment.name, self.segment.place(self.end))
 
 
 def frames_behind(file: File, segment: Segment, offset: int, size: int) -> Iterator[Header]:

@@ -77,34 +77,37 @@ class Rewrite:
     def __iter__(self) -> Generator[int, None, None]:
         index = self.new.index
         assert index is not None
-        with closing(self._log.files.create(self.file_name)) as file:
-            file.write(0, encode_header(self.new, self._log.identity))
-            for records in self._slices():
-                data = b"".join(encoded for _, encoded in records)
-                file.write(self.new.size, data)
-                for position, encoded in records:
+        files, identity = self._log.files, self._log.identity
+        # Another log on the same files: others read through that of the broker meanwhile.
+        old = Log(files, identity, self.old, self.new.end)
+        with closing(files.create(self.file_name)) as file, closing(old):
+            file.write(0, encode_header(self.new, identity))
+            for records in slices(old, self._positions):
+                data = bytearray()
+                for position, (kind, payload) in records.items():
                     index.positions.append(position)
-                    index.offsets.append(self.new.size)
-                    self.new.size += len(encoded)
+                    index.offsets.append(self.new.size + len(data))
+                    data += record.encode(kind, payload)
+                file.write(self.new.size, bytes(data))
+                self.new.size += len(data)
                 yield len(data)
             encoded_index = index.encode()
             file.write(self.new.size, encoded_index)
             file.sync()
             self.new.size += len(encoded_index)
 
-    def _slices(self) -> Iterator[list[tuple[int, bytes]]]:
-        """The records with their positions, about a slice of bytes at a time."""
-        taken: list[tuple[int, bytes]] = []
-        size = 0
-        # Another one on the same files: others read through that of the broker meanwhile.
-        with closing(Log(self._log.files, self._log.identity, self.old, self.new.end)) as old:
-            for first in range(0, len(self._positions), TOGETHER):
-                some = self._positions[first : first + TOGETHER]
-                for position, (kind, payload) in zip(some, old.read(some), strict=True):
-                    taken.append((position, record.encode(kind, payload)))
-                    size += len(payload)
-                if size >= SLICE:
-                    yield taken
-                    taken, size = [], 0
-        if taken:
+
+def slices(log: Log, positions: list[int]) -> Iterator[dict[int, tuple[int, bytes]]]:
+    """Kind and payload of the records at ascending positions, about `SLICE` bytes at a time."""
+    taken: dict[int, tuple[int, bytes]] = {}
+    size = 0
+    for first in range(0, len(positions), TOGETHER):
+        some = positions[first : first + TOGETHER]
+        records = log.read(some)
+        taken.update(zip(some, records, strict=True))
+        size += sum(len(payload) for _, payload in records)
+        if size >= SLICE:
             yield taken
+            taken, size = {}, 0
+    if taken:
+        yield taken

@@ -6,7 +6,7 @@ The owner says from which position on it needs the records.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 
 from ...errors import LogDamaged
@@ -62,6 +62,7 @@ class Recovery:
     """The position up to which everything is on the disk for certain."""
 
     def __post_init__(self) -> None:
+        self.end = self._synced = self.since
         self.sizes = self.files.list()
         self.superfluous = [name for name in self.sizes if name.endswith(TEMPORARY)]
         names = sorted(filter(is_segment, self.sizes))
@@ -130,23 +131,27 @@ class Recovery:
 
     def frames(self) -> Iterator[tuple[int, bytes]]:
         """The frames from `since` on: the position of the first record, and the records."""
-        self.end = self._synced = self.since
         for segment in self._after_checkpoint():
             if segment.index is None:
-                yield from self._frames_of(segment, max(segment.base, self.since))
+                start, size = max(segment.base, self.since), self.sizes[segment.name]
+                if segment.place(start) > size:
+                    raise LogDamaged("the segment is shorter than it was", segment.name, size)
+                with self.reading(segment, start) as frames:
+                    yield from frames
 
-    def _frames_of(self, segment: Segment, start: int) -> Iterator[tuple[int, bytes]]:
-        last = segment is self.segments[-1]
+    @contextmanager
+    def reading(self, segment: Segment, start: int) -> Iterator[Frames]:
+        """The frames of a dense segment from a position on; once read, they say how it ends."""
+        last, size = segment is self.segments[-1], self.sizes[segment.name]
+        limit = None if last else segment.end
         with closing(self.files.open(segment.name)) as file:
-            size = self.sizes[segment.name]
-            if segment.place(start) > size:
-                raise LogDamaged("the segment is shorter than it was", segment.name, size)
-            frames = Frames(file, segment, start, size, None if last else segment.end)
-            yield from frames
-        self.end = frames.end
+            frames = Frames(file, segment, start, size, limit, self._may_end_before(segment))
+            yield frames
+        self.end = max(self.end, frames.end)
+        if last or frames.may_end_before:
+            segment.end_at(frames.end)
         if last:
             self._synced = max(self._synced, frames.synced)
-            segment.end_at(frames.end)
             if frames.torn:
                 self.torn = segment.name, segment.size
 
@@ -161,7 +166,7 @@ class Recovery:
     def _verify_dense(self, segment: Segment) -> None:
         size = self.sizes[segment.name]
         limit = min(segment.end, self.since)
-        may_end_before = self.may_end_before(segment)
+        may_end_before = self._may_end_before(segment)
         with closing(self.files.open(segment.name)) as file:
             frames = Frames(file, segment, segment.base, size, limit, may_end_before)
             for _ in frames:
@@ -169,15 +174,16 @@ class Recovery:
         if may_end_before:
             segment.end_at(frames.end)
 
-    def may_end_before(self, segment: Segment) -> bool:
+    def _may_end_before(self, segment: Segment) -> bool:
         """Whether nobody knows where a dense segment from before the checkpoint ends.
 
         What a failed write left may stand behind its end, and the next segment, which said so, be
         deleted. It is known only if another segment begins just where the file ends.
         """
         size = self.sizes[segment.name]
-        is_cut = any(segment.place(each.base) == size for each in self.segments)
-        return segment.end <= self.since and not is_cut
+        return segment.end <= self.since and all(
+            segment.place(each.base) != size for each in self.segments
+        )
 
     def _verify_sparse(self, segment: Segment) -> None:
         assert segment.index is not None

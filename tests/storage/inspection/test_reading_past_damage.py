@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from array import array
+
 import pytest
 
 from faulty import FaultyFiles
@@ -12,10 +14,11 @@ from minibroker.storage.inspection.scanner import (
     dense_items,
     newest_identity,
     records_of,
+    sparse_items,
 )
 from minibroker.storage.journal.kinds import MESSAGE, USER_ADDED
 from minibroker.storage.segments import frame, record
-from minibroker.storage.segments.segment import HEADER_SIZE, Segment, segment_name
+from minibroker.storage.segments.segment import HEADER_SIZE, Index, Segment, segment_name
 
 from .logs import checkpoint_of, damaged, segments_of, small_log, sparse_of
 
@@ -79,6 +82,19 @@ def test_a_record_inside_a_body_is_not_taken_for_one() -> None:
 
 def test_zeros_are_no_records() -> None:
     assert letters(read(bytes(90))) == "."
+
+
+def test_the_index_says_where_a_sparse_segment_goes_on_behind_damage(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """To search for it would take the time of the whole file for each damaged record."""
+    monkeypatch.delattr("minibroker.storage.inspection.scanner._behind")
+    data = bytes(HEADER_SIZE) + RECORDS[0] + bytes(2 * SIZE) + RECORDS[3]
+    offsets = range(HEADER_SIZE, len(data), SIZE)
+    segment = Segment(0, 9, len(data), Index(array("Q", [1, 2, 3, 4]), array("I", offsets)))
+    items = list(sparse_items(FaultyFiles({segment.name: data}).open(segment.name), segment))
+    assert letters(items) == "A..D"
+    assert [item[1:3] for item in items[1:3]] == [tuple(offsets[1:3]), tuple(offsets[2:4])]
 
 
 class Frames:
