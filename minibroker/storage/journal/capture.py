@@ -7,9 +7,9 @@ binding do not change. The work is done when their result is iterated, without t
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
-from typing import NamedTuple
 
 from ...model.exchanges import DelayedExchange, Exchange
 from ...model.host import Host
@@ -25,22 +25,6 @@ from .places import HeldPlace, row
 
 PAGES = 4096
 """Pages in one record."""
-
-
-class _QueueSnapshot(NamedTuple):
-    """What a queue has at one moment."""
-
-    queue: BaseQueue
-    seq: int
-    """The last number in it."""
-    expiring: bool
-    first: int
-    """Where a stream begins, and its bytes."""
-    size: int
-    pieces: Sequence[tuple[int, bool, Piece]]
-    """As of `Fifo.pieces`."""
-    rows: list[list[object]]
-    """What waits in a quorum queue for its retry."""
 
 
 def capture(host: Host) -> Iterator[Fact]:
@@ -64,10 +48,15 @@ def capture(host: Host) -> Iterator[Fact]:
 
 def _vhost(vhost: VHost) -> Iterator[Fact]:
     exchanges = vhost.exchanges.values()
-    snapshots = [_snapshot(queue) for queue in vhost.queues.values() if queue.place is not None]
+    unacked: defaultdict[BaseQueue, list[Entry]] = defaultdict(list)
+    for entry in vhost.handed_out():
+        unacked[entry.queue].append(entry)
+    queues = [
+        _queue(each, unacked[each]) for each in vhost.queues.values() if each.place is not None
+    ]
     bindings = [each for exchange in exchanges if exchange.name for each in exchange.bindings]
     bound = (facts.bound(kinds.BOUND, vhost.name, each) for each in bindings if each.lasting)
-    return chain(list(_declared(vhost)), _queues(snapshots, list(vhost.handed_out())), bound)
+    return chain(list(_declared(vhost)), *queues, bound)
 
 
 def _declared(vhost: VHost) -> Iterator[Fact]:
@@ -80,15 +69,6 @@ def _declared(vhost: VHost) -> Iterator[Fact]:
         is_predeclared = not exchange.name or exchange.name.startswith("amq.")
         if exchange.durable and not is_predeclared:
             yield from _exchange(vhost, exchange)
-
-
-def _queues(snapshots: list[_QueueSnapshot], handed_out: list[Entry]) -> Iterator[Fact]:
-    unacked: dict[BaseQueue, list[Entry]] = {}
-    for entry in handed_out:
-        unacked.setdefault(entry.queue, []).append(entry)
-    for each in snapshots:
-        yield facts.queue_added(each.queue, number_of(each.queue))
-        yield from _entries(each, unacked.get(each.queue, []))
 
 
 def _exchange(vhost: VHost, exchange: Exchange) -> Iterator[Fact]:
@@ -110,47 +90,55 @@ def _exchange(vhost: VHost, exchange: Exchange) -> Iterator[Fact]:
 # -- the entries of a queue
 
 
-def _snapshot(queue: BaseQueue) -> _QueueSnapshot:
+def _queue(queue: BaseQueue, unacked: list[Entry]) -> Iterator[Fact]:
+    """Notes what a queue has now; its records are made later."""
     if isinstance(queue, Stream):
         offsets = queue.offsets
-        pieces = [(0, False, piece) for piece in offsets.pieces()]
-        return _QueueSnapshot(queue, offsets.next - 1, False, offsets.first, queue.size, pieces, [])
+        pieces = [(0, piece) for piece in offsets.pieces()]
+        return _stream(queue, offsets.next - 1, offsets.first, queue.size, pieces)
     assert isinstance(queue, Queue)
-    pieces = list(queue.ready.pieces()) if queue.ready else []
-    rows: list[list[object]] = []
-    if isinstance(queue, QuorumQueue):
-        rows += [[0, *row(entry, timer.when, False)] for entry, timer in queue.delayed.items()]
-    return _QueueSnapshot(queue, queue.seq, queue.expiring, 0, 0, pieces, rows)
+    ready = list(queue.ready.pieces()) if queue.ready else []
+    delayed = queue.delayed.items() if isinstance(queue, QuorumQueue) else ()
+    retries = [[0, *row(entry, timer.when, False)] for entry, timer in delayed]
+    return _entries(queue, queue.seq, queue.expiring, ready, retries, unacked)
 
 
-def _entries(snapshot: _QueueSnapshot, unacked: list[Entry]) -> Iterator[Fact]:
-    queue, seq, expiring, first, size, there, delayed = snapshot
-    number = number_of(queue)
-    if isinstance(queue, Stream):
-        yield facts.place(number, seq, first=first, size=size)
-        yield from _levels(number, queue, ((0, piece) for _, _, piece in there))
-        return
-    assert isinstance(queue, Queue)
+def _stream(
+    stream: Stream, last: int, first: int, size: int, pieces: Sequence[tuple[int, Piece]]
+) -> Iterator[Fact]:
+    yield facts.queue_added(stream, number_of(stream))
+    yield facts.place(number_of(stream), last, first=first, size=size)
+    yield from _levels(stream, pieces)
+
+
+def _entries(
+    queue: Queue,
+    last_seq: int,
+    expiring: bool,
+    ready: Sequence[tuple[int, bool, Piece]],
+    retries: list[list[object]],
+    unacked: list[Entry],
+) -> Iterator[Fact]:
     rows: list[list[object]] = []
-    pieces: list[tuple[int, Piece]] = []
-    delivered: list[int] = []
-    for entry in unacked:
-        delivered.append(entry.seq)
-        level = queue.ready.level_of(queue.original(entry).properties.priority)
-        pieces.append((level, entry))
-    for priority, came_back, piece in there:
+    delivered = [entry.seq for entry in unacked]
+    pieces: list[tuple[int, Piece]] = [
+        (queue.ready.level_of(queue.original(entry).properties.priority), entry)
+        for entry in unacked
+        if not _came_back(entry)
+    ]
+    for priority, came_back, piece in ready:
         if isinstance(piece, QuorumEntry) and piece.acquired:
             rows.append([0, *row(piece, None, not came_back)])
             continue
         if not isinstance(piece, Page) and piece.redelivered:
             delivered.append(piece.seq)
         pieces.append((priority, piece))
-    if isinstance(queue, QuorumQueue):
-        rows += delayed
-        rows += [[0, *row(entry, None, False)] for entry in unacked if _came_back(entry)]
-        pieces = [each for each in pieces if not _came_back(each[1])]
-    yield facts.place(number, seq, expiring, rows=rows)
-    yield from _levels(number, queue, pieces)
+    rows += retries
+    rows += [[0, *row(entry, None, False)] for entry in unacked if _came_back(entry)]
+    number = number_of(queue)
+    yield facts.queue_added(queue, number)
+    yield facts.place(number, last_seq, expiring, rows=rows)
+    yield from _levels(queue, pieces)
     if delivered:
         yield facts.delivered(number, sorted(delivered))
 
@@ -159,8 +147,9 @@ def _came_back(piece: Piece) -> bool:
     return isinstance(piece, QuorumEntry) and piece.acquired > 0
 
 
-def _levels(number: int, queue: BaseQueue, pieces: Iterable[tuple[int, Piece]]) -> Iterator[Fact]:
+def _levels(queue: BaseQueue, pieces: Iterable[tuple[int, Piece]]) -> Iterator[Fact]:
     """Pages as they are; and one by one, in the order of their numbers, what is held."""
+    number = number_of(queue)
     pages: dict[int, list[Page]] = {}
     held: dict[int, list[tuple[int, int, int]]] = {}
     for priority, piece in pieces:

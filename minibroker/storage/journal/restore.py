@@ -26,9 +26,9 @@ from ...model.vhost import VHost
 from ...wire.amqp import decode_table
 from ..segments import record
 from ..segments.log import Log
-from .journal import Journal, number_of
-from .messages import FIXED, NO_PRIORITY, decode
-from .places import HeldPlace
+from .journal import Journal
+from .messages import FIXED, NO_PRIORITY
+from .places import HeldPlace, QueuePlace
 from .state import Level, PlaceState, QueueState, ReturnedEntry, State
 
 
@@ -153,11 +153,11 @@ def _restore(state: State, journal: Journal) -> None:
         _restore_exchange(state, host.vhosts[vhost], values, journal)
     lost: list[tuple[QuorumQueue, list[Entry]]] = []
     for queue in state.queues.values():
-        made = _install_queue(host.vhosts[queue.vhost], queue, journal)
-        place = state.places[queue.place]
+        place = journal.place(queue.kind, queue.place)
+        made = _install_queue(host.vhosts[queue.vhost], queue, place)
         if isinstance(made, Stream):
-            _fill_stream(made, place, journal.log)
-        elif entries := _QueueFiller(made, place, journal).fill():
+            _fill_stream(made, state.places[queue.place], journal.log)
+        elif entries := _QueueFiller(made, state.places[queue.place], place).fill():
             assert isinstance(made, QuorumQueue)
             lost.append((made, entries))
     for vhost, source, to_queue, destination, key, arguments in state.bindings:
@@ -209,14 +209,12 @@ def _restore_exchange(state: State, vhost: VHost, values: list[Any], journal: Jo
             left = remaining(level, place.settled, set(), [], journal.log)
             left.account(journal.log)
             for page in left.pages:
-                read = journal.log.read(page.positions)
-                for (_, payload), position in zip(read, page.positions, strict=True):
-                    message, arrival, due = decode(payload, position, number)
-                    held.append((journal.clock.when(position, due) or 0, arrival, message))
+                for message, arrival, due in journal.reader.read(page.positions, number):
+                    held.append((journal.clock.when(message.position, due) or 0, arrival, message))
         exchange.restore(held, place.last_seq)
 
 
-def _install_queue(vhost: VHost, declared: QueueState, journal: Journal) -> Queue | Stream:
+def _install_queue(vhost: VHost, declared: QueueState, place: QueuePlace[Any]) -> Queue | Stream:
     table, _ = decode_table(declared.arguments)
     declaration = QueueDeclaration(
         declared.name,
@@ -227,7 +225,6 @@ def _install_queue(vhost: VHost, declared: QueueState, journal: Journal) -> Queu
         server_named=declared.server_named,
     )
     settings = restored_queue(declaration, vhost.profile)
-    place = journal.place(declared.kind, declared.place)
     queue = vhost.install_queue(declaration, settings, None, place)
     assert isinstance(queue, Queue | Stream)
     return queue
@@ -250,14 +247,14 @@ class _QueueFiller:
 
     queue: Queue
     state: PlaceState
-    journal: Journal
+    place: QueuePlace[Any]
     levels: dict[int, list[Piece]] = field(default_factory=dict)
     came_back: list[Entry] = field(default_factory=list)
     lost: list[Entry] = field(default_factory=list)
 
     def fill(self) -> list[Entry]:
         """Returns what consumers of a quorum queue had: they are gone, and that counts."""
-        state, log = self.state, self.journal.log
+        state, log = self.state, self.place.journal.log
         tail = [
             seq
             for seq, row in state.rows.items()
@@ -295,17 +292,17 @@ class _QueueFiller:
         else:
             entry = MarkedEntry(self.queue, message, seq, expires, redelivered=True)
             self.came_back.append(entry)
-        self._count(entry)
+        self.place.unparked([entry])
 
     def _put_row(self, seq: int, row: ReturnedEntry) -> None:
         """It had come back to a quorum queue."""
         queue = self.queue
         assert isinstance(queue, QuorumQueue)
-        self.journal.log.account(row.position, 1, row.share)
+        self.place.journal.log.account(row.position, 1, row.share)
         message, expires = self._load(row.position)
         entry = queue.revive(message, seq, expires, row.deliveries, row.acquired)
         assert isinstance(entry, QuorumEntry)
-        self._count(entry)
+        self.place.unparked([entry])
         if seq in self.state.delivered:
             self.lost.append(entry)
         elif row.due is not None:
@@ -318,10 +315,5 @@ class _QueueFiller:
 
     def _load(self, position: int) -> tuple[Message, int | None]:
         """A message, and when its entry expires."""
-        [(message, _, expires)] = self.journal.reader.read([position], number_of(self.queue))
-        return message, self.journal.clock.when(position, expires)
-
-    def _count(self, entry: Entry) -> None:
-        """The entry is held in memory."""
-        if self.journal.alarm is not None:
-            self.journal.alarm.entered(entry)
+        [(message, _, expires)] = self.place.journal.reader.read([position], self.place.number)
+        return message, self.place.journal.clock.when(position, expires)
