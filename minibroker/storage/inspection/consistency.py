@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from ...model.vhost import PREDECLARED
-from ..journal.state import BindingKey, State
+from ..journal.state import State, ends_of
 
 
 def mend(state: State) -> list[str]:
@@ -13,12 +13,7 @@ def mend(state: State) -> list[str]:
     there again; of two queues with one name the one that was declared last stays; what refers to
     something that there is not is left out.
     """
-    return [
-        *_vhosts(state),
-        *_same_names(state),
-        *_bindings(state),
-        *_permissions(state),
-    ]
+    return [*_vhosts(state), *_same_names(state), *_bindings(state), *_permissions(state)]
 
 
 def _vhosts(state: State) -> Iterator[str]:
@@ -52,29 +47,18 @@ def _same_names(state: State) -> Iterator[str]:
 def _bindings(state: State) -> Iterator[str]:
     queues = {(queue.vhost, queue.name) for queue in state.queues.values()}
     for key in list(state.bindings):
-        missing = _missing_end(state, queues, key)
-        if missing:
-            state.unbind(key)
-            vhost, source, _, destination, routing_key, _ = key
-            yield (
-                f"the binding from {source!r} to {destination!r} with {routing_key!r} in vhost "
-                f"{vhost!r} refers to {missing}, which is not known"
-            )
-
-
-def _missing_end(state: State, queues: set[tuple[str, str]], key: BindingKey) -> str | None:
-    vhost, source, to_queue, destination, _, _ = key
-    if not _has_exchange(state, vhost, source):
-        return f"exchange {source!r}"
-    if to_queue and (vhost, destination) not in queues:
-        return f"queue {destination!r}"
-    if not to_queue and not _has_exchange(state, vhost, destination):
-        return f"exchange {destination!r}"
-    return None
-
-
-def _has_exchange(state: State, vhost: str, name: str) -> bool:
-    return not name or name in PREDECLARED or (vhost, name) in state.exchanges
+        for vhost, is_queue, name in ends_of(key):
+            known = queues if is_queue else state.exchanges
+            is_predeclared = not is_queue and name in {"", *PREDECLARED}
+            if not is_predeclared and (vhost, name) not in known:
+                state.unbind(key)
+                _, source, _, destination, routing_key, _ = key
+                yield (
+                    f"the binding from {source!r} to {destination!r} with {routing_key!r} in vhost "
+                    f"{vhost!r} refers to {'queue' if is_queue else 'exchange'} {name!r}, which is "
+                    "not known"
+                )
+                break
 
 
 def _permissions(state: State) -> Iterator[str]:

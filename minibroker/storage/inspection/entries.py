@@ -51,15 +51,21 @@ def stored_entries(number: int, place: PlaceState, log: Log) -> Iterator[StoredE
             yield _checked(entry, kind, payload, number, log)
 
 
-def _unsettled(place: PlaceState) -> Iterator[StoredEntry]:
+def entries_in(place: PlaceState) -> Iterator[StoredEntry]:
+    """All entries that a place knows of, settled ones included."""
     for priority, level in place.levels.items():
         pieces: list[Page | Level] = [*level.pages, level]
         for piece in pieces:
             for seq, position in zip(piece.seqs, piece.positions, strict=True):
-                if seq not in place.settled and seq >= place.first:
-                    yield StoredEntry(priority, seq, position, is_row=False)
+                yield StoredEntry(priority, seq, position, is_row=False)
     for seq, row in place.rows.items():
         yield StoredEntry(0, seq, row.position, is_row=True)
+
+
+def _unsettled(place: PlaceState) -> Iterator[StoredEntry]:
+    for entry in entries_in(place):
+        if entry.is_row or (entry.seq not in place.settled and entry.seq >= place.first):
+            yield entry
 
 
 def _checked(entry: StoredEntry, kind: int, payload: bytes, number: int, log: Log) -> StoredEntry:

@@ -2,24 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections import defaultdict
+from collections.abc import Iterator
 from contextlib import closing
-from dataclasses import astuple, dataclass, field
-from functools import partial
+from dataclasses import astuple, dataclass, field, replace
+from operator import attrgetter
 
 from ..journal import checkpoint, facts, kinds
 from ..journal.facts import Fact
 from ..journal.log_clock import LogTime
 from ..journal.messages import PLACE, places_of
-from ..journal.state import PlaceState, State
+from ..journal.state import SETTINGS, PlaceState, State
 from ..segments import record
-from ..segments.log import FRAME_HEADER, SEGMENT_SIZE, Log
-from .entries import stored_entries
+from ..segments.log import FRAME_HEADER, Log
+from ..segments.reclaim import slices
+from .entries import StoredEntry, stored_entries
 
-FRAME = 1 << 20
-"""Bytes of records in one frame, about."""
-TOGETHER = 64
-"""Messages that are read at a time."""
 AT_ONCE = 1 << 16
 """Entries in one record of the checkpoint."""
 
@@ -28,64 +26,31 @@ AT_ONCE = 1 << 16
 class RemainingEntries:
     """What is left of one place."""
 
-    entries: dict[int, list[tuple[int, int, int]]] = field(default_factory=dict)
-    """Number, position and share, by priority."""
-    rows: list[int] = field(default_factory=list)
-    """The numbers of those that came back to a quorum queue."""
-    size: int = 0
-    """Bytes of the bodies."""
-    lost: int = 0
-    """How many entries cannot be read."""
-    moved: int = 0
-    """How many offsets of a stream had to move up, so that there is no gap among them."""
+    entries: list[StoredEntry]
+    """In the order of their numbers."""
+    lost: int
+    """How many others cannot be read."""
+    offsets: dict[int, int] = field(default_factory=dict)
+    """The offsets of a stream that move up, so that there is no gap, by what they were."""
 
 
 def left_of(state: State, log: Log) -> dict[int, RemainingEntries]:
     """What can be read of each place, by its number. Raises OSError."""
-    found: dict[int, RemainingEntries] = {}
-    for number, place in state.places.items():
-        left = found[number] = RemainingEntries()
-        for stored in stored_entries(number, place, log):
-            if stored.problem is not None:
-                left.lost += 1
-            elif stored.is_row:
-                left.rows.append(stored.seq)
-            else:
-                left.size += stored.size
-                entry = stored.seq, stored.position, stored.share
-                # Without a priority is as with the lowest one, in every kind of queue.
-                left.entries.setdefault(max(stored.level, 0), []).append(entry)
-            place.expiring |= stored.time > 0
-        for entries in left.entries.values():
-            entries.sort()
-            # Known already, unless the record that says so is lost.
-            place.last_seq = max(place.last_seq, entries[-1][0])
-        if place.is_stream:
-            left.moved = _missing(place, left)
-    return found
+    return {number: _left_in(number, place, log) for number, place in state.places.items()}
 
 
-def _missing(place: PlaceState, left: RemainingEntries) -> int:
-    """How many offsets have to move up: those below the last gap."""
-    entries = left.entries.get(0, [])
-    for number, (seq, _, _) in enumerate(reversed(entries)):
-        if seq != place.last_seq - number:
-            return len(entries) - number
-    return 0
-
-
-def _positions(state: State, left: dict[int, RemainingEntries]) -> list[int]:
-    """Where the messages are that somebody needs, in ascending order."""
-    found: set[int] = set()
-    for number, each in left.items():
-        for entries in each.entries.values():
-            found.update(position for _, position, _ in entries)
-        rows = state.places[number].rows
-        found.update(rows[seq].position for seq in each.rows)
-    return sorted(found)
-
-
-# -- writing
+def _left_in(number: int, place: PlaceState, log: Log) -> RemainingEntries:
+    stored = list(stored_entries(number, place, log))
+    entries = sorted((each for each in stored if each.problem is None), key=attrgetter("seq"))
+    left = RemainingEntries(entries, len(stored) - len(entries))
+    # Known already, unless the record that says so is lost.
+    place.expiring |= any(each.time > 0 for each in stored)
+    if entries:
+        place.last_seq = max(place.last_seq, entries[-1].seq)
+    if place.is_stream:
+        numbered = enumerate(entries, place.last_seq - len(entries) + 1)
+        left.offsets = {each.seq: offset for offset, each in numbered if offset != each.seq}
+    return left
 
 
 def rebuild(
@@ -95,23 +60,20 @@ def rebuild(
 
     First segments, then a checkpoint, which makes the log whole. Raises LogDamaged and OSError.
     """
-    offsets = {
-        number: _new_offsets(state.places[number], each)
-        for number, each in left.items()
-        if each.moved
-    }
-    with closing(Log(old.files, identity, [], start, SEGMENT_SIZE)) as new:
-        adjust = partial(_adjusted, offsets, LogTime.restored(state.times))
-        moved = _copy_messages(old, new, _positions(state, left), adjust)
+    offsets = {number: each.offsets for number, each in left.items() if each.offsets}
+    times = LogTime.restored(state.times)
+    positions = sorted({entry.position for each in left.values() for entry in each.entries})
+    moved: dict[int, int] = {}  # the new position of each record, by its old one
+    with closing(Log(old.files, identity, [], start)) as new:
+        for records in slices(old, positions):
+            data = bytearray()
+            for position, (kind, payload) in records.items():
+                moved[position] = new.end + FRAME_HEADER + len(data)
+                data += record.encode(kind, _adjusted(offsets, times, payload, position))
+            new.append([bytes(data)])
+            new.sync()  # what is not synced is held in memory
         new.roll()
-    checkpoint.write(old.files, new.end, identity, _facts(state, left, offsets, moved))
-
-
-def _new_offsets(place: PlaceState, left: RemainingEntries) -> dict[int, int]:
-    """The offsets of a stream that move, by what they were: without a gap up to the last one."""
-    entries = left.entries.get(0, [])
-    first = place.last_seq - len(entries) + 1
-    return {entry[0]: first + number for number, entry in enumerate(entries[: left.moved])}
+    checkpoint.write(old.files, new.end, identity, _facts(state, left, moved))
 
 
 def _adjusted(
@@ -130,34 +92,8 @@ def _adjusted(
     return bytes(changed)
 
 
-def _copy_messages(
-    old: Log, new: Log, positions: list[int], adjust: Callable[[bytes, int], bytes]
-) -> dict[int, int]:
-    """Returns the new position of each record, by its old one."""
-    moved: dict[int, int] = {}
-    parts: list[bytes] = []
-    size = 0
-    for first in range(0, len(positions), TOGETHER):
-        some = positions[first : first + TOGETHER]
-        for position, (kind, payload) in zip(some, old.read(some), strict=True):
-            moved[position] = new.end + FRAME_HEADER + size
-            parts.append(record.encode(kind, adjust(payload, position)))
-            size += len(parts[-1])
-        if size >= FRAME or first + TOGETHER >= len(positions):
-            new.append(parts)
-            new.sync()  # what is not synced is held in memory
-            parts, size = [], 0
-    return moved
-
-
-# -- the checkpoint
-
-
 def _facts(
-    state: State,
-    left: dict[int, RemainingEntries],
-    offsets: dict[int, dict[int, int]],
-    moved: dict[int, int],
+    state: State, left: dict[int, RemainingEntries], moved: dict[int, int]
 ) -> Iterator[Fact]:
     """A state as `capture` gives the broker that it would fill."""
     yield facts.fact(kinds.NEXT_PLACE, state.next_place)
@@ -165,51 +101,38 @@ def _facts(
         yield facts.fact(kinds.TIME, *LogTime.restored(state.times).moved())
     for name in state.vhosts:
         yield facts.fact(kinds.VHOST_ADDED, name)
-    for kind, several in (
-        (kinds.LIMITS_SET, state.limits),
-        (kinds.PARAMETER_SET, state.parameters),
-        (kinds.USER_ADDED, state.users),
-        (kinds.PASSWORD_SET, state.passwords),
-        (kinds.PERMISSIONS_SET, state.permissions),
-        (kinds.POLICY_SET, state.policies),
-        (kinds.EXCHANGE_ADDED, state.exchanges),
-    ):
-        for values in several.values():
+    for kind in SETTINGS:
+        for values in state.settings(kind).values():
             yield facts.fact(kind, *values)
+    for values in state.exchanges.values():
+        yield facts.fact(kinds.EXCHANGE_ADDED, *values)
     for queue in state.queues.values():
         yield facts.fact(kinds.QUEUE_ADDED, *astuple(queue))
     for key in state.bindings:
         yield facts.fact(kinds.BOUND, *key)
     for number, each in left.items():
-        yield from _place(number, state.places[number], each, offsets.get(number, {}), moved)
+        yield from _place(number, state.places[number], each, moved)
 
 
 def _place(
-    number: int,
-    place: PlaceState,
-    left: RemainingEntries,
-    offsets: dict[int, int],
-    moved: dict[int, int],
+    number: int, place: PlaceState, left: RemainingEntries, moved: dict[int, int]
 ) -> Iterator[Fact]:
     rows: list[list[object]] = []
-    for seq in left.rows:
-        row = place.rows[seq]
-        counts = row.share, row.deliveries, row.acquired, row.due, row.to_the_tail
-        rows.append([0, seq, moved[row.position], *counts])
-    first, count = place.first, sum(map(len, left.entries.values()))
-    if place.is_stream and (count or left.lost):
-        first = place.last_seq - count + 1
-    size = left.size if place.is_stream else 0
+    levels: defaultdict[int, list[tuple[int, int, int]]] = defaultdict(list)
+    for entry in left.entries:
+        seq, position = left.offsets.get(entry.seq, entry.seq), moved[entry.position]
+        if entry.is_row:
+            rows.append([0, seq, *astuple(replace(place.rows[seq], position=position))])
+        else:  # without a priority is as with the lowest one, in every kind of queue
+            levels[max(entry.level, 0)].append((seq, position, entry.share))
+    first, size = place.first, 0
+    if place.is_stream and (left.entries or left.lost):
+        first = place.last_seq - len(left.entries) + 1
+        size = sum(entry.size for entry in left.entries)
     yield facts.place(number, place.last_seq, place.expiring, first, size, rows)
-    there = set(left.rows)
-    for priority, entries in left.entries.items():
-        there.update(seq for seq, _, _ in entries)
+    for priority, entries in levels.items():
         for start in range(0, len(entries), AT_ONCE):
-            some = [
-                (offsets.get(seq, seq), moved[position], share)
-                for seq, position, share in entries[start : start + AT_ONCE]
-            ]
-            yield facts.loose(number, priority, some)
-    delivered = sorted(place.delivered & there)
+            yield facts.loose(number, priority, entries[start : start + AT_ONCE])
+    delivered = [entry.seq for entry in left.entries if entry.seq in place.delivered]
     if delivered:
         yield facts.delivered(number, delivered)

@@ -169,10 +169,9 @@ def _count_messages(state: State, left: dict[int, RemainingEntries], done: Repai
         name = name_of_place(state, number)
         if each.lost:
             done.lost.append(f"{name}: {_messages(each.lost)} lost")
-        if each.moved:
-            done.lost.append(f"{name}: the {each.moved} oldest offsets move up to close the gap")
-        count = len(each.rows) + sum(map(len, each.entries.values()))
-        done.kept.append(f"{name}: {_messages(count)}")
+        if moved := len(each.offsets):
+            done.lost.append(f"{name}: the {moved} oldest offsets move up to close the gap")
+        done.kept.append(f"{name}: {_messages(len(each.entries))}")
 
 
 def _messages(count: int) -> str:

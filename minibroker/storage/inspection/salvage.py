@@ -12,11 +12,11 @@ from dataclasses import dataclass, field
 from ..journal import kinds
 from ..journal.facts import NUMBER, values_of
 from ..journal.messages import NONSENSE, places_of
-from ..journal.state import PlaceState, State, apply, replay
+from ..journal.state import SETTINGS, PlaceState, State, apply, replay
 from ..segments import record
 from ..segments.filesystem import FileSystem
 from ..segments.segment import HEADER_SIZE, position_of
-from .entries import entries_of, name_of_place
+from .entries import entries_in, entries_of, name_of_place
 from .scanner import (
     UNFINISHED,
     DamagedRange,
@@ -25,9 +25,6 @@ from .scanner import (
     Record,
     checkpoint_items,
 )
-
-DECLARED = "vhosts", "limits", "parameters", "users", "passwords", "permissions", "policies"
-"""What a state has of records that stand for themselves."""
 
 
 @dataclass(slots=True)
@@ -74,31 +71,30 @@ class LogBeforeCheckpoint:
     def _declare(self, state: State, number: int) -> bool:
         queue = self.state.queues.get(number)
         if queue is not None:
-            state.queues[number] = queue
-            state.add_place(number, _empty(self.state.places[number]))
+            state.add_queue(queue)
             return True
-        for key, values in self.state.exchanges.items():
+        for values in self.state.exchanges.values():
             if values[-1] == number:
-                state.exchanges[key] = values
-                state.add_place(number, _empty(self.state.places[number]))
+                state.add_exchange(*values)
                 return True
         return False
 
     def _declarations(self, state: State) -> None:
         """All that was declared before, where the checkpoint does not say otherwise."""
         older = self.state
-        for name in DECLARED:
-            setattr(state, name, {**getattr(older, name), **getattr(state, name)})
+        state.vhosts = older.vhosts | state.vhosts
+        for kind in SETTINGS:
+            for key, values in older.settings(kind).items():
+                state.settings(kind).setdefault(key, values)
         names = {(queue.vhost, queue.name) for queue in state.queues.values()}
-        for number, queue in older.queues.items():
+        for queue in older.queues.values():
             if (queue.vhost, queue.name) not in names:
-                self._declare(state, number)
+                state.add_queue(queue)
         for key, values in older.exchanges.items():
-            if key not in state.exchanges and not (values[-1] and self._declare(state, values[-1])):
-                state.exchanges[key] = values
+            if key not in state.exchanges:
+                state.add_exchange(*values)
         for binding in older.bindings:
-            if binding not in state.bindings:
-                state.bind(binding)
+            state.bind(binding)
 
     def _affected(self, state: State, is_open: bool) -> set[int]:
         """The places of which entries may be missing."""
@@ -121,23 +117,14 @@ def number_of(kind: int, payload: bytes) -> int:
     return int.from_bytes(payload[: NUMBER.size], "little")
 
 
-def _empty(place: PlaceState) -> PlaceState:
-    return PlaceState(place.by_priority, place.is_stream)
-
-
 def _add_missing(place: PlaceState, older: PlaceState) -> int:
     """Add the entries that an older state of a place has besides; how many.
 
     An entry that came back to a quorum queue has another number since, but the same message.
     """
-    known = set(place.rows)
-    positions = {row.position for row in place.rows.values()}
-    for level in place.levels.values():
-        for page in level.pages:
-            known.update(page.seqs)
-            positions.update(page.positions)
-        known.update(level.seqs)
-        positions.update(level.positions)
+    entries = list(entries_in(place))
+    known = {entry.seq for entry in entries}
+    positions = {entry.position for entry in entries}
     count = 0
     gone = known | older.settled | place.settled
     for priority, level in older.levels.items():
@@ -242,7 +229,7 @@ def _read_checkpoint(
         return None
     # A segment that was rewritten does not declare these places any more.
     for number, place in found.state.places.items():
-        older.state.add_place(number, _empty(place))
+        older.state.add_place(number, PlaceState(place.by_priority, place.is_stream))
     return older
 
 

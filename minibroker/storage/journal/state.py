@@ -19,6 +19,15 @@ from .messages import COMPRESSED, FIXED, MARKED, MARKS, PLACE, SPILLED
 
 MANY = 1 << 16
 """Settled entries after which those that are known one by one are forgotten."""
+SETTINGS = {
+    kinds.LIMITS_SET: ("limits", 1),
+    kinds.PARAMETER_SET: ("parameters", 3),
+    kinds.USER_ADDED: ("users", 1),
+    kinds.PASSWORD_SET: ("passwords", 1),
+    kinds.PERMISSIONS_SET: ("permissions", 2),
+    kinds.POLICY_SET: ("policies", 3),
+}
+"""Records whose values are kept as they are: in which dict, and how many of them are the key."""
 
 BindingKey = tuple[str, str, bool, str, str, bytes]
 """Virtual host, source, whether to a queue, destination, routing key, arguments."""
@@ -153,7 +162,23 @@ class State:
     places: dict[int, PlaceState] = field(default_factory=dict)
     next_place: int = 1
     _bound: dict[tuple[str, bool, str], dict[BindingKey, None]] = field(default_factory=dict)
-    """The bindings of each end: virtual host, whether it is a queue, name."""
+    """The bindings of each end: see `ends_of`."""
+
+    def settings(self, kind: int) -> dict[Any, list[Any]]:
+        """The records of one of the kinds in `SETTINGS`, by their keys."""
+        found: dict[Any, list[Any]] = getattr(self, SETTINGS[kind][0])
+        return found
+
+    def add_exchange(self, vhost: str, name: str, *values: Any) -> None:
+        """There is an exchange, with a place if the last value is not 0."""
+        self.exchanges[vhost, name] = [vhost, name, *values]
+        if values[-1]:
+            self.add_place(values[-1], PlaceState())
+
+    def add_queue(self, queue: QueueState) -> None:
+        """There is a queue, with an empty place."""
+        self.queues[queue.place] = queue
+        self.add_place(queue.place, PlaceState(queue.by_priority, queue.kind == "stream"))
 
     def add_place(self, number: int, place: PlaceState) -> None:
         """There is a place; numbers are never used again."""
@@ -163,14 +188,14 @@ class State:
     def bind(self, key: BindingKey) -> None:
         """There is a binding."""
         self.bindings[key] = None
-        for end in _ends(key):
+        for end in ends_of(key):
             self._bound.setdefault(end, {})[key] = None
 
     def unbind(self, key: BindingKey) -> None:
         """It is gone; one that there is not is ignored."""
         if key in self.bindings:
             del self.bindings[key]
-            for end in _ends(key):
+            for end in ends_of(key):
                 self._bound[end].pop(key, None)
 
     def remove_end(self, vhost: str, is_queue: bool, name: str) -> None:
@@ -218,7 +243,8 @@ class State:
             del self.parameters[parameter]
 
 
-def _ends(key: BindingKey) -> tuple[tuple[str, bool, str], tuple[str, bool, str]]:
+def ends_of(key: BindingKey) -> tuple[tuple[str, bool, str], tuple[str, bool, str]]:
+    """Source and destination of a binding: virtual host, whether it is a queue, name."""
     vhost, source, to_queue, destination, _, _ = key
     return (vhost, False, source), (vhost, to_queue, destination)
 
@@ -248,9 +274,6 @@ def _message(state: State, records: bytes, start: int, length: int, position: in
     at = start + FIXED.size + exchange + key + header
     if flags & MARKED:
         at += MARKS.size + MARKS.unpack_from(records, at)[0]
-    if flags & SPILLED:
-        _spilled(state, records, at, places)
-        return
     share = (length + record.HEADER_SIZE) // places
     body = at + places * PLACE.size
     while at < body:
@@ -259,6 +282,11 @@ def _message(state: State, records: bytes, start: int, length: int, position: in
         place = state.places.get(number)
         if place is None:
             continue  # its queue is gone
+        if flags & SPILLED:
+            # It was there to be out of memory, for that process alone. Its number is taken: what
+            # is said of it further on must not be meant for another one.
+            place.last_seq = max(place.last_seq, seq)
+            continue
         level = place.levels.get(0) if not place.by_priority else None
         if level is None:
             level = place.level(priority)
@@ -277,113 +305,72 @@ def _message(state: State, records: bytes, start: int, length: int, position: in
             place.size += NUMBER.unpack_from(records, body)[0] if flags & COMPRESSED else size
 
 
-def _spilled(state: State, records: bytes, start: int, places: int) -> None:
-    """A message that was there to be out of memory, and for that process alone.
-
-    Its number is taken: what is said of it further on must not be meant for another one.
-    """
-    for at in range(start, start + places * PLACE.size, PLACE.size):
-        number, seq, _ = PLACE.unpack_from(records, at)
-        place = state.places.get(number)
-        if place is not None:
-            place.last_seq = max(place.last_seq, seq)
-
-
 def apply(state: State, kind: int, payload: bytes) -> None:
-    """Apply a record that is no message. Raises ValueError for a kind that there is not."""
+    """Apply a record that is no message.
+
+    Raises KeyError for one of a checkpoint whose place is not there, and one of
+    `messages.NONSENSE` for one that is wrong.
+    """
     values = values_of(kind, payload)
-    if kind in SETTINGS:
-        name, size = SETTINGS[kind]
-        getattr(state, name)[values[0] if size == 1 else tuple(values[:size])] = values
-    elif kind in OF_ENTRIES:
-        number, *rest = values
-        if number in state.places:  # otherwise it was deleted since
-            OF_ENTRIES[kind](state.places[number], *rest)
+    if kind in {kinds.SETTLED, kinds.DELIVERED, kinds.RETURNED, kinds.STREAM}:
+        if values[0] in state.places:  # otherwise it was deleted since
+            _apply_to_place(state.places[values[0]], kind, values[1:])
+    elif kind in {kinds.PLACE, kinds.PAGES, kinds.LOOSE}:
+        _apply_to_place(state.places[values[0]], kind, values[1:])
+    elif kind == kinds.PARAMETER_SET and values[3] is None:
+        state.parameters.pop(tuple(values[:3]), None)
+    elif kind in SETTINGS:
+        size = SETTINGS[kind][1]
+        state.settings(kind)[values[0] if size == 1 else tuple(values[:size])] = values
     else:
         OF_STATE[kind](state, *values)
 
 
-def _stream(place: PlaceState, first: int, size: int) -> None:
-    place.first, place.size = first, size
+def _apply_to_place(place: PlaceState, kind: int, values: list[Any]) -> None:
+    match kind:
+        case kinds.SETTLED:
+            place.settle(*values)
+        case kinds.DELIVERED:
+            place.delivered.update(*values)
+        case kinds.RETURNED:
+            place.come_back(*values)
+        case kinds.STREAM:
+            place.first, place.size = values
+        case kinds.PLACE:
+            place.last_seq, place.expiring, place.first, place.size, rows = values
+            place.come_back(rows)
+        case kinds.PAGES:
+            priority, pages = values
+            place.level(priority).pages += pages
+        case kinds.LOOSE:
+            priority, seqs, positions, shares = values
+            level = place.level(priority)
+            level.seqs += seqs
+            level.positions += positions
+            level.shares += shares
 
 
-def _time(state: State, time: int, wall: int, doubts: list[Any], steps: list[Any]) -> None:
+def _set_times(state: State, time: int, wall: int, doubts: list[Any], steps: list[Any]) -> None:
     state.times = [time, wall, doubts, steps]
 
 
-def _exchange_added(state: State, vhost: str, name: str, *values: Any) -> None:
-    state.exchanges[vhost, name] = [vhost, name, *values]
-    if values[-1]:
-        state.add_place(values[-1], PlaceState())
-
-
-def _queue_added(state: State, *values: Any) -> None:
-    queue = QueueState(*values)
-    state.queues[queue.place] = queue
-    state.add_place(queue.place, PlaceState(queue.by_priority, queue.kind == "stream"))
-
-
-def _parameter_set(state: State, *values: Any) -> None:
-    *key, value = values
-    if value is None:
-        state.parameters.pop(tuple(key), None)
-    else:
-        state.parameters[tuple(key)] = list(values)
-
-
-def _place(state: State, number: int, last_seq: int, expiring: bool, *values: Any) -> None:
-    place = state.places[number]
-    place.last_seq, place.expiring = last_seq, expiring
-    place.first, place.size, rows = values
-    place.come_back(rows)
-
-
-def _next_place(state: State, number: int) -> None:
+def _set_next_place(state: State, number: int) -> None:
     state.next_place = max(state.next_place, number)
 
 
-def _pages(state: State, number: int, priority: int, pages: list[Page]) -> None:
-    state.places[number].level(priority).pages += pages
-
-
-def _loose(state: State, number: int, priority: int, *columns: array[int]) -> None:
-    level = state.places[number].level(priority)
-    for column, more in zip((level.seqs, level.positions, level.shares), columns, strict=True):
-        column.extend(more)
-
-
-SETTINGS = {
-    kinds.USER_ADDED: ("users", 1),
-    kinds.PASSWORD_SET: ("passwords", 1),
-    kinds.PERMISSIONS_SET: ("permissions", 2),
-    kinds.POLICY_SET: ("policies", 3),
-    kinds.LIMITS_SET: ("limits", 1),
-}
-"""Records whose values are kept as they are: in which dict, and how many of them are the key."""
-OF_ENTRIES: dict[int, Callable[..., object]] = {
-    kinds.SETTLED: PlaceState.settle,
-    kinds.DELIVERED: lambda place, seqs: place.delivered.update(seqs),
-    kinds.RETURNED: PlaceState.come_back,
-    kinds.STREAM: _stream,
-}
-"""What the records about entries do to their place."""
 OF_STATE: dict[int, Callable[..., object]] = {
-    kinds.TIME: _time,
+    kinds.TIME: _set_times,
     kinds.VHOST_ADDED: lambda state, name: state.vhosts.setdefault(name),
     kinds.VHOST_REMOVED: State.remove_vhost,
-    kinds.EXCHANGE_ADDED: _exchange_added,
+    kinds.EXCHANGE_ADDED: State.add_exchange,
     kinds.EXCHANGE_REMOVED: State.remove_exchange,
-    kinds.QUEUE_ADDED: _queue_added,
+    kinds.QUEUE_ADDED: lambda state, *values: state.add_queue(QueueState(*values)),
     kinds.QUEUE_REMOVED: State.remove_queue,
     kinds.BOUND: lambda state, *key: state.bind(key),
     kinds.UNBOUND: lambda state, *key: state.unbind(key),
     kinds.USER_REMOVED: State.remove_user,
     kinds.PERMISSIONS_CLEARED: lambda state, *key: state.permissions.pop(key, None),
     kinds.POLICY_REMOVED: lambda state, *key: state.policies.pop(key, None),
-    kinds.PARAMETER_SET: _parameter_set,
-    kinds.PLACE: _place,
-    kinds.PAGES: _pages,
-    kinds.LOOSE: _loose,
-    kinds.NEXT_PLACE: _next_place,
+    kinds.NEXT_PLACE: _set_next_place,
 }
 """What each other kind does to a state with the values in it."""

@@ -54,7 +54,7 @@ def test_the_same_broker_comes_out_of_it(running: Contents) -> None:
 
 def test_only_messages_that_somebody_needs_are_copied(running: Contents) -> None:
     _, left, names, files = rebuilt(running)
-    entries = sum(len(each) for one in left.values() for each in one.entries.values())
+    entries = sum(len(each.entries) for each in left.values())
     assert entries > 50
     size = sum(len(files.contents()[name]) for name in names)
     assert size < sum(map(len, running.values()))
