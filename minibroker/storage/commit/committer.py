@@ -20,7 +20,7 @@ from ..segments.space import Reserve
 from .options import DurabilityOptions, SyncPolicy
 from .upkeep import Upkeep
 from .worker import Worker
-from .writer import LogWriter
+from .writer import NOBODY, LogWriter
 
 COMPRESS_OVER = 1024
 """Bytes of a body from which on compressing is worth it."""
@@ -63,7 +63,7 @@ class Committer:
     # -- committing
 
     def commit(self) -> bool:
-        """Commit what there is, unless somebody does already: then, and in a forked child, False.
+        """Commit what there is, unless somebody does already: then, and where nobody may, False.
 
         Never raises because it fails: `failed` says that something is wrong, publishers hear nack
         and wait at the gate, and the next call tries again.
@@ -177,7 +177,7 @@ class Committer:
         failed: it will be written once it can be; and in a forked child, which has no log.
         """
         writer = self.writer
-        if os.getpid() != writer.process and not self.failed:
+        if writer.process not in {os.getpid(), NOBODY} and not self.failed:
             raise InternalError("the log belongs to the process that this one was forked from")
         with self.lock:
             if self.failed and self.worker is None:
@@ -213,7 +213,7 @@ class Committer:
         while True:
             if not self.commit():
                 if not writer.busy:
-                    return  # a forked child
+                    return  # it is closed
                 self.changed.wait_for(lambda: not writer.busy)
             if writer.progress.turns >= target or writer.progress.failures != failures:
                 return

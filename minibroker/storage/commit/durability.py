@@ -28,6 +28,7 @@ from ..segments.space import Reserve, Sizes, room_of
 from ..segments.windows import on_disk
 from .committer import Committer
 from .options import DurabilityOptions
+from .writer import NOBODY
 
 
 class Durability:
@@ -125,6 +126,8 @@ class Durability:
         log = self._writer.log
         with self._writer.exclusively() as mine:
             taken = self.upkeep.write_and_capture() if mine else None
+            if taken is None and not self._writer.failed:
+                raise LogError("no snapshot of a broker that is closed: copy its directory")
             if taken is None:
                 raise LogError(f"no snapshot while the log cannot be written: {self._writer.error}")
             log.roll()
@@ -144,9 +147,10 @@ class Durability:
         if self._directory is not None:
             self._writer.log.close()
 
-    def close(self) -> None:
+    def close(self, *, at_exit: bool = False) -> None:
         """Write what there is, and a checkpoint, and let go of the directory.
 
+        Nothing is written afterwards, but `at_exit`: then threads may still use the broker.
         Raises LogError if not everything could be written; the directory is free all the same.
         """
         _open.discard(self)
@@ -154,7 +158,11 @@ class Durability:
         try:
             with self._writer.exclusively() as mine:
                 if mine:
-                    self._finish()
+                    try:
+                        self._finish()
+                    finally:
+                        if not at_exit:
+                            self._writer.process = NOBODY
                 elif self._writer.failed:  # the worker gave up, and said why
                     raise LogError(f"nothing more could be written: {self._writer.error}")
         finally:
@@ -207,7 +215,7 @@ def _close_all() -> None:
     """A program that ends without closing its brokers loses nothing by that."""
     for each in list(_open):
         try:
-            each.close()
+            each.close(at_exit=True)
         except (LogError, OSError):
             pass
         except Exception as error:  # noqa: BLE001 -- it is told, and the others are closed, too

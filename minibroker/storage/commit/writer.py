@@ -39,6 +39,8 @@ UNSYNCED = 8 << 20
 be written again should the sync fail."""
 BATCHES = 1000
 """The same, in batches: one that was written out for a single message is small."""
+NOBODY = -1
+"""Who may write a log that is closed or given up."""
 logger = logging.getLogger("minibroker.log")
 
 
@@ -97,7 +99,7 @@ class LogWriter:
         self.owing = False
         """Whether something was written out that the policy wants to be synced."""
         self.process = os.getpid()
-        """The only process that may write; -1: none any more."""
+        """The only process that may write, or `NOBODY`."""
         self.outage = Outage(
             logger,
             "the log cannot be written, publishers have to wait: %s",
@@ -323,7 +325,7 @@ class LogWriter:
             logger.error("the log cannot be written any more", exc_info=error)
         with self.lock:
             self.ended = True
-            self.process = -1
+            self.process = NOBODY
             taken = self.journal.taken
             self.journal.stop()
             self._failed(OSError(reason_of(error)), taken)

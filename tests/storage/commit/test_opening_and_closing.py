@@ -317,3 +317,20 @@ os.wait()
 def test_a_forked_child_writes_nothing_and_keeps_no_lock(tmp_path: Path) -> None:
     command = [sys.executable, "-W", "ignore", "-c", FORK, str(tmp_path)]
     subprocess.run(command, check=True, timeout=100)
+
+
+def test_a_broker_that_is_closed_leaves_the_directory_to_the_next_one(tmp_path: Path) -> None:
+    data = tmp_path / "log"
+    with Broker(data=data) as first:
+        first.connect().channel().declare_queue("q", durable=True)
+    names = sorted(data.iterdir())
+    first.sync()
+    first.write_out()
+    assert sorted(data.iterdir()) == names
+    with Broker(data=data) as second:
+        second.connect().channel().publish("", "q", b"confirmed", PERSISTENT)
+        second.sync()
+        with pytest.raises(LogError, match="no snapshot of a broker that is closed"):
+            first.snapshot(tmp_path / "copy")
+    with Broker(data=data) as third:
+        assert third.connect().channel().get("q").entry.message.body == b"confirmed"
