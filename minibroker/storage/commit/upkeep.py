@@ -221,7 +221,7 @@ class Upkeep:
             try:
                 self.files.delete(name)
             except OSError as error:
-                logger.warning("%s cannot be deleted: %s", name, error)
+                self._tell(f"{name} cannot be deleted: %s", error)
                 kept.append(name)
         self._deletable = kept
 

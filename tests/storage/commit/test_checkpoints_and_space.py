@@ -229,6 +229,18 @@ def test_a_file_that_cannot_be_deleted_is_deleted_later(
     assert names == [segment.name for segment in world.committer.log.segments]
 
 
+def test_files_that_cannot_be_deleted_are_not_told_of_again_and_again(
+    world: Restarts, channel: Channel, caplog: pytest.LogCaptureFixture
+) -> None:
+    publish(world, 500)
+    take(world)
+    world.checkpoint()
+    world.files.fail(kinds={"delete"}, code=errno.EIO, times=1000)
+    for _ in range(3):
+        world.tidy()
+    assert 0 < len(caplog.messages) == len(set(caplog.messages))
+
+
 # -- sparse segments
 
 
