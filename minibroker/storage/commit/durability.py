@@ -63,7 +63,7 @@ class Durability:
             on_failure.pop_all()
         storage.state.places.clear()
         self._writer, self.upkeep = self.committer.writer, self.committer.upkeep
-        self._writer.hold_reserve()
+        reserve.hold()
         self._writer.tell_low()
         _open.add(self)
         _close_with_children()

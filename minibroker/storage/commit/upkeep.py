@@ -162,7 +162,7 @@ class Upkeep:
 
     def _needs_room(self) -> bool:
         """Whether the disk is full: a checkpoint now may let segments be deleted."""
-        if not self.writer.low or self.now() < self._next_relief:
+        if self.writer.reserve.held or self.now() < self._next_relief:
             return False
         self._next_relief = self.now() + RETRY
         return self.log.end > self.checkpoint
@@ -241,7 +241,7 @@ class Upkeep:
     def _begin_rewrite(self) -> bool:
         with self.writer.lock:
             # On a full disk there is only the room that was kept free for this.
-            most = self.writer.reserve.size // 2 if self.writer.low else None
+            most = None if self.writer.reserve.held else self.writer.reserve.size // 2
             old = worth_rewriting(self.log, self.checkpoint, most)
         if not old:
             return False

@@ -93,7 +93,7 @@ class Worker:
         if writer.busy:
             self._state = AWAKE
             return LINGER
-        if writer.failed or (writer.low and not journal.has_work):
+        if writer.failed or not (writer.reserve.held or journal.has_work):
             return self._until(RETRY, AWAKE)
         later = [each for each in (writer.sync_due, self.upkeep.due) if each is not None]
         due = min(later, default=None)

@@ -77,6 +77,7 @@ class LogWriter:
         self.lock = lock
         self.policy = policy
         self.reserve = reserve
+        """While it is not held the disk is full: what happens is written, publishers wait."""
         self.now = now
         self.changed = threading.Condition(lock)
         """Told when a commit has ended, and when none will follow."""
@@ -86,8 +87,6 @@ class LogWriter:
         """Why the log could not be written the last time it was tried."""
         self.ended = False
         """Whether it will never be written again."""
-        self.low = False
-        """Whether the reserve had to be given up: what happens is written, publishers wait."""
         self.synced_at = now()
         """When the log was synced, in seconds of `now`."""
         self._unsynced: list[Batch] = []
@@ -149,7 +148,7 @@ class LogWriter:
             self.give_up(error)
         if self.error is not None:
             self.outage.begin(self.error)
-        elif self.low:
+        elif not self.reserve.held:
             self.outage.begin(self.reserve.error or OSError(errno.ENOSPC, "there is no room"))
         elif self.outage.since is not None:
             self.outage.end()
@@ -175,7 +174,7 @@ class LogWriter:
                 with self.lock:
                     self._failed(error, batch)
                 return
-        self.hold_reserve()
+        self.reserve.hold()
         with self.lock:
             long = self._written(batch, later)
         for queue in long:
@@ -232,10 +231,6 @@ class LogWriter:
         """Whether too much is held in memory until the disk has it."""
         return self.log.unsynced >= UNSYNCED or len(self._unsynced) >= BATCHES
 
-    def hold_reserve(self) -> None:
-        """Take the reserve if it was given up, for the one who commits."""
-        self.low = not self.reserve.hold()
-
     def _written_into_reserve(self, error: OSError) -> bool:
         """The disk is full: whether it can be written into the room that was kept for that."""
         if error.errno not in FULL or not self.reserve.held:
@@ -245,7 +240,7 @@ class LogWriter:
             self.log.sync()
         except OSError:
             return False
-        self.low, self.reserve.error = True, error
+        self.reserve.error = error
         return True
 
     def healed(self) -> bool:
@@ -302,10 +297,10 @@ class LogWriter:
 
     def tell_low(self) -> None:
         """Let publishers wait while the disk is full, and no longer. Under the lock."""
-        if self.low:
-            self.gate.shut(DISK, lambda: f"the disk is full: {self.reserve.error}")
-        else:
+        if self.reserve.held:
             self.gate.open(DISK)
+        else:
+            self.gate.shut(DISK, lambda: f"the disk is full: {self.reserve.error}")
 
     def _failed(self, error: OSError, batch: Batch | None) -> None:
         self.error = error

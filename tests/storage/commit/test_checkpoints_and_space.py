@@ -432,7 +432,7 @@ def test_with_a_full_disk_a_checkpoint_makes_room_once_in_a_while(
     take(world)
     world.upkeep._checkpoint_due = 1 << 62
     world.upkeep.now = lambda: now[0]
-    world.writer.low = True
+    world.writer.reserve.held = False
     assert world.upkeep._needs_room()
     assert not world.upkeep._needs_room()
     now[0] += module.RETRY
@@ -441,5 +441,5 @@ def test_with_a_full_disk_a_checkpoint_makes_room_once_in_a_while(
     assert len(checkpoints.find(world.files)) == 1
     assert len(world.committer.log.segments) <= 2
     now[0] += module.RETRY
-    world.writer.low = True
+    world.writer.reserve.held = False
     assert not world.upkeep._needs_room()  # nothing came after the checkpoint

@@ -337,11 +337,11 @@ def test_while_the_disk_is_full_it_looks_from_time_to_time_whether_it_still_is(
     world: Restarts, idle: tuple[Worker, list[float]]
 ) -> None:
     worker, _ = idle
-    world.writer.low = True
+    world.writer.reserve.held = False
     assert worker._delay() == pytest.approx(RETRY)
     world.channel().publish("", "q", b"m", PERSISTENT)
     assert worker._delay() == pytest.approx(LAZY)
-    world.writer.low = False
+    world.writer.reserve.held = True
 
 
 def test_it_wakes_up_for_a_sync_and_for_upkeep(

@@ -271,14 +271,14 @@ def test_a_full_disk_is_written_into_the_reserve_and_publishers_wait(
     world.files.fail(kinds={"sync"}, code=errno.ENOSPC)
     world.files.fail(kinds={"create"}, code=errno.ENOSPC, times=None, at=1)  # no more reserve
     world.committer.commit()
-    assert world.writer.low
+    assert not world.writer.reserve.held
     assert not world.committer.failed
     assert events(channel) == [Blocked("low on disk"), Confirmed(channel, 1, True, True)]
     with pytest.raises(PublisherBlocked, match="the disk is full"):
         publish(channel, "b", timeout=0)
     world.files.heal()
     world.committer.commit()
-    assert not world.writer.low
+    assert world.writer.reserve.held
     assert events(channel) == [Unblocked()]
 
 
