@@ -9,6 +9,7 @@ from itertools import islice
 from typing import TypeAlias
 
 from ..wire.amqp import encode_table
+from ..wire.fields import Table
 from .events import (
     Bound,
     Closed,
@@ -91,13 +92,18 @@ class Topology:
                     declared.delete(name, is_queue=True)
 
 
+def _comparable(arguments: Table) -> bytes:
+    """Equal for the same arguments in any order, as for a broker."""
+    return encode_table({name: arguments[name] for name in sorted(arguments)})
+
+
 def _key(event: Bound | Unbound) -> BindingKey:
-    arguments = encode_table(event.arguments)
+    arguments = _comparable(event.arguments)
     return event.to_queue, event.destination, event.source, event.routing_key, arguments
 
 
 def _settings(event: ExchangeDeclared | QueueDeclared) -> tuple[object, ...]:
-    arguments = encode_table(event.arguments)
+    arguments = _comparable(event.arguments)
     if isinstance(event, ExchangeDeclared):
         return event.type, event.durable, event.auto_delete, event.internal, arguments
     return event.durable, event.exclusive, event.auto_delete, arguments

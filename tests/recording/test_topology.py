@@ -89,3 +89,15 @@ def test_what_is_declared_again_in_another_way_is_told() -> None:
     topology = made(QUEUE, EXCHANGE, other, exchange)
     assert topology.changed == [other, exchange]
     assert topology.vhosts["/"].queues == {"q": QUEUE}
+
+
+def test_the_order_of_arguments_does_not_matter() -> None:
+    one, other = {"a": 1, "b": 2}, {"b": 2, "a": 1}
+    topology = made(
+        QueueDeclared(*CLIENT, "r", False, False, False, one, False, False),
+        QueueDeclared(*CLIENT, "r", False, False, False, other, False, False),
+        Bound(*CLIENT, "e", "r", True, "", one),
+        Unbound(*CLIENT, "e", "r", True, "", other),
+    )
+    assert topology.changed == []
+    assert list(topology.vhosts["/"].bindings.values()) == [TO_QUEUE, TO_EXCHANGE]
