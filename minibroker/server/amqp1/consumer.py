@@ -114,12 +114,14 @@ class ConsumerLink(OutgoingLink):
             return
         self._credit -= 1
         self._count = (self._count + 1) % NUMBERS
-        tag = entry.tag.to_bytes(4 if entry.tag < NUMBERS else 8, "big")
-        delivery = session.send(self.handle, tag, self.settled, message)
+        session.send(self, entry.tag, self.settled, message)
+
+    def sent(self, delivery: int, tag: int) -> None:
+        """Wait for the client's outcome, or ack what needs none."""
         if not self.settled:
-            session.unsettled[delivery] = self, entry.tag
+            self.session.unsettled[delivery] = self, tag
         elif not self.consumer.no_ack:
-            self._sent.append(entry.tag)
+            self._sent.append(tag)
 
     def _is_wanted(self, message: bytes) -> bool:
         try:

@@ -72,7 +72,7 @@ class ResponseLink(OutgoingLink):
         while self._credit and self._answers:
             self._credit -= 1
             self._count = (self._count + 1) % NUMBERS
-            self.session.send(self.handle, b"", True, self._answers.popleft())
+            self.session.send(self, 0, True, self._answers.popleft())
 
 
 class RequestLink(IncomingLink):

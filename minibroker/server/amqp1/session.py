@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable
+from dataclasses import dataclass
 from typing import Any
 
 from ...errors import AMQPError, ConnectionForced
@@ -58,6 +59,9 @@ class Link:
     def deliver(self, entry: Entry) -> None:
         """A queue has a message for the client."""
 
+    def sent(self, delivery: int, tag: int) -> None:
+        """A message with a tag of the model leaves, as the delivery of that number."""
+
     def settle_up(self) -> None:
         """Everything that was dealt is on its way."""
 
@@ -66,6 +70,20 @@ class Link:
 
     def delete_own_queue(self) -> None:
         """Delete the queue that was made for the link, unless it goes with its consumer."""
+
+
+@dataclass(slots=True)
+class _Waiting:
+    """A message of which the client has not had room for all."""
+
+    link: Link
+    tag: int
+    settled: bool
+    message: bytes
+    at: int = 0
+    """Bytes of it that were sent."""
+    delivery: int = 0
+    """Its number, once the first of them were."""
 
 
 class Session:
@@ -93,8 +111,8 @@ class Session:
         """The number of the next transfer that goes."""
         self._room = begin.incoming_window or 0
         """How many more the client takes."""
-        self._waiting: deque[bytes | Flow] = deque()
-        """Frames of transfers that the client has no room for, and what comes behind them."""
+        self._waiting: deque[_Waiting | Flow] = deque()
+        """Messages that the client has no room for, and what comes behind them."""
         self._next_delivery = 0
         self.unsettled: dict[int, tuple[Link, int]] = {}
         """Deliveries by their numbers: the link, and the tag in the model."""
@@ -188,7 +206,7 @@ class Session:
     def on_detach(self, said: Detach) -> None:
         """The client ends a link, or answers that the server has."""
         if said.handle in self.links:
-            self.links.pop(said.handle).close()
+            self._remove(self.links[said.handle])
             self.say(Detach(said.handle, closed=True))
         else:
             self._check_left(said.handle)
@@ -270,43 +288,48 @@ class Session:
         """Say how much may be sent, behind what was delivered before."""
         if self._waiting:
             self._waiting.append(flow)
-            return
+        else:
+            self._say_flow(flow)
+
+    def _say_flow(self, flow: Flow) -> None:
         flow.next_incoming_id, flow.incoming_window = self._coming, self._window
         flow.next_outgoing_id, flow.outgoing_window = self._going, UNLIMITED
         self.say(flow)
 
-    def send(self, handle: int, tag: bytes, settled: bool, message: bytes) -> int:
-        """Send a message, in as many frames as it needs, and return the number of the delivery."""
-        delivery = self._next_delivery
-        self._next_delivery = (delivery + 1) % NUMBERS
-        head = records.transfer_head(handle, delivery, tag, settled, more=False)
-        most = (self.connection.frame_max or UNLIMITED) - len(head) - 8
-        if len(message) <= most:
-            self._put(frame(self.number, head + message))
-            return delivery
-        for at in range(0, len(message), most):
-            more = at + most < len(message)
-            head = records.transfer_head(handle, delivery, tag, settled, more)
-            self._put(frame(self.number, head + message[at : at + most]))
-        return delivery
-
-    def _put(self, data: bytes) -> None:
-        if self._waiting or not self._room:
-            self._waiting.append(data)
-            return
-        self._going = (self._going + 1) % NUMBERS
-        self._room -= 1
-        self.connection.out.append(data)
+    def send(self, link: Link, tag: int, settled: bool, message: bytes) -> None:
+        """Send a message as soon as the client has room; `tag` is that of the model, or 0."""
+        self._waiting.append(_Waiting(link, tag, settled, message))
+        self._send_waiting()
 
     def _send_waiting(self) -> None:
-        waiting, self._waiting = self._waiting, deque()
-        while waiting and (self._room or isinstance(waiting[0], Flow)):
-            item = waiting.popleft()
-            if isinstance(item, Flow):
-                self.flow(item)
-            else:
-                self._put(item)
-        self._waiting = waiting
+        waiting = self._waiting
+        while waiting:
+            first = waiting[0]
+            if isinstance(first, Flow):
+                self._say_flow(first)
+            elif not self._room:
+                return
+            elif self._transfer(first):
+                continue
+            waiting.popleft()
+
+    def _transfer(self, it: _Waiting) -> bool:
+        """Send the next frame of a message; whether more follow."""
+        if not it.at:  # numbers have no gaps (2.6.12), whatever is not sent after all
+            it.delivery = self._next_delivery
+            self._next_delivery = (it.delivery + 1) % NUMBERS
+            it.link.sent(it.delivery, it.tag)
+        tag = it.tag.to_bytes(4 if it.tag < NUMBERS else 8, "big")
+        head = records.transfer_head(it.link.handle, it.delivery, tag, it.settled, more=False)
+        start = it.at
+        it.at += (self.connection.frame_max or UNLIMITED) - len(head) - 8
+        more = it.at < len(it.message)
+        if more:
+            head = records.transfer_head(it.link.handle, it.delivery, tag, it.settled, more)
+        self._going = (self._going + 1) % NUMBERS
+        self._room -= 1
+        self.connection.out.append(frame(self.number, head + it.message[start : it.at]))
+        return more
 
     # -- the end
 
@@ -314,11 +337,21 @@ class Session:
         """The server ends a link."""
         record = error_record(error)
         self.log("link closed", record.description)
-        del self.links[link.handle]
         self.left.add(link.handle)
-        link.close()
+        self._remove(link)
         self.settle_up()
         self.say(Detach(link.handle, closed=True, error=record))
+
+    def _remove(self, link: Link) -> None:
+        """A link is gone: what waits for it is not sent."""
+        del self.links[link.handle]
+        link.close()
+        self._waiting = deque(
+            each
+            for each in self._waiting
+            if (each if isinstance(each, Flow) else each.link).handle != link.handle
+        )
+        self._send_waiting()
 
     def end(self, error: AMQPError) -> None:
         """The server ends the session."""

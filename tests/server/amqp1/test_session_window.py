@@ -1,0 +1,66 @@
+"""Transfers that wait until the client's session has room for them."""
+
+import pytest
+
+from minibroker.wire.amqp1.records import Accepted, Detach, End, Flow, Transfer
+
+from .talking import Client
+
+SETTLED = 1
+
+
+def with_room_for_one(broker, channel, **fields):
+    """A client with two links, of which the first has got one of its three messages."""
+    client = Client(broker).login()
+    for handle, queue in enumerate(("a", "b"), 1):
+        channel.declare_queue(queue, durable=True)
+        client.receiver(f"/queues/{queue}", handle, credit=0, **fields)
+        for number in range(3):
+            channel.publish("", queue, b"%d" % number)
+    client.ask(Flow(0, 1, 0, 1000, 1, 0, 5), Flow(0, 1, 0, 1000, 2, 0, 5))
+    assert transfers(client) == [(1, 0)]
+    return client
+
+
+def transfers(client):
+    """Handle and delivery number of those that came."""
+    records = [each.record for each in client.said]
+    client.said.clear()
+    return [(each.handle, each.delivery_id) for each in records if isinstance(each, Transfer)]
+
+
+@pytest.mark.parametrize("who", ["the client", "the broker"])
+def test_nothing_comes_on_a_link_that_has_ended_and_numbers_have_no_gap(broker, channel, who):
+    client = with_room_for_one(broker, channel)
+    if who == "the client":
+        client.ask(Detach(1, closed=True))
+    else:
+        channel.delete_queue("a")
+        client.look()
+    assert client.heard(Detach).handle == 1
+    client.ask(Flow(1, 10, 0, 1000))
+    assert transfers(client) == [(2, 1), (2, 2), (2, 3)]
+    for number in (1, 2, 3):
+        client.settle(number, Accepted())
+    client.ask(End())
+    assert channel.declare_queue("b", passive=True).message_count == 0
+
+
+@pytest.mark.parametrize("end", [Detach(1, closed=True), End()], ids=["link", "session"])
+@pytest.mark.parametrize(("mode", "left"), [(None, 3), (SETTLED, 2)], ids=["unsettled", "settled"])
+def test_what_was_never_sent_goes_back_to_its_queue(broker, channel, end, mode, left):
+    client = with_room_for_one(broker, channel, snd_settle_mode=mode)
+    client.ask(end)
+    assert channel.declare_queue("a", passive=True).message_count == left
+
+
+def test_a_large_message_goes_piece_by_piece_under_one_number(broker, channel):
+    channel.declare_queue("a", durable=True)
+    channel.publish("", "a", bytes(20_000))
+    channel.publish("", "a", b"small")
+    client = Client(broker).login(max_frame_size=8192)
+    client.receiver("/queues/a", credit=0)
+    client.ask(Flow(0, 2, 0, 1000, 1, 0, 5))
+    assert transfers(client) == [(1, 0), (1, 0)]
+    client.ask(Flow(2, 10, 0, 1000))
+    assert transfers(client) == [(1, 0), (1, 1)]
