@@ -67,9 +67,9 @@ def serve(
         found = make(node, origins, control, lambda: hosted.closing)
         return below(prefix, found) if prefix else found
 
-    hosted = HostedApp(application, broker.host.failed, host, port, beat=node.history.look)
+    failed, look = broker.host.failed, node.history.look
+    hosted = HostedApp(application, failed, host, port, beat=look, listed=broker.listeners)
     hosted.urls = [f"{each}{prefix}" for each in hosted.urls]
-    broker.listeners += hosted.listeners
     broker.on_close(hosted.close)
     return hosted
 
@@ -85,7 +85,8 @@ def serve_metrics(broker: Broker, host: str = "localhost", port: int = 15692) ->
 
         return app(broker)
 
-    hosted = HostedApp(make, broker.host.failed, host, port, "http/prometheus")
-    broker.listeners += hosted.listeners
+    hosted = HostedApp(
+        make, broker.host.failed, host, port, "http/prometheus", listed=broker.listeners
+    )
     broker.on_close(hosted.close)
     return hosted

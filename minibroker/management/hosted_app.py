@@ -42,7 +42,7 @@ def ensure_installed() -> None:
 class HostedApp:
     """An application that answers on a port until it is closed. Thread-safe; `with` closes it."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 -- what is served, where, and who hears of it
         self,
         make: Callable[[], ASGIApp],
         failed: Callable[[str, BaseException], None],
@@ -50,6 +50,7 @@ class HostedApp:
         port: int = 0,
         protocol: str = "http",
         beat: Callable[[], None] | None = None,
+        listed: list[Listener] | None = None,
     ) -> None:
         """Returns when it listens.
 
@@ -60,6 +61,7 @@ class HostedApp:
             port: 0 takes a free one.
             protocol: what administrators are told that is spoken.
             beat: called every few seconds.
+            listed: the listeners of a broker, among which it is while it listens.
 
         Raises OSError when it cannot listen there, ImportError that says what to install.
         """
@@ -71,6 +73,8 @@ class HostedApp:
         self.urls = [url_of(each, tls=False, protocol="http") for each in self._sockets]
         """All addresses that it listens on."""
         self.listeners = [Listener.of(each, protocol) for each in self._sockets]
+        self._listed = [] if listed is None else listed
+        self._listed += self.listeners
         self._server: uvicorn.Server | None = None
         self.closing = False
         """Whether it is closed, or about to be."""
@@ -96,6 +100,8 @@ class HostedApp:
         except Exception as error:  # noqa: BLE001 -- it is told
             self._failed(f"answering on {self.url}", error)
         finally:
+            for listener in self.listeners:
+                self._listed.remove(listener)
             for each in (*self._sockets, self._waker, self._woken):
                 each.close()
 

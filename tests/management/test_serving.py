@@ -80,6 +80,14 @@ def test_a_port_in_use_is_refused_and_leaves_nothing_behind():
         assert [each.protocol for each in broker.listeners] == ["http"]
 
 
+def test_an_api_that_is_closed_is_no_listener_any_more():
+    with Broker() as broker, serve(broker, "127.0.0.1", 0) as api:
+        with serve(broker, "127.0.0.1", 0) as other:
+            check = f"/health/checks/port-listener/{other.url.rpartition(':')[2]}"
+            assert ApiClient(api.url)("GET", check).status == 200
+        assert ApiClient(api.url)("GET", check).status == 503
+
+
 def test_an_api_that_nobody_asked_ends_at_once():
     with Broker() as broker:
         api = serve(broker, "127.0.0.1", 0)
