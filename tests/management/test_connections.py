@@ -7,6 +7,8 @@ from urllib.parse import quote
 import pika
 import pytest
 
+from minibroker.management.request import ApiRequest
+
 
 @pytest.fixture
 def client(broker):
@@ -77,3 +79,16 @@ def test_users_see_and_close_their_own(broker, as_user):
     assert bob("DELETE", f"/connections/{quote(own['name'], '')}").status == 401
     assert ann("DELETE", "/connections/username/ann").status == 204
     assert [each.user for each in broker.connections()] == ["bob"]
+
+
+def test_a_list_of_connections_outlasts_the_end_of_a_virtual_host(broker, ask, monkeypatch):
+    broker.add_vhost("v")
+    vhosts = ApiRequest.vhosts
+
+    def before_its_end(request):
+        found = vhosts(request)
+        broker.delete_vhost("v")
+        return found
+
+    monkeypatch.setattr(ApiRequest, "vhosts", before_its_end)
+    assert ask.get("/connections") == []

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from operator import attrgetter
 from typing import Any
 
 from ...model.channel import Channel
 from ...model.connection import Connection
 from ...model.counts import channel_counts
 from ...model.queues import Consumer
+from ...model.vhost import VHost
 from ...server.protocol import ServerConnection
 from ...server.sasl import Peer
 from ..lists import detailed, listed, paged
@@ -108,10 +110,18 @@ def connection_details(connection: Connection) -> Row:
     return {"name": connection.address, "peer_host": host, "peer_port": port}
 
 
+def connections_of(vhosts: Iterable[VHost]) -> list[Connection]:
+    """Those of each virtual host as they came, without those by which administrators work."""
+    found: list[Connection] = []
+    for vhost in vhosts:
+        with vhost.guard:
+            found += sorted(vhost.connections, key=attrgetter("number"))
+    return [each for each in found if each.listed]
+
+
 def _visible(request: ApiRequest) -> list[Connection]:
     """The connections that the user may see: its own, or with a tag all."""
-    found = [each for vhost in request.vhosts() for each in request.broker.connections(vhost.name)]
-    login = request.login
+    found, login = connections_of(request.vhosts()), request.login
     return [each for each in found if login.has("monitoring") or each.user == login.name]
 
 

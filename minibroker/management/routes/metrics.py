@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from itertools import accumulate, chain, islice
+from itertools import accumulate
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 
 from starlette.applications import Starlette
@@ -23,10 +23,17 @@ from ...model.channel import Channel
 from ...model.counts import SIZES, Counts, add_up, queue_counts, vhost_counts
 from ...model.queues import KINDS, BaseQueue
 from ...model.vhost import VHost
+from ..lists import of_each
 from ..node import Node
 from ..request import ApiRequest, Resource
-from ..to_json import Fields
-from .connections import channel_fields, channel_name, channels_of, connection_fields
+from ..to_json import Fields, row_of
+from .connections import (
+    channel_fields,
+    channel_name,
+    channels_of,
+    connection_fields,
+    connections_of,
+)
 from .nodes import login_attempts, node_row
 from .overview import object_totals
 from .queues import queue_fields
@@ -39,10 +46,6 @@ SIZE = "message_size_bytes"
 """The one histogram."""
 PROTOCOL = {"protocol": "amqp091"}
 """The label for what all clients speak, as far as RabbitMQ has a word for it."""
-
-SAMPLES_PER_TURN = 4096
-"""Numbers that are looked up without leaving the broker's lock: some 10 ms."""
-OBJECTS_PER_TURN = 256
 
 Labels: TypeAlias = dict[str, str]
 
@@ -181,6 +184,7 @@ class Metrics:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._broker = node.broker
+        self._guard = node.broker.host.guard
         self._last: Counter[tuple[str, str]] = Counter()
         """The last value of each counter of `aggregated`, by name and labels."""
         self._gone: Counter[tuple[str, str]] = Counter()
@@ -188,17 +192,27 @@ class Metrics:
 
     def aggregated(self) -> str:
         """`/metrics`: the broker as a whole."""
-        vhosts, counts = self._vhosts_and_counts()
-        about_all = self._in_turns(self._about_all(vhosts, counts), _totals(vhosts, counts))
-        found = [*about_all, *self._sums(vhosts)]
-        with self._broker.host.guard:
+        with self._guard:
+            vhosts = list(self._broker.vhosts.values())
+            counts = add_up(map(vhost_counts, vhosts))
+            found = [*self._about_all(vhosts, counts), *_totals(vhosts, counts)]
+            # Most of thousands of queues are idle, and add nothing.
+            used = [it for it in _queues(vhosts) if it.message_count or it.unacked or it.consumers]
+        for objects, metrics, _ in self._groups(vhosts, used):
+            added = {name: get for name, get in metrics.items() if name not in NOT_ADDED}
+            rows = of_each(self._guard, objects, partial(row_of, added))
+            found += [Sample(name, sum(row.get(name, 0) for row in rows), {}) for name in added]
+        with self._guard:
             return _as_text(map(self._never_falling, found), "rabbitmq_")
 
     def per_object(self) -> str:
         """`/metrics/per-object`: each queue, channel and connection by itself."""
-        vhosts, counts = self._vhosts_and_counts()
-        objects = _samples_of(self._groups(vhosts, _queues(vhosts)))
-        found = self._in_turns(self._about_all(vhosts, counts), _shares(vhosts), objects)
+        with self._guard:
+            vhosts = list(self._broker.vhosts.values())
+            counts, queues = add_up(map(vhost_counts, vhosts)), _queues(vhosts)
+            found = [*self._about_all(vhosts, counts), *_published(vhosts)]
+        found += self._deliveries(queues, "channel_")
+        found += self._of_objects(self._groups(vhosts, queues))
         return _as_text(found, "rabbitmq_")
 
     def detailed(
@@ -208,27 +222,12 @@ class Metrics:
         vhosts = list(self._broker.vhosts.values())
         vhosts = [each for each in vhosts if not vhost_names or each.name in vhost_names]
         queues = [each for each in _queues(vhosts) if not queue_names or each.name in queue_names]
-        objects = self._in_turns(
-            _samples_of(self._groups(vhosts, queues, families)),
-            _deliveries(queues if "queue_delivery_metrics" in families else (), "queue_"),
-        )
-        cluster = self._in_turns(_cluster(vhosts, families))
-        return _as_text(objects, "rabbitmq_detailed_") + _as_text(cluster, "rabbitmq_cluster_")
-
-    def _vhosts_and_counts(self) -> tuple[list[VHost], Counts]:
-        with self._broker.host.guard:
-            vhosts = list(self._broker.vhosts.values())
-            return vhosts, add_up(map(vhost_counts, vhosts))
-
-    def _in_turns(self, *sources: Iterator[Sample]) -> Iterator[Sample]:
-        """The samples, looked up under the broker's lock, which others may have in between."""
-        samples = chain(*sources)
-        while True:
-            with self._broker.host.guard:
-                some = list(islice(samples, SAMPLES_PER_TURN))
-            if not some:
-                return
-            yield from some
+        found = list(self._of_objects(self._groups(vhosts, queues, families)))
+        if "queue_delivery_metrics" in families:
+            found += self._deliveries(queues, "queue_")
+        with self._guard:
+            cluster = list(_cluster(vhosts, families))
+        return _as_text(found, "rabbitmq_detailed_") + _as_text(cluster, "rabbitmq_cluster_")
 
     def _never_falling(self, sample: Sample) -> Sample:
         """A sum of counters, with what those had counted that have gone away.
@@ -270,39 +269,23 @@ class Metrics:
             }
 
         yield Group(queues, chosen(QUEUES, queue_fields(self._node)), _queue_labels)
-        connections = [each for vhost in vhosts for each in self._broker.connections(vhost.name)]
+        connections = connections_of(vhosts)
         metrics = chosen(CHANNELS, channel_fields(self._node))
         yield Group(channels_of(connections), metrics, lambda each: {"channel": channel_name(each)})
         metrics = chosen(CONNECTIONS, connection_fields(self._node))
         yield Group(connections, metrics, lambda each: {"connection": each.address})
 
-    def _sums(self, vhosts: list[VHost]) -> Iterator[Sample]:
-        """Over all objects, also where there is none."""
-        with self._broker.host.guard:
-            # Most of thousands of queues are idle, and add nothing.
-            used = [it for it in _queues(vhosts) if it.message_count or it.unacked or it.consumers]
-            groups = list(self._groups(vhosts, used))
-        for objects, metrics, _ in groups:
-            added = [(name, get) for name, get in metrics.items() if name not in NOT_ADDED]
-            sums: dict[str, Any] = {name: 0 for name, _ in added}
-            for begin in range(0, len(objects), OBJECTS_PER_TURN):
-                with self._broker.host.guard:
-                    for each in objects[begin : begin + OBJECTS_PER_TURN]:
-                        for name, get in added:
-                            value = get(each)
-                            if isinstance(value, int | float):  # and not one that it does not have
-                                sums[name] += value
-            yield from (Sample(name, value, {}) for name, value in sums.items())
+    def _of_objects(self, groups: Iterable[Group]) -> Iterator[Sample]:
+        for objects, metrics, labels in groups:
+            rows = of_each(self._guard, objects, partial(row_of, metrics))
+            for place, row in zip(map(labels, objects), rows, strict=True):
+                yield from (Sample(name, it, place) for name, it in row.items() if it is not None)
 
-
-def _samples_of(groups: Iterable[Group]) -> Iterator[Sample]:
-    for objects, metrics, labels in groups:
-        for each in objects if metrics else ():
-            place = labels(each)
-            for name, get in metrics.items():
-                value = get(each)
-                if isinstance(value, int | float):  # and not one that it does not have
-                    yield Sample(name, value, place)
+    def _deliveries(self, queues: list[BaseQueue], prefix: str) -> Iterator[Sample]:
+        rows = of_each(self._guard, queues, lambda queue: queue_counts((queue,)))
+        for labels, counts in zip(map(_queue_labels, queues), rows, strict=True):
+            for name, count in DELIVERED.items():
+                yield Sample(prefix + name, counts[count], labels)
 
 
 def _identity(node: Node) -> Iterator[Sample]:
@@ -342,13 +325,6 @@ def _queues(vhosts: Iterable[VHost]) -> list[BaseQueue]:
     return [queue for vhost in vhosts for queue in list(vhost.queues.values())]
 
 
-def _deliveries(queues: Iterable[BaseQueue], prefix: str) -> Iterator[Sample]:
-    for queue in queues:
-        counts, labels = queue_counts((queue,)), _queue_labels(queue)
-        for name, count in DELIVERED.items():
-            yield Sample(prefix + name, counts[count], labels)
-
-
 def _queue_labels(queue: BaseQueue) -> Labels:
     return {"vhost": queue.vhost.name, "queue": queue.name}
 
@@ -367,13 +343,12 @@ def _totals(vhosts: list[VHost], counts: Counts) -> Iterator[Sample]:
         yield Sample(f"channel_{name}", counts.get(count, 0), {})
 
 
-def _shares(vhosts: list[VHost]) -> Iterator[Sample]:
-    """The same by exchange and by queue; RabbitMQ has them by channel, too."""
+def _published(vhosts: list[VHost]) -> Iterator[Sample]:
+    """The same by exchange; RabbitMQ has them by channel, too."""
     for vhost in vhosts:
-        for exchange in list(vhost.exchanges.values()):
+        for exchange in vhost.exchanges.values():
             labels = {"vhost": vhost.name, "exchange": exchange.name}
             yield Sample("channel_messages_published_total", exchange.published, labels)
-        yield from _deliveries(_queues([vhost]), "channel_")
 
 
 def _by_protocol(vhosts: list[VHost], channels: list[Channel], counts: Counts) -> Iterator[Sample]:
@@ -401,7 +376,7 @@ def _cluster(vhosts: Iterable[VHost], families: Collection[str]) -> Iterator[Sam
     for vhost in vhosts:
         if "vhost_status" in families:
             yield Sample("vhost_status", 1, {"vhost": vhost.name})
-        for exchange in list(vhost.exchanges.values()) if "exchange_bindings" in families else ():
+        for exchange in vhost.exchanges.values() if "exchange_bindings" in families else ():
             labels = {"vhost": vhost.name, "exchange": exchange.name, "type": exchange.type}
             yield Sample("exchange_bindings", len(exchange.bindings), labels)
 

@@ -17,7 +17,7 @@ from ..login import log_in
 from ..rates import message_totals
 from ..request import ApiRequest, Resource
 from ..to_json import Row
-from .connections import channels_of
+from .connections import channels_of, connections_of
 from .nodes import exchange_types
 
 LISTENER_KEYS = {"amqp": "listeners.tcp", "amqp/ssl": "listeners.ssl"}
@@ -62,7 +62,7 @@ def _overview(request: ApiRequest) -> object:
 
 def object_totals(vhosts: Sequence[VHost]) -> dict[str, int]:
     """How many things there are in virtual hosts. Called under the broker's lock."""
-    connections = [each for vhost in vhosts for each in vhost.connections if each.listed]
+    connections = connections_of(vhosts)
     channels = channels_of(connections)
     return {
         "channels": len(channels),
