@@ -5,15 +5,14 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Protocol
+from typing import TYPE_CHECKING
 
 from minibroker.errors import AMQPError
 
-from .remote_queue import RemoteEntry, RemoteQueue, SystemConnection
+from .remote_queue import RemoteEntry, RemoteQueue
 
-
-class _Connection(SystemConnection, Protocol):
-    getting: BatchedGets | None
+if TYPE_CHECKING:
+    from .remote_connection import RemoteConnection
 
 
 class BatchedGets:
@@ -22,7 +21,7 @@ class BatchedGets:
     While it is entered, each `get` of the connection is the next one of them.
     """
 
-    def __init__(self, connection: _Connection, queues: Iterable[str]) -> None:
+    def __init__(self, connection: RemoteConnection, queues: Iterable[str]) -> None:
         self._connection = connection
         self._left = Counter(queues)
         self._leased: dict[RemoteQueue, deque[RemoteEntry]] = {}

@@ -125,9 +125,9 @@ class RemoteChannel(MemoryChannel):
         remote = self.remote
         try:
             with remote.vhost.guard:
+                self._read_if_unroutable(exchange, routing_key, body, properties)
                 first = len(remote.going)
                 try:
-                    self._read_if_unroutable(exchange, routing_key, body, properties)
                     number = super().publish(
                         exchange, routing_key, body, properties, mandatory, timeout
                     )

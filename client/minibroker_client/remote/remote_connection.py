@@ -23,6 +23,7 @@ from minibroker.errors import AMQPError, ConnectionForced, PreconditionFailed
 from minibroker.events import Confirmed
 from minibroker.model.channel import Channel
 from minibroker.model.connection import Connection
+from minibroker.model.exchanges import LocalRandomExchange
 from minibroker.model.host import Guard, Host, ParentsGuard
 from minibroker.model.message import Message
 from minibroker.model.queues import Entry
@@ -177,6 +178,8 @@ class RemoteConnection(Connection):
             return
         with self.lock:
             version = self.ask(self.driver.facts.version)
+            if self.going and version != self.version:
+                self.flush()  # it was routed by what is known so far, which `_put` makes up for
             if version is None or version != self.version:
                 self.read(version)
             self._read_at = time.monotonic()
@@ -200,14 +203,12 @@ class RemoteConnection(Connection):
         exchange = self.vhost.exchanges.get(message.exchange)
         if exchange is None:
             return ()
+        if isinstance(exchange, LocalRandomExchange) and (picked := exchange.pick(())):
+            return (picked,)  # a plan would use up its turn
         route = self.vhost.router.plan(exchange, message)
         return route.queues or route.holders
 
     # -- what the queues report
-
-    def put_later(self, queue: RemoteQueue, message: Message, expires: int | None) -> None:
-        """Put a message into a queue with the next `flush`."""
-        self.going.append(Outgoing(queue.name, message, expires, self.vhost.delay))
 
     def return_later(self, entries: Iterable[Entry]) -> None:
         """Give entries back with the next `flush`."""
@@ -347,12 +348,13 @@ class RemoteConnection(Connection):
         while answer.version is not None and answer.version != self.version:
             self.read(answer.version)
             there = {(id(each.message), each.queue) for each in going}
-            missing = [
-                Outgoing(queue.name, each.message, each.expires, each.delay)
+            meant = [
+                queue.outgoing(each.message, each.delay)
                 for each in {id(each.message): each for each in going}.values()
                 for queue in self.routes(each.message)
-                if isinstance(queue, RemoteQueue) and (id(each.message), queue.name) not in there
+                if isinstance(queue, RemoteQueue)
             ]
+            missing = [each for each in meant if (id(each.message), each.queue) not in there]
             if not missing:
                 return
             answer = self.ask(self.driver.put, missing)
@@ -391,12 +393,6 @@ class RemoteConnection(Connection):
         self.flush()
 
     # -- what the queues ask for
-
-    def take_one(self, queue: RemoteQueue) -> RemoteEntry | None:
-        """Lease one message, if there is one."""
-        if self.getting is not None:
-            return self.getting.take(queue)
-        return next(iter(self.take(queue, 1)), None)
 
     def take(self, queue: RemoteQueue, most: int) -> list[RemoteEntry]:
         """Lease up to so many messages that are there."""

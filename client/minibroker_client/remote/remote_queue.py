@@ -3,55 +3,27 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable
-from typing import Any, ClassVar, Protocol, TypeVar
+from collections.abc import Callable
+from typing import TYPE_CHECKING, ClassVar
 
 from minibroker.model.arguments import QueueDeclaration, QueueKind, QueueSettings
 from minibroker.model.channel import Channel
 from minibroker.model.connection import Connection
 from minibroker.model.message import Message
-from minibroker.model.queues import BaseQueue, Entry, Ledger
+from minibroker.model.queues import BaseQueue, Entry
 from minibroker.model.queues.consumers import Consumer, Consumers
 from minibroker.model.queues.entry import MarkedEntry
-from minibroker.model.vhost import VHost
 from minibroker.wire.lettered import Long
 
-from .driver import Driver, Leased
+from .driver import Leased, Outgoing
 
-T = TypeVar("T")
+if TYPE_CHECKING:
+    from .remote_connection import RemoteConnection
+
 UNLIMITED_AT_ONCE = 500
 """How many messages are leased and not looked at, at most."""
 BYTES_AT_ONCE = 8 << 20
 """Their bytes together, judged by the size of the last ones. One message may have any size."""
-
-
-class SystemConnection(Ledger, Protocol):
-    """What the queues and the virtual host of a `RemoteConnection` ask of it."""
-
-    driver: Driver
-
-    def ask(self, function: Callable[..., T], *arguments: Any) -> T:
-        """Call a method of the driver."""
-        ...
-
-    def count_change(self) -> None:
-        """Note a change of the facts by this connection, which it need not read."""
-
-    def put_later(self, queue: RemoteQueue, message: Message, expires: int | None) -> None:
-        """Put a message into a queue with the next `flush`."""
-
-    def return_later(self, entries: Iterable[Entry]) -> None:
-        """Give entries back with the next `flush`."""
-
-    def flush(self) -> None:
-        """Send what was published and settled."""
-
-    def take(self, queue: RemoteQueue, most: int) -> list[RemoteEntry]:
-        """Lease up to so many messages, without waiting."""
-        ...
-
-    def take_one(self, queue: RemoteQueue) -> RemoteEntry | None:
-        """Lease one message for a `get`, if there is one."""
 
 
 class RemoteEntry(MarkedEntry):
@@ -98,11 +70,10 @@ class RemoteQueue(BaseQueue):
         self,
         declaration: QueueDeclaration,
         settings: QueueSettings,
-        vhost: VHost,
         owner: Connection | None,
-        remote: SystemConnection,
+        remote: RemoteConnection,
     ) -> None:
-        super().__init__(declaration, settings, vhost, owner)
+        super().__init__(declaration, settings, remote.vhost, owner)
         self.remote = self.ledger = remote
         self.consumers = RemoteConsumers()
         self.waiting = self.consumers.waiting
@@ -118,13 +89,17 @@ class RemoteQueue(BaseQueue):
 
     def push(self, message: Message) -> bool:
         """Send it on its way. What the system refuses is found out when it is sent."""
+        message.position = -1  # which makes a confirm wait, as for the log
+        self.remote.going.append(self.outgoing(message, self.remote.vhost.delay))
+        return True
+
+    def outgoing(self, message: Message, delay: int) -> Outgoing:
+        """A message as it is put into this queue, to be held for so many milliseconds."""
         ttl, own = message.ttl, self.settings.message_ttl
         if own is not None and (ttl is None or own < ttl):
             ttl = own
         expires = None if ttl is None else self.vhost.now() + ttl
-        message.position = -1  # which makes a confirm wait, as for the log
-        self.remote.put_later(self, message, expires)
-        return True
+        return Outgoing(self.name, message, expires, delay)
 
     # -- out
 
@@ -181,10 +156,15 @@ class RemoteQueue(BaseQueue):
 
     def get(self) -> RemoteEntry | None:
         """Lease one message for `basic.get`."""
-        while (entry := self.remote.take_one(self)) is not None:
+        while (entry := self._take_one()) is not None:
             if not self.drop_if_overdue(entry):
                 return entry
         return None
+
+    def _take_one(self) -> RemoteEntry | None:
+        if self.remote.getting is not None:
+            return self.remote.getting.take(self)
+        return next(iter(self.remote.take(self, 1)), None)
 
     # -- back
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import secrets
 from dataclasses import replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from minibroker.errors import ResourceLocked
 from minibroker.model.arguments import (
@@ -40,7 +40,10 @@ from .facts import (
     read_key,
     read_queue,
 )
-from .remote_queue import RemoteQueue, SystemConnection
+from .remote_queue import RemoteQueue
+
+if TYPE_CHECKING:
+    from .remote_connection import RemoteConnection
 
 PROFILE = replace(
     PROFILES["rabbitmq-4.2"],
@@ -68,7 +71,7 @@ class RemoteDelayedExchange(DelayedExchange):
 class RemoteVHost(VHost):
     """The entities of one virtual host, in a system. The lock is held around every call."""
 
-    def __init__(self, name: str, host: Host, connection: SystemConnection) -> None:
+    def __init__(self, name: str, host: Host, connection: RemoteConnection) -> None:
         self.connection = connection
         self.driver = connection.driver
         self.owner = secrets.token_hex(8)
@@ -271,9 +274,8 @@ class RemoteVHost(VHost):
         place: Any,
     ) -> BaseQueue:
         """Make a queue here that stands for one in the system."""
-        queue = RemoteQueue(declaration, settings, self, owner, self.connection)
-        self.queues[queue.name] = queue
-        self.default.memo[queue.name] = (queue,)
+        queue = RemoteQueue(declaration, settings, owner, self.connection)
+        self.enter_queue(queue)
         if owner is not None:
             owner.exclusive[queue.name] = queue
         return queue

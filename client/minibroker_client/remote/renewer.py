@@ -11,29 +11,21 @@ import threading
 import time
 from contextlib import suppress
 from queue import Empty, SimpleQueue
-from typing import Protocol
+from typing import TYPE_CHECKING
 from weakref import ref
 
-from .driver import Driver
+if TYPE_CHECKING:
+    from .remote_connection import RemoteConnection
 
 logger = logging.getLogger(__name__)
 MOMENT = 0.02
 """Seconds for which something may lie here, to be sent with what follows."""
 
 
-class _Connection(Protocol):
-    closed: bool
-    driver: Driver
-
-    def has_work(self) -> bool: ...
-
-    def keep_up(self) -> None: ...
-
-
 class LeaseRenewer:
     """Keeps one connection's leases. Thread-safe."""
 
-    def __init__(self, connection: _Connection) -> None:
+    def __init__(self, connection: RemoteConnection) -> None:
         # Not to be what keeps a connection alive that its program has forgotten.
         self._connection = ref(connection)
         self._pause = connection.driver.lease_seconds / 6

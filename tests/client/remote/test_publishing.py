@@ -103,6 +103,47 @@ def test_what_is_refused_by_a_queue_bound_meanwhile_is_not_confirmed(opened: Ope
     assert side.channel.wait_for_confirms() == [1]
 
 
+def test_in_a_queue_bound_meanwhile_a_message_lives_as_long_as_that_queue_says(
+    opened: Opened, clock: Clock
+) -> None:
+    other = opened()
+    other.channel.call(QueueDeclare("short", arguments={"x-message-ttl": 10}))
+    other.channel.call(QueueBind("short", "amq.fanout"))
+    side = opened()
+    other.channel.call(QueueDeclare("late"))
+    other.channel.call(QueueBind("late", "amq.fanout"))
+    side.channel.publish("amq.fanout", "", b"1", side.channel.properties({}))
+    clock.seconds += 1
+    assert other.channel.get("short") is None
+    assert other.channel.get("late") is not None
+
+
+def test_what_a_window_keeps_reaches_a_queue_that_was_bound_before_and_is_read_of_later(
+    side: FakeSide, opened: Opened, system: FakeSystem
+) -> None:
+    side.channel.call(QueueBind("q", "amq.fanout"))
+    other = opened()
+    other.channel.call(QueueDeclare("late"))
+    other.channel.call(QueueBind("late", "amq.fanout"))
+    side.confirm()
+    side.channel.publish("amq.fanout", "", b"1", side.channel.properties({}))
+    side.publish("late", b"2")  # which is not known yet
+    assert side.channel.wait_for_confirms() == []
+    assert system.bodies("late") == [b"1", b"2"]
+
+
+def test_an_exchange_that_picks_at_random_serves_each_of_its_queues(
+    side: FakeSide, system: FakeSystem
+) -> None:
+    side.channel.call(ExchangeDeclare("e", "x-local-random"))
+    side.channel.call(QueueDeclare("r"))
+    for queue in ("q", "r"):
+        side.channel.call(QueueBind(queue, "e"))
+    for body in (b"1", b"2"):
+        side.channel.publish("e", "", body, side.channel.properties({}))
+    assert (system.bodies("q"), system.bodies("r")) == ([b"1"], [b"2"])
+
+
 def test_what_a_window_of_confirms_keeps_is_sent_soon(confirming: FakeSide) -> None:
     confirming.publish("q", b"1")
     assert confirming.renewer.told == ["send soon"]
