@@ -22,6 +22,7 @@ from .. import exceptions
 from ..transport.base import Address, Arguments, Fetched, Listener, TransportChannel, name_of
 from ..transport.memory import MemoryChannel, MemoryConnection, translated
 from .driver import Features
+from .levels import HIGHEST
 from .remote_connection import AwaitedPublish, RemoteConnection
 from .remote_queue import RemoteEntry
 from .remote_vhost import OtherConnection
@@ -346,8 +347,8 @@ def check_queue(method: QueueDeclare, features: Features) -> str | None:
     if arguments.get("x-queue-type") == "stream":
         return f"queue {name!r}: streams are not supported here, use a classic queue"
     highest = arguments.get("x-max-priority")
-    if isinstance(highest, int) and highest > features.highest_priority:
-        most = features.highest_priority
+    most = features.highest_priority if features.priority else HIGHEST
+    if isinstance(highest, int) and highest > most:
         return f"queue {name!r}: x-max-priority {highest} is not supported here, only up to {most}"
     if "x-delivery-limit" in arguments and not features.delivery_count:
         return f"queue {name!r}: x-delivery-limit is not supported here: deliveries are not counted"

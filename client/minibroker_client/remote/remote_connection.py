@@ -44,6 +44,7 @@ from .driver import (
     wall_clock,
 )
 from .expiry import sweep
+from .levels import lease_by_levels
 from .remote_queue import RemoteEntry, RemoteQueue
 from .remote_vhost import PROFILE, RemoteVHost
 from .renewer import MOMENT, LeaseRenewer
@@ -397,11 +398,10 @@ class RemoteConnection(Connection):
     def take(self, queue: RemoteQueue, most: int) -> list[RemoteEntry]:
         """Lease up to so many messages that are there."""
         self.flush()
-        leased = self.lease([(queue.name, most)], 0.0)
-        mine = [entry for entry in leased if entry.queue is queue][:most]
+        leased = self.lease({queue: most}, 0.0)
         # A driver that another thread made lease at the same time may hand out more.
-        self.return_later(entry for entry in leased if entry not in mine)
-        return mine
+        self.return_later(leased[most:])
+        return leased[:most]
 
     # -- what the program waits for
 
@@ -516,27 +516,27 @@ class RemoteConnection(Connection):
             with self.lock:
                 self._changed.notify_all()
 
-    def _wanted(self) -> list[tuple[str, int]]:
+    def _wanted(self) -> dict[RemoteQueue, int]:
         """How many messages of which queues consumers here would take."""
         queues = {
             consumer.queue: None
             for channel in self.channels
             for consumer in channel.consumers.values()
         }
-        wanted = [(queue.name, queue.demand) for queue in queues if isinstance(queue, RemoteQueue)]
-        return [(name, most) for name, most in wanted if most > 0]
+        wanted = {queue: queue.demand for queue in queues if isinstance(queue, RemoteQueue)}
+        return {queue: most for queue, most in wanted.items() if most > 0}
 
     # -- leases
 
-    def lease(self, wanted: list[tuple[str, int]], wait: float) -> list[RemoteEntry]:
+    def lease(self, wanted: dict[RemoteQueue, int], wait: float) -> list[RemoteEntry]:
         """Lease messages as `Driver.lease`: the entries, which are held from then on."""
         begun = time.monotonic()
         thread = threading.get_ident()
         self._leasing.append(thread)
         try:
-            leased = self.ask(self.driver.lease, wanted, wait)
+            leased = self.ask(lease_by_levels, self.driver, wanted, wait)
             deadline = (time.monotonic() if wait else begun) + self.driver.lease_seconds
-            return self._hold(leased, deadline) if leased else []
+            return self._hold(leased, wanted, deadline) if leased else []
         except BaseException:
             self._broken_off = True
             raise
@@ -548,9 +548,12 @@ class RemoteConnection(Connection):
                 with self.lock:
                     self._changed.notify_all()
 
-    def _hold(self, leased: list[Leased], deadline: float) -> list[RemoteEntry]:
+    def _hold(
+        self, leased: list[Leased], wanted: Iterable[RemoteQueue], deadline: float
+    ) -> list[RemoteEntry]:
         """The entries of what was leased. What is not due, or is for nobody, goes back."""
         entries: list[RemoteEntry] = []
+        queues = {level: queue for queue in wanted for level in queue.levels}
         with self.lock:
             if self.closed:
                 with suppress(DriverError):
@@ -558,14 +561,14 @@ class RemoteConnection(Connection):
                 return []
             now = self.vhost.now()
             for each in leased:
-                queue = self.vhost.queues.get(each.queue)
+                queue = queues.get(each.queue)
                 if each.due is not None and each.due > now:
                     self.ask(self.driver.nack, [each], each.due - now)
-                elif isinstance(queue, RemoteQueue) and not self.closed:
+                elif queue is not None and not queue.deleted and not self.closed:
                     entry = RemoteEntry(queue, each, deadline)
                     self.held[id(entry)] = entry
                     entries.append(entry)
-                else:  # deleted meanwhile
+                else:
                     self.returned.append(each)
         self.renewer.hold()
         return entries

@@ -16,6 +16,7 @@ from minibroker.model.queues.entry import MarkedEntry
 from minibroker.wire.lettered import Long
 
 from .driver import Leased, Outgoing
+from .levels import levels_of
 
 if TYPE_CHECKING:
     from .remote_connection import RemoteConnection
@@ -75,6 +76,8 @@ class RemoteQueue(BaseQueue):
     ) -> None:
         super().__init__(declaration, settings, remote.vhost, owner)
         self.remote = self.ledger = remote
+        self.levels = levels_of(declaration, remote.driver.features)
+        """What it is called in the system: for each priority, where that has none."""
         self.consumers = RemoteConsumers()
         self.waiting = self.consumers.waiting
         self.ready: deque[RemoteEntry] = deque()
@@ -99,7 +102,9 @@ class RemoteQueue(BaseQueue):
         if own is not None and (ttl is None or own < ttl):
             ttl = own
         expires = None if ttl is None else self.vhost.now() + ttl
-        return Outgoing(self.name, message, expires, delay)
+        priority = message.properties.priority
+        level = self.levels[min(priority, len(self.levels) - 1)] if priority else self.name
+        return Outgoing(level, message, expires, delay)
 
     # -- out
 
@@ -202,7 +207,7 @@ class RemoteQueue(BaseQueue):
         if self.deleted:
             return 0
         self.remote.flush()
-        return self.remote.ask(count, self.name)
+        return sum(self.remote.ask(count, level) for level in self.levels)
 
     @property
     def passed(self) -> int:

@@ -40,6 +40,7 @@ from .facts import (
     read_key,
     read_queue,
 )
+from .levels import levels_of
 from .remote_queue import RemoteQueue
 
 if TYPE_CHECKING:
@@ -143,9 +144,17 @@ class RemoteVHost(VHost):
         elif what[1] not in self.queues:
             declaration = read_queue(what[1], value, self.name)
             owner: Any = OtherConnection() if declaration.exclusive else None
-            self.driver.know(QueueInfo(declaration.name, declaration.arguments))
+            self._tell_driver(declaration)
             settings = parse_queue(declaration, self.profile)
             self.install_queue(declaration, settings, owner, None)
+
+    def _tell_driver(self, declaration: QueueDeclaration) -> list[QueueInfo]:
+        """Let the driver know the queues of the system that a queue is."""
+        names = levels_of(declaration, self.driver.features)
+        levels = [QueueInfo(name, declaration.arguments) for name in names]
+        for level in levels:
+            self.driver.know(level)
+        return levels
 
     def _ends(self, what: BindingFact) -> tuple[Exchange, Destination] | None:
         source = self.exchanges.get(what.source)
@@ -251,9 +260,8 @@ class RemoteVHost(VHost):
         owner: Connection | None = None,
     ) -> BaseQueue:
         """Make a queue, also in the system."""
-        info = QueueInfo(declaration.name, declaration.arguments)
-        self.driver.know(info)
-        self.connection.ask(self.driver.declare, info)
+        for level in self._tell_driver(declaration):
+            self.connection.ask(self.driver.declare, level)
         key = key_of("q", declaration.name)
         mine = describe_queue(declaration, self.owner)
         there = self._write(key, mine)
@@ -285,7 +293,8 @@ class RemoteVHost(VHost):
         super().remove_queue(queue)
         if not self.reading:
             self._withdraw(queue.name)
-            self.connection.ask(self.driver.delete, queue.name)
+            for level in levels_of(queue.declaration, self.driver.features):
+                self.connection.ask(self.driver.delete, level)
 
     def release(self, exchange: Exchange, held: Message, message: Message) -> None:
         """A delayed exchange got a message: route it, to be handed out when it is due."""

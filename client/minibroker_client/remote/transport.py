@@ -19,7 +19,6 @@ from ..transport.base import Address, Capabilities
 from ..transport.dialling import tls_files
 from ..transport.memory import translated
 from .driver import Driver, DriverError, Features
-from .levels import with_levels
 from .remote_channel import RemoteLink
 from .remote_connection import RemoteConnection
 
@@ -66,9 +65,9 @@ class RemoteTransport:
         except DriverError as error:
             raise exceptions.ConnectionForced(str(error)) from error
         try:
-            connection = RemoteConnection(with_levels(driver), address.virtual_host)
+            connection = RemoteConnection(driver, address.virtual_host)
             try:
-                connection.read(connection.ask(connection.driver.facts.version))
+                connection.read(connection.ask(driver.facts.version))
             except AMQPError as error:
                 raise translated(error, "connection.open") from error
         except BaseException:

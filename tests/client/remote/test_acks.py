@@ -20,7 +20,8 @@ if TYPE_CHECKING:
 def gets_at_the_last_moment(side: FakeSide, count: int) -> None:
     """Another thread waits for messages, and has some when it is interrupted."""
     driver: Any = side.driver
-    driver.interrupt = lambda: side.remote._deal(side.remote.lease([("q", count)], 0))
+    queue: Any = side.remote.vhost.queues["q"]
+    driver.interrupt = lambda: side.remote._deal(side.remote.lease({queue: count}, 0))
 
 
 def test_an_ack_that_returned_is_in_the_system(side: FakeSide) -> None:

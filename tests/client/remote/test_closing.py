@@ -6,8 +6,9 @@ import os
 import subprocess
 import sys
 import threading
+from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
@@ -49,6 +50,24 @@ def test_closing_sends_what_waits_for_its_confirm(side: FakeSide, system: FakeSy
     side.publish("q", b"unconfirmed")
     side.connection.close()
     assert system.bodies("q") == [b"unconfirmed"]
+
+
+@pytest.mark.parametrize("has_priorities", [True, False])
+def test_closing_lets_a_driver_abandon_what_a_lease_took_that_was_broken_off(
+    opened: Opened, has_priorities: bool
+) -> None:
+    def interrupt() -> None:
+        raise KeyboardInterrupt
+
+    side = opened(replace(FEATURES, priority=has_priorities))
+    side.channel.call(QueueDeclare("q"))
+    driver: Any = side.driver
+    driver.abandon = lambda: driver.calls.append(("abandon",))
+    driver.before["lease"] = interrupt
+    with pytest.raises(KeyboardInterrupt):
+        side.channel.get("q")
+    side.connection.close()
+    assert driver.calls[-2:] == [("abandon",), ("close",)]
 
 
 def test_closing_twice_does_nothing_more(side: FakeSide) -> None:

@@ -3,96 +3,102 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
 
-from minibroker.model.message import Message
-from minibroker.wire.properties import Properties
-from minibroker_client.remote import Outgoing, QueueInfo
-from minibroker_client.remote.levels import Levels, with_levels
+from minibroker.wire.amqp.spec import QueueDeclare, QueueDelete, QueuePurge
+from minibroker_client import exceptions
 
-from .drivers import bodies
-from .fake import FEATURES, FakeDriver, FakeSystem
+from .drivers import outgoing
+from .fake import FEATURES
 
 if TYPE_CHECKING:
-    from minibroker_client.remote import Driver
+    from collections.abc import Callable
 
-JOBS = QueueInfo("jobs", {"x-max-priority": 2})
-PLAIN = QueueInfo("plain", {})
+    from .fake import Clock, FakeSide, FakeSystem
 
+    Opened = Callable[..., FakeSide]
 
-@pytest.fixture
-def driver() -> Any:
-    fake = FakeDriver(FakeSystem())
-    fake.features = replace(FEATURES, priority=False)
-    return fake
+JOBS = QueueDeclare("jobs", arguments={"x-max-priority": 2})
+LEVELS = ("jobs", "jobs.p1", "jobs.p2")
 
 
 @pytest.fixture
-def levels(driver: Any) -> Levels:
-    levels = with_levels(driver)
-    assert isinstance(levels, Levels)
-    for queue in (JOBS, PLAIN):
-        levels.know(queue)
-        levels.declare(queue)
-    return levels
+def side(opened: Opened) -> FakeSide:
+    """On a system without priorities, with the queues `jobs` and `plain`."""
+    side = opened(replace(FEATURES, priority=False))
+    side.channel.call(JOBS)
+    side.channel.call(QueueDeclare("plain"))
+    return side
 
 
-def outgoing(queue: str, body: bytes, priority: int | None = None) -> Outgoing:
-    return Outgoing(queue, Message("", queue, Properties(priority=priority), body))
+def publish(side: FakeSide, *priorities: int | None, queue: str = "jobs") -> None:
+    """A message of each priority, which is its body, too."""
+    for priority in priorities:
+        properties = side.channel.properties({"priority": priority})
+        side.channel.publish("", queue, str(priority).encode(), properties)
 
 
-def test_a_system_with_priorities_is_left_alone() -> None:
-    fake: Driver = FakeDriver(FakeSystem())
-    assert with_levels(fake) is fake
+def test_a_system_with_priorities_is_left_alone(opened: Opened) -> None:
+    side = opened()
+    side.channel.call(JOBS)
+    publish(side, 2)
+    assert side.driver.taken("declare", "put") == [("declare", "jobs"), ("put", ("jobs", b"2"))]
 
 
 def test_the_highest_level_comes_first_and_what_is_too_high_counts_as_the_highest(
-    levels: Levels,
+    side: FakeSide, system: FakeSystem
 ) -> None:
-    batch = [outgoing("jobs", b"%d" % n, n) for n in (0, 1, 2, 200)]
-    levels.put([*batch, outgoing("jobs", b"none")])
-    leased = levels.lease([("jobs", 4)], 0)
-    assert bodies(leased) == [b"2", b"200", b"1", b"0"]
-    assert {each.queue for each in leased} == {"jobs"}
-    assert bodies(levels.lease([("jobs", 4)], 0)) == [b"none"]
+    publish(side, 0, 1, 2, 200, None)
+    assert [system.bodies(name) for name in LEVELS] == [[b"0", b"None"], [b"1"], [b"2", b"200"]]
+    side.consume("jobs")
+    assert side.drain_all() == [b"2", b"200", b"1", b"0", b"None"]
 
 
-def test_what_others_put_into_the_plain_queue_has_the_lowest_level(
-    levels: Levels, driver: Any
+def test_what_others_put_into_the_plain_queue_has_the_lowest_level(side: FakeSide) -> None:
+    side.driver.put([outgoing(b"foreign", "jobs")])
+    publish(side, 1)
+    side.consume("jobs")
+    assert side.drain_all() == [b"1", b"foreign"]
+
+
+def test_leases_are_settled_in_their_levels(
+    side: FakeSide, system: FakeSystem, clock: Clock
 ) -> None:
-    driver.put([outgoing("jobs", b"foreign")])
-    levels.put([outgoing("jobs", b"high", 1)])
-    assert bodies(levels.lease([("jobs", 9)], 0)) == [b"high", b"foreign"]
+    publish(side, 0, 1, 2)
+    publish(side, 7, queue="plain")
+    for queue in ("plain", "jobs", "jobs", "jobs"):
+        side.channel.get(queue)
+    side.channel.ack(2, multiple=True)
+    side.channel.nack(3)
+    clock.seconds += side.driver.lease_seconds / 2
+    side.remote.renew()
+    assert side.driver.taken("renew") == [("renew", b"0")]
+    side.channel.ack(4)
+    assert [len(system.queues[name]) for name in (*LEVELS, "plain")] == [0, 1, 0, 0]
+    assert system.bodies("jobs.p1") == [b"1"]
 
 
-def test_leases_are_settled_in_their_levels(levels: Levels) -> None:
-    levels.put([outgoing("jobs", b"%d" % n, n) for n in (0, 1, 2)])
-    levels.put([outgoing("plain", b"p")])
-    leased = [*levels.lease([("plain", 1)], 0), *levels.lease([("jobs", 9), ("plain", 1)], 0)]
-    assert bodies(leased) == [b"p", b"2", b"1", b"0"]
-    assert levels.ack(leased[:2]) == []
-    levels.nack(leased[2:3])
-    assert levels.renew(leased[3:]) == []
-    assert bodies(levels.lease([("jobs", 9)], 0)) == [b"1"]
-    assert (levels.size("plain"), levels.size("jobs")) == (0, 0)
+def test_a_lost_lease_is_told_as_the_one_that_was_handed_out(
+    side: FakeSide, system: FakeSystem, clock: Clock
+) -> None:
+    publish(side, 0, 1)
+    side.consume("jobs")
+    side.drain_all()
+    system.queues["jobs.p1"].clear()
+    clock.seconds += side.driver.lease_seconds / 2
+    side.remote.renew()
+    side.channel.ack(2)
+    with pytest.raises(exceptions.LeaseLost, match="delivery 1"):
+        side.channel.ack(1)
 
 
-def test_a_lost_lease_is_told_as_the_one_that_was_handed_out(levels: Levels, driver: Any) -> None:
-    levels.put([outgoing("jobs", b"%d" % n, n) for n in (0, 1)])
-    leased = levels.lease([("jobs", 9)], 0)
-    driver.ack([leased[0].token])
-    assert levels.ack(leased) == leased[:1]
-    assert levels.renew(leased[1:]) == leased[1:]
-
-
-def test_size_purge_and_delete_are_of_all_levels(levels: Levels, driver: Any) -> None:
-    levels.put([outgoing("jobs", b"x", n) for n in (0, 1, 2)])
-    assert levels.size("jobs") == 3
-    assert levels.purge("jobs") == 3
-    levels.put([outgoing("jobs", b"x", 2)])
-    levels.delete("jobs")
-    assert driver.taken("delete") == [("delete", name) for name in ("jobs", "jobs.p1", "jobs.p2")]
-    levels.know(QueueInfo("jobs", {}))
-    assert levels.levels == {}
+def test_size_purge_and_delete_are_of_all_levels(side: FakeSide) -> None:
+    publish(side, 0, 1, 2)
+    assert side.channel.call(JOBS).message_count == 3
+    assert side.channel.call(QueuePurge("jobs")).message_count == 3
+    side.channel.call(QueueDelete("jobs"))
+    assert side.driver.taken("delete") == [("delete", name) for name in LEVELS]
+    side.channel.call(QueueDeclare("jobs"))
+    assert side.driver.taken("declare") == [("declare", "jobs")]
