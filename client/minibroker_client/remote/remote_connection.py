@@ -15,6 +15,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from enum import Enum, auto
 from functools import partial
 from operator import attrgetter
 from typing import Any, NamedTuple, TypeVar
@@ -65,6 +66,18 @@ _inherited: list[Driver] = []
 """The drivers of the parent process: a library may close the connection of one that is freed."""
 
 
+class Phase(Enum):
+    """How near its end a connection is; `closed` says whether its channels are."""
+
+    OPEN = auto()
+    CLOSE_WANTED = auto()
+    """A signal handler wants to close it, when the step that it has interrupted is over."""
+    CLOSING = auto()
+    """No lease begins any more."""
+    ENDED = auto()
+    """The driver is closed."""
+
+
 class AwaitedPublish(NamedTuple):
     """A publish that is not sent yet: it became the outgoing messages `first` up to `end`."""
 
@@ -107,8 +120,6 @@ class RemoteConnection(Connection):
         self._read_at = 0.0
         self._in_step: list[int] = []
         """The threads that wait for an answer of the system, or drain, at this moment."""
-        self._close_wanted = False
-        """Whether a signal handler that interrupted one of them wants to close the connection."""
         self._write_ack = driver.write_ack if isinstance(driver, AckWriter) else driver.ack
         self.awaited: list[AwaitedPublish] = []
         self.more_follows: bool | None = None
@@ -129,8 +140,7 @@ class RemoteConnection(Connection):
         """Whether a thread of its own fetches, and another one deals with what came."""
         self._broken_off = False
         """Whether an exception has ended a `lease`: the system may have answered to nobody."""
-        self._closing = False
-        self._ended = False
+        self._phase = Phase.OPEN
 
     # -- asking the system, and what others declared there
 
@@ -157,8 +167,7 @@ class RemoteConnection(Connection):
     def _end_step(self, thread: int) -> None:
         """A thread has its answer, or has drained: close, if its signal handler wanted that."""
         self._in_step.remove(thread)
-        if self._close_wanted and thread not in self._in_step:
-            self._close_wanted = False
+        if self._phase is Phase.CLOSE_WANTED and thread not in self._in_step:
             self.close()
 
     def lost(self, error: Exception) -> AMQPError:
@@ -431,7 +440,7 @@ class RemoteConnection(Connection):
         is_over = False
         while True:
             self.flush()
-            if self._close_wanted:
+            if self._phase is Phase.CLOSE_WANTED:
                 raise self.ended_by()
             if self.outbox:
                 return
@@ -453,7 +462,7 @@ class RemoteConnection(Connection):
             self.refresh()
             wait = min(wait, sweep(self.vhost.queues.values()))
         with self.lock:
-            if self._closing:  # by another thread, which tells when it has done so
+            if self._phase is Phase.CLOSING:  # by another thread, which tells when it has done so
                 self._changed.wait_for(lambda: self.closed, PATIENCE)
                 return False
             wanted = self._wanted()
@@ -464,7 +473,7 @@ class RemoteConnection(Connection):
             self._fetching[this] = threading.get_ident()
         wakes = self.driver.features.wake_up
         try:
-            entries = self.lease(wanted, wait if wakes and not self._close_wanted else 0.0)
+            entries = self.lease(wanted, wait if wakes and self._phase is Phase.OPEN else 0.0)
             self._deal(entries)
         finally:
             with self.lock:
@@ -544,7 +553,7 @@ class RemoteConnection(Connection):
             self._leasing.remove(thread)
             if self.closed:  # meanwhile
                 self._end()
-            elif self._closing:
+            elif self._phase is Phase.CLOSING:
                 with self.lock:
                     self._changed.notify_all()
 
@@ -584,9 +593,8 @@ class RemoteConnection(Connection):
         lost = self.ask(self.driver.renew, [entry.lease for entry in due])
         with self.lock:
             held = {id(entry.lease) for entry in self.held.values()}
-            self.mark_lost(
-                [each for each in lost if id(each) in held]
-            )  # others were settled meanwhile
+            # The others were settled meanwhile.
+            self.mark_lost([each for each in lost if id(each) in held])
             for entry in due:
                 if not entry.lost:
                     entry.deadline = begun + self.driver.lease_seconds
@@ -602,12 +610,13 @@ class RemoteConnection(Connection):
         if self.vhost.host.elsewhere:
             return
         if error is None and threading.get_ident() in self._in_step:
-            self._close_wanted = True
+            if self._phase is Phase.OPEN:
+                self._phase = Phase.CLOSE_WANTED
             if threading.get_ident() in self._leasing:
                 self.interrupt()
             self.has_settled()
             return
-        if error is None and not self.closed:
+        if error is None:
             self._stop_leasing()
         try:
             with self.lock:
@@ -669,12 +678,14 @@ class RemoteConnection(Connection):
         """End all waits for messages, also abandoned ones, before anything is given back."""
         this = {threading.get_ident()}  # it leases itself, where a signal handler closes
         with self.lock:
-            self._closing = True
+            if self.closed:
+                return
+            self._phase = Phase.CLOSING
             self.interrupt()
             self._changed.wait_for(lambda: this.issuperset(self._leasing), PATIENCE)
 
     def _end(self) -> None:
         self.renewer.stop()
-        if not self._ended and not self._leasing:  # else the last thread that leases does it
-            self._ended = True
+        if self._phase is not Phase.ENDED and not self._leasing:  # else the last who leases does it
+            self._phase = Phase.ENDED
             self.driver.close()
