@@ -29,6 +29,8 @@ TEXTS = (
 """Properties that are fields of text."""
 NUMBERS = ("delivery_mode", "priority")
 """Properties that are fields with a number."""
+UNREADABLE = (ValueError, TypeError, ArithmeticError, LookupError, RecursionError, AttributeError)
+"""What reading a value may raise that another program wrote, such as JSON with types."""
 
 
 def texts_of(message: Message) -> dict[str, str]:
@@ -74,7 +76,7 @@ def message_of(fields: Mapping[str, str], body: bytes, queue: str) -> Message:
         if name in fields:
             try:
                 values[name] = READ[name](fields[name])
-            except (ValueError, TypeError, OverflowError) as error:
+            except UNREADABLE as error:
                 text = "queue %r: a message has an unreadable %s %r: %s"
                 logger.warning(text, queue, name, fields[name], error)
     properties = Properties(**values) if values else PLAIN
@@ -115,8 +117,8 @@ READ: dict[str, Any] = {
 
 
 def number_in(text: str | None) -> int | None:
-    """A whole number that a text is; None for any other one."""
-    return int(text) if text is not None and text.isdecimal() else None
+    """The time or count that a text is; None for any other one."""
+    return int(text) if text is not None and text.isdecimal() and len(text) < 20 else None
 
 
 def foreign(body: bytes, queue: str, content_type: str | None, **values: Any) -> Message:

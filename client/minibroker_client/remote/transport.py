@@ -101,6 +101,14 @@ def needed(module: str, extra: str) -> Any:
         raise ImportError(f"this URL needs the package {package}: {how}") from error
 
 
+def lease_of(address: Address) -> float:
+    """The option `lease`, in seconds. `ValueError` where that is no time."""
+    seconds = float(address.options.get("lease", 30))
+    if not 0 < seconds < float("inf"):
+        raise ValueError(f"lease is a time above 0 s, not {seconds:g}")
+    return seconds
+
+
 def prefix_of_names(address: Address) -> str:
     """What the names of queues begin with in a system where many programs have theirs."""
     if address.options.get("envelope") and "queue_name_prefix" in address.options:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -10,6 +11,7 @@ import pytest
 from minibroker_client import exceptions
 from minibroker_client.remote import DriverError, Features, RemoteTransport
 from minibroker_client.remote.transport import needed
+from minibroker_client.transport import get_transport
 from minibroker_client.transport.base import Address
 
 from .fake import FEATURES, FakeDriver, FakeSystem
@@ -55,6 +57,16 @@ def test_an_invalid_option_is_the_callers_error() -> None:
 
     with pytest.raises(ValueError, match="lease is 1 to"):
         RemoteTransport(make, FEATURES).connect(Address("fake"))
+
+
+@pytest.mark.parametrize("scheme", ["redis", "mongodb", "nats"])
+@pytest.mark.parametrize("seconds", [0, -1, float("inf")])
+def test_a_lease_that_is_no_time_is_refused_before_connecting(scheme: str, seconds: float) -> None:
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        address = Address(scheme, *unused.getsockname(), options={"lease": seconds})
+        with pytest.raises(ValueError, match=f"lease is a time above 0 s, not {seconds:g}"):
+            get_transport(scheme).connect(replace(address, connect_timeout=0.1))
 
 
 def test_facts_that_cannot_be_read_close_the_driver() -> None:

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from minibroker.model.message import Message
 from minibroker.wire.fields import FarTimestamp
 from minibroker.wire.properties import FIELDS, PLAIN, Properties
-from minibroker_client.remote.fields import foreign, message_of, texts_of
+from minibroker_client.remote.fields import foreign, message_of, number_in, texts_of
 
 MOMENTS = st.datetimes(datetime(1970, 1, 2), datetime(9999, 12, 30), timezones=st.just(UTC)).map(  # noqa: DTZ001 -- the zone is added
     lambda moment: moment.replace(microsecond=0)
@@ -88,6 +88,9 @@ def test_a_message_without_fields_is_of_the_queue_it_was_found_in() -> None:
         ("headers", "[1]"),
         ("headers", "{"),
         ("headers", '{"a": {"__type__": "unknown", "__value__": 1}}'),
+        ("headers", '{"a": {"__type__": "decimal", "__value__": "much"}}'),
+        ("headers", '{"a": {"__type__": "uuid", "__value__": {"hex": 1}}}'),
+        pytest.param("headers", "[" * 100_000, id="deep"),
     ],
 )
 def test_what_another_program_wrote_and_is_not_readable_is_left_out_with_a_warning(
@@ -104,3 +107,10 @@ def test_a_foreign_message_has_the_queue_as_its_routing_key() -> None:
     found = foreign(b"text", "q", "text/plain", message_id="7")
     assert (found.exchange, found.routing_key, found.body) == ("", "q", b"text")
     assert found.properties == Properties(content_type="text/plain", message_id="7")
+
+
+@pytest.mark.parametrize(
+    "text", [None, "", "soon", "-1", "9" * 5000], ids=lambda text: str(text)[:4]
+)
+def test_what_is_no_time_or_count_is_none(text: str | None) -> None:
+    assert number_in(text) is None

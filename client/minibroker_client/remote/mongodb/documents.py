@@ -11,6 +11,7 @@ does not ask for, until it is deleted or gets its own name again. Source: kombu 
 
 from __future__ import annotations
 
+import math
 import secrets
 import threading
 import time
@@ -64,14 +65,15 @@ def leased_of(document: dict[str, Any]) -> Leased:
     }
     token = (document["_id"], document["token"])
     count = int(document.get("count", 1)) - 1
-    expires = document.get("expires")
+    expires: Any = document.get("expires")
+    is_time = isinstance(expires, int | float) and math.isfinite(expires)
     if isinstance(body, bytes):
         message = message_of(texts, body, queue)
     else:  # of another program, which may have written text
         text = body if isinstance(body, str) else str(body)
         values = {name: texts[name] for name in TEXTS if name in texts and name != "content_type"}
         message = foreign(text.encode(), queue, texts.get("content_type", "text/plain"), **values)
-    return Leased(queue, token, message, count, None if expires is None else int(expires))
+    return Leased(queue, token, message, count, int(expires) if is_time else None)
 
 
 class OwnForm:

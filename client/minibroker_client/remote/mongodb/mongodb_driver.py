@@ -21,7 +21,7 @@ from urllib.parse import quote
 from ...transport.base import Address
 from ..driver import MIB, DriverError, Facts, Features, Leased, Outgoing, Put, QueueInfo, grouped
 from ..kombu import KombuFacts, Row, is_asked_for
-from ..transport import RemoteTransport, needed, tls_options
+from ..transport import RemoteTransport, lease_of, needed, tls_options
 from .documents import KombuForm, OwnForm, ServerClock
 
 FEATURES = Features(
@@ -56,7 +56,7 @@ class MongoDriver:
         is_shared = is_asked_for(address.options)
         pymongo = needed("pymongo", "mongodb")
         self.errors = needed("pymongo.errors", "mongodb")
-        self.lease_seconds = float(address.options.get("lease", 30))
+        self.lease_seconds = lease_of(address)
         milliseconds = int((address.connect_timeout or 30) * 1000)
         try:
             url = _url(address)

@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 from ...transport.base import Address
 from ..deduplication import note_leased
 from ..driver import MIB, DriverError, Features, Leased, Outgoing, Put, QueueInfo, purge_by_leasing
-from ..transport import RemoteTransport, needed
+from ..transport import RemoteTransport, lease_of, needed
 from .bucket import Bucket
 from .loop_thread import LoopEndedError, LoopThread
 from .messages import leased_of
@@ -31,7 +31,6 @@ FEATURES = Features(
     max_message_size=64 * MIB,  # the most that a server can be set to; `max_payload` says how much
     batch=250,
 )
-LEASE = 30.0
 PREFIX = "minibroker"
 ACK, PROGRESS = b"+ACK", b"+WPI"
 PAUSE = 0.25
@@ -56,7 +55,7 @@ class NatsDriver:
         """
         nats = needed("nats", "nats")
         options = address.options
-        self.lease_seconds = float(options.get("lease", LEASE))
+        self.lease_seconds = lease_of(address)
         self.prefix = str(options.get("prefix", PREFIX))
         if address.virtual_host not in {"", "/"}:
             self.prefix += f"/{address.virtual_host}"

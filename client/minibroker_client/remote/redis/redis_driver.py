@@ -28,7 +28,7 @@ from ..driver import (
     in_batches,
 )
 from ..kombu import KombuFacts, Row
-from ..transport import RemoteTransport, needed
+from ..transport import RemoteTransport, lease_of, needed
 from .acks import AckConnection
 from .clients import PORT, client_for, in_one_slot, is_in_cluster, owner_of
 from .kombu_lists import KombuNames, ListLayout
@@ -44,7 +44,6 @@ FEATURES = Features(
 )
 # In Kombu's lists a body is base64, and what is given back is only in front of what is there.
 LIST_FEATURES = replace(FEATURES, strict_order=False, max_message_size=384 * MIB - 4096)
-LEASE = 30.0
 PREFIX = "minibroker"
 FORGOTTEN = 600_000
 """Milliseconds after which a consumer that has nothing and asks for nothing is deleted."""
@@ -65,7 +64,7 @@ class RedisDriver:
         `priority_steps` and `sep`.
         """
         self.redis = needed("redis", "redis")
-        self.lease_seconds = float(address.options.get("lease", LEASE))
+        self.lease_seconds = lease_of(address)
         self.prefix = str(address.options.get("prefix", PREFIX))
         self.names = KombuNames.lazy_getattr(address.options)
         if self.names is not None:

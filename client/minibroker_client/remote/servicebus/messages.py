@@ -23,7 +23,7 @@ from typing import Any
 
 from ...serialization import typed_json
 from ..driver import Leased, Outgoing
-from ..fields import fields_of, foreign, message_of, number_in
+from ..fields import UNREADABLE, fields_of, foreign, message_of, number_in
 from ..kombu import envelope_in, envelope_of
 
 OWN = "x-minibroker-"
@@ -152,7 +152,7 @@ def _headers_in(text: str | None) -> dict[str, Any]:
         return {}
     try:
         found = typed_json.decode(text)
-    except (ValueError, TypeError):
+    except UNREADABLE:
         found = None
     return found if isinstance(found, dict) else {f"{OWN}headers": text}
 

@@ -23,7 +23,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from ..driver import Leased, Outgoing
-from ..fields import fields_of, foreign, message_of, number_in
+from ..fields import UNREADABLE, fields_of, foreign, message_of, number_in
 from ..kombu import Envelope, envelope_in, envelope_of, is_asked_for
 
 NOT_XML = re.compile("[^\t\n\r\u0020-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
@@ -148,9 +148,10 @@ def leased_of(queue: str, found: dict[str, Any]) -> Leased:
 def _fields(text: str) -> dict[str, str] | None:
     try:
         found = json.loads(text)
-    except ValueError:
+    except UNREADABLE:
         return None
-    return found if isinstance(found, dict) else None
+    is_ours = isinstance(found, dict) and all(isinstance(each, str) for each in found.values())
+    return found if is_ours else None
 
 
 class Receipt(NamedTuple):

@@ -77,3 +77,9 @@ def test_a_body_of_another_program_is_text(body: object, expected: str) -> None:
 def test_a_body_of_another_program_may_say_what_it_is() -> None:
     document = {"_id": 1, "queue": "q", "body": "{}", "token": "t", "content_type": "x/y"}
     assert leased_of(document).message.properties.content_type == "x/y"
+
+
+@pytest.mark.parametrize("expires", ["soon", {}, float("nan")])
+def test_a_time_of_expiry_that_is_none_is_passed_over(expires: object) -> None:
+    document = {"_id": 1, "queue": "q", "body": "x", "token": "t", "expires": expires}
+    assert leased_of(document).expires is None

@@ -137,7 +137,7 @@ def test_attributes_of_another_program_are_headers() -> None:
     assert headers == {"kind": "order", "size": "7", "raw": b"\x00\xff"}
 
 
-@pytest.mark.parametrize("text", ["no json", "[1]", "7"])
+@pytest.mark.parametrize("text", ["no json", "[1]", "7", '{"expires": 7}'])
 def test_an_attribute_that_happens_to_be_named_as_ours_is_another_programs(text: str) -> None:
     attributes = {"properties": {"DataType": "String", "StringValue": text}}
     found = {"ReceiptHandle": "h", "Body": "x", "MessageAttributes": attributes}
