@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import secrets
 import threading
+from collections import OrderedDict
 from collections.abc import Iterable
 
 from minibroker.model.message import Message
@@ -18,7 +19,7 @@ from .driver import Leased
 MOST = 100_000
 """Message ids that are remembered: those that were leased last."""
 # One for all connections: a program may consume on one and publish on another.
-_leased: dict[str, None] = {}
+_leased: OrderedDict[str, None] = OrderedDict()
 _lock = threading.RLock()
 
 
@@ -27,10 +28,10 @@ def note_leased(leases: Iterable[Leased]) -> None:
     names = [name for each in leases if (name := each.message.properties.message_id)]
     with _lock:
         for name in names:
-            _leased.pop(name, None)
             _leased[name] = None
+            _leased.move_to_end(name)
         while len(_leased) > MOST:
-            del _leased[next(iter(_leased))]
+            _leased.popitem(last=False)
 
 
 def name_of(message: Message) -> str:

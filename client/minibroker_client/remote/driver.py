@@ -134,8 +134,8 @@ class Facts(Protocol):
 
 
 @runtime_checkable
-class Counted(Protocol):
-    """What `Facts` have besides whose version goes up by one with each `remove` and new fact."""
+class Counted(Facts, Protocol):
+    """Facts whose version goes up by one with each `remove` and new fact."""
 
     def next_version(self, version: object) -> object:
         """The version after the `remove` or new fact that came last, if nobody else has written."""

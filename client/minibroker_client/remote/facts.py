@@ -125,6 +125,10 @@ class LocalFacts:
         """The number of changes."""
         return self._version
 
+    def next_version(self, version: Any) -> object:
+        """One more."""
+        return version + 1
+
     def load(self) -> dict[str, str]:
         """All facts."""
         with self._lock:

@@ -22,9 +22,9 @@ from minibroker.model.message import Message
 from minibroker.wire.properties import Properties
 
 from ..serialization import typed_json
-from .driver import Facts, Leased
+from .driver import Counted, Leased
 from .facts import BindingFact, read_key
-from .fields import NUMBERS, READ, TEXTS, foreign, seconds_of
+from .fields import NUMBERS, READ, TEXTS, UNREADABLE, foreign, seconds_of
 
 logger = logging.getLogger(__name__)
 EXPIRES = "x-minibroker-expires"
@@ -122,7 +122,7 @@ def _object(text: str | bytes) -> dict[str, Any] | None:
         return None
     try:
         found: Any = typed_json.decode(written)
-    except (ValueError, TypeError, ArithmeticError, LookupError, RecursionError, AttributeError):
+    except UNREADABLE:
         try:  # with a type that is not known here, which only its reader needs to know
             found = json.loads(written)
         except (ValueError, RecursionError):
@@ -153,7 +153,7 @@ def _properties(given: Mapping[str, Any], queue: str) -> dict[str, Any]:
             continue
         try:
             values[name] = READ.get(name, _text)(value)
-        except (ValueError, TypeError, OverflowError) as error:
+        except UNREADABLE as error:
             text = "queue %r: an envelope has an unreadable %s %r: %s"
             logger.warning(text, queue, name, value, error)
     return values
@@ -194,7 +194,7 @@ class Row(NamedTuple):
 class KombuFacts:
     """Facts whose bindings are also written into Kombu's table. As thread-safe as these are."""
 
-    def __init__(self, facts: Facts, change: Callable[[Row, bool], None]) -> None:
+    def __init__(self, facts: Counted, change: Callable[[Row, bool], None]) -> None:
         """`change` sees to it that a row is in Kombu's table, or is not."""
         self._facts = facts
         self._change = change
@@ -203,6 +203,10 @@ class KombuFacts:
     def version(self) -> object:
         """That of the facts."""
         return self._facts.version()
+
+    def next_version(self, version: object) -> object:
+        """That of the facts."""
+        return self._facts.next_version(version)
 
     def load(self) -> dict[str, str]:
         """All facts; what Kombu's programs have bound is not among them."""

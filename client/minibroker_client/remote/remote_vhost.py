@@ -7,6 +7,7 @@ fact, and the facts of others are read. Source of what is refused: `docs/transpo
 from __future__ import annotations
 
 import secrets
+from collections.abc import Iterable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -82,7 +83,7 @@ class RemoteVHost(VHost):
         self._about: dict[str, set[str]] = {}
         """The keys of the facts in which a name stands."""
         self._dropped: list[str] = []
-        """The exchanges that are gone here, and whose facts are still to be removed."""
+        """The exchanges that are gone here, and whose facts are still to be looked at."""
         self.reading = True
         """Whether changes come from the system, so that it need not be told."""
         self.delay = 0
@@ -95,8 +96,8 @@ class RemoteVHost(VHost):
     def read(self, facts: dict[str, str]) -> None:
         """Add and remove exchanges, queues and bindings until they are what the facts say."""
         before, self.facts = self.facts, dict(facts)
-        gone = [key for key, value in before.items() if facts.get(key) != value]
-        come = [key for key, value in facts.items() if before.get(key) != value]
+        gone = [key for key, _ in before.items() - facts.items()]
+        come = {key for key, _ in facts.items() - before.items()}
         self.reading = True
         try:
             for key in sorted(gone):  # bindings, then exchanges, then queues
@@ -104,8 +105,9 @@ class RemoteVHost(VHost):
                 self._unlist(key)
             for key in come:
                 self._list(key)
-            if gone:  # a queue or exchange took its bindings along, which may be declared anew
-                come = [key for key in facts if not self._stands(key)]
+            # Bindings go with a queue or exchange, and may be read before it: they are made anew.
+            made = [what[1] for what in map(read_key, come) if not isinstance(what, BindingFact)]
+            come |= self._keys_about(made)
             for key in sorted(come, key=_by_kind):
                 self._add(key, facts[key])
         finally:
@@ -121,6 +123,11 @@ class RemoteVHost(VHost):
             keys.discard(key)
             if not keys:
                 self._about.pop(name, None)
+
+    def _keys_about(self, names: Iterable[str]) -> set[str]:
+        """The keys in which one of these names stands, or an exchange that was dropped since."""
+        dropped, self._dropped = self._dropped, []
+        return {key for name in (*names, *dropped) for key in self._about.get(name, ())}
 
     def _remove(self, key: str) -> None:
         what = read_key(key)
@@ -177,10 +184,8 @@ class RemoteVHost(VHost):
         """Remove the facts of what is gone: among those with all these names, and of exchanges."""
         if self.reading:
             return
-        about = self._about
-        keys = set(min((about.get(name, ()) for name in names), key=len))
-        while self._dropped:
-            keys.update(about.get(self._dropped.pop(), ()))
+        rarest = min(names, key=lambda name: len(self._about.get(name, ())))
+        keys = self._keys_about([rarest])
         gone = [key for key in sorted(keys) if not self._stands(key)]
         if gone:
             self.connection.ask(self.driver.facts.remove, gone)
@@ -231,8 +236,7 @@ class RemoteVHost(VHost):
 
     def _drop_exchange(self, exchange: Exchange) -> None:
         super()._drop_exchange(exchange)
-        if not self.reading:
-            self._dropped.append(exchange.name)
+        self._dropped.append(exchange.name)
 
     def bind(
         self, source: Exchange, destination: Destination, routing_key: str, arguments: Table

@@ -409,6 +409,31 @@ def test_deleting_costs_the_same_however_much_else_is_declared(side: FakeSide) -
     assert beside(50) >= beside(100)
 
 
+def test_reading_a_deletion_costs_the_same_however_much_else_is_declared(
+    side: FakeSide, opened: Opened
+) -> None:
+    other = opened()
+
+    def beside(count: int) -> int:
+        for number in range(count):
+            bound(other, "e", f"{count}.{number}")
+        read(side)
+        other.channel.call(QueueDelete(f"{count}.0"))
+        return len(calls(lambda: read(side)))
+
+    assert beside(50) >= beside(100)
+
+
+def test_a_binding_that_was_read_before_its_queue_holds_once_that_is_read(opened: Opened) -> None:
+    other, side = opened(), opened()
+    bound(other)
+    facts = other.driver.system.facts
+    side.remote.vhost.read({key: facts[key] for key in facts if key != key_of("q", "q")})
+    read(side)
+    send(side)
+    assert side.driver.system.bodies("q") == [b"hello"]
+
+
 def test_exchanges_that_end_with_a_queue_leave_no_fact(side: FakeSide) -> None:
     for name in "ab":
         side.channel.call(ExchangeDeclare(name, "fanout", auto_delete=True))

@@ -129,3 +129,10 @@ def test_the_version_changes_with_the_facts_and_only_with_them() -> None:
     versions.append(facts.version())
     assert len(set(versions)) == 3
     assert facts.load() == {}
+
+
+def test_the_version_after_a_change_is_known() -> None:
+    facts = new()
+    before = facts.version()
+    facts.add("k", "v")
+    assert facts.next_version(before) == facts.version()

@@ -29,6 +29,9 @@ class Kept:
     def version(self) -> object:
         return len(self.facts)
 
+    def next_version(self, version: Any) -> object:
+        return version + 1
+
     def load(self) -> dict[str, str]:
         return dict(self.facts)
 
@@ -58,7 +61,7 @@ def test_a_binding_is_a_row_until_it_is_removed(kind: str) -> None:
     facts.add(key_of("e", "x"), f'{{"type": "{kind}"}}')
     assert facts.add(bound("x"), "") == ""
     assert kept.rows == [Row("x", "k", "^k$" if kind == "topic" else "", "q")]
-    assert len(facts.load()) == facts.version() == 2
+    assert len(facts.load()) == facts.version() == facts.next_version(1) == 2
     facts.remove([bound("x"), key_of("e", "x")])
     assert (kept.rows, kept.facts) == ([], {})
 
