@@ -33,7 +33,7 @@ class KombuNames(NamedTuple):
     """`priority_steps`."""
 
     @classmethod
-    def lazy_getattr(cls, options: Mapping[str, Any]) -> KombuNames | None:
+    def of(cls, options: Mapping[str, Any]) -> KombuNames | None:
         """Those of the transport options; None without `envelope="kombu"`."""
         if not is_asked_for(options):
             return None
@@ -91,9 +91,15 @@ local function return_to(list, text, number)
     redis.call('RPUSH', list, text)
     for place = #earlier, 1, -1 do redis.call('RPUSH', list, earlier[place]) end
 end
-local function give_back(ids)
-    table.sort(ids, function(one, other) return number_of(one) > number_of(other) end)
-    for _, id in ipairs(ids) do
+-- End a lease: the message is ready after a delay, or with `give_back`.
+local back = {}
+local function release(id, delay)
+    if redis.call('ZREM', leases, id) == 0 then return end
+    if delay == '0' then back[#back + 1] = id else redis.call('ZADD', delayed, now + delay, id) end
+end
+local function give_back()
+    table.sort(back, function(one, other) return number_of(one) > number_of(other) end)
+    for _, id in ipairs(back) do
         local text = redis.call('HGET', bodies, id)
         if text then
             return_to(list_of(id), text, number_of(id))
@@ -120,7 +126,6 @@ LIST_STEPS = {
     "take": """
         -- ARGV: consumer, how many, lease, whether to look for leases that have ended, and whether
         -- to count what is left.
-        local back = {}
         for _, id in ipairs(redis.call('ZRANGEBYSCORE', delayed, '-inf', now)) do
             redis.call('ZREM', delayed, id)
             if string.sub(id, -1) == ':' then
@@ -130,11 +135,10 @@ LIST_STEPS = {
         end
         if ARGV[4] == '1' then
             for _, id in ipairs(redis.call('ZRANGEBYSCORE', leases, '-inf', now)) do
-                redis.call('ZREM', leases, id)
-                back[#back + 1] = id
+                release(id, '0')
             end
         end
-        give_back(back)
+        give_back()
         local most, out, size_of_out = tonumber(ARGV[2]), {}, 0
         for place = 1, lists do
             while #out < most and size_of_out < room do
@@ -154,7 +158,7 @@ LIST_STEPS = {
             end
         end
         if #out > 0 then return {out, ARGV[5] == '1' and size()} end
-        return {out, until_due(delayed)}
+        return {out, until_due(delayed), {KEYS[1], ''}}
     """,
     "ack": """
         return settle(function(id)
@@ -166,23 +170,14 @@ LIST_STEPS = {
         end)
     """,
     "nack": """
-        local back = {}
-        settle(function(id)
-            if redis.call('ZREM', leases, id) == 0 then return end
-            if ARGV[2] == '0' then back[#back + 1] = id
-            else redis.call('ZADD', delayed, now + ARGV[2], id) end
-        end)
-        give_back(back)
+        settle(function(id) release(id, ARGV[2]) end)
+        give_back()
     """,
     "abandon": """
-        local back = {}
         for _, id in ipairs(redis.call('ZRANGE', leases, 0, -1)) do
-            if string.match(id, '%x+$') == ARGV[1] then
-                redis.call('ZREM', leases, id)
-                back[#back + 1] = id
-            end
+            if string.match(id, '%x+$') == ARGV[1] then release(id, '0') end
         end
-        give_back(back)
+        give_back()
     """,
     "renew": """
         return settle(function(id)
@@ -190,7 +185,6 @@ LIST_STEPS = {
                 and redis.call('ZADD', leases, now + ARGV[2], id)
         end)
     """,
-    "size": "return size()",
     "purge": """
         local count = 0
         for place = 1, lists do
@@ -229,7 +223,3 @@ class ListLayout(Layout):
             kind = "application/json" if text[:1] in {b"{", b"["} else None
             leased.append(leased_of_envelope(self.queue, (token,), text, count, kind))
         return leased
-
-    def marks(self, last_ids: list[bytes]) -> dict[str, bytes]:
-        """The first list, which has no ids."""
-        return {self.keys[0]: b""}

@@ -57,10 +57,6 @@ class Layout(ABC):
     def leased(self, answer: Any, consumer: str) -> list[Leased]:
         """The messages that `take` answered with."""
 
-    @abstractmethod
-    def marks(self, last_ids: list[bytes]) -> dict[str, bytes]:
-        """The keys to wait for when `take` found nothing, each with its last id."""
-
 
 class StreamLayout(Layout):
     """A stream with one group; pending entries are leases."""
@@ -89,10 +85,6 @@ class StreamLayout(Layout):
             leased.append(Leased(self.queue, (entry, consumer, count + 1), message, count, expires))
         return leased
 
-    def marks(self, last_ids: list[bytes]) -> dict[str, bytes]:
-        """The stream, and the one that wakes up."""
-        return {self.keys[0]: last_ids[0], self.keys[-1]: last_ids[1]}
-
 
 class SortedLayout(Layout):
     """Sorted sets of what is ready and leased, and a hash of bodies."""
@@ -117,10 +109,6 @@ class SortedLayout(Layout):
             message, expires = _read(msgpack.unpackb(packed, raw=True), self.queue)
             leased.append(Leased(self.queue, (number, owner), message, count, expires))
         return leased
-
-    def marks(self, last_ids: list[bytes]) -> dict[str, bytes]:
-        """The stream that wakes up."""
-        return {self.keys[-1]: last_ids[0]}
 
 
 def _fields(outgoing: Outgoing) -> dict[str, str | bytes]:

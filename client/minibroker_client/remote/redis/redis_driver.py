@@ -66,14 +66,14 @@ class RedisDriver:
         self.redis = needed("redis", "redis")
         self.lease_seconds = lease_of(address)
         self.prefix = str(address.options.get("prefix", PREFIX))
-        self.names = KombuNames.lazy_getattr(address.options)
+        self.names = KombuNames.of(address.options)
         if self.names is not None:
             self.prefix = self.names.own(self.prefix)
             self.features = LIST_FEATURES
         self.consumer = secrets.token_hex(8)
         self.layouts: dict[str, Layout] = {}
         self._looked: dict[str, float] = {}
-        self._awaited: list[str] = []
+        self._awaited: list[bytes] = []
         """The streams that `lease` waits for, to which any entry may be added."""
         self._turn = 0
         self.client = self._connected(address)
@@ -183,16 +183,14 @@ class RedisDriver:
         for place in refused:
             if not _is_full(answers[place]):
                 raise DriverError(f"Redis: {answers[place]}") from answers[place]
-            if "x-death" in batch[place].message.headers:
-                raise DriverError(FULL)  # nobody would publish it again: it stays where it is
-        return Put(version or b"", [Refused(place, FULL) for place in refused])
+        return Put(version or b"", [Refused(place, FULL, full=True) for place in refused])
 
     def lease(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:
         """Take what is there; else sleep in the server until something may be, and return
         nothing, as it may not be wanted any more by then.
         """
         leased: list[Leased] = []
-        marks: dict[str, bytes] = {}
+        marks: dict[bytes, bytes] = {}
         sleep = int(wait * 1000)
         for queue, most in wanted:
             layout = self.layouts.get(queue)
@@ -205,8 +203,8 @@ class RedisDriver:
                 if gets:
                     leased[-1] = leased[-1]._replace(left=rest[0])
                 continue
-            until_due, *last_ids = rest
-            marks |= layout.marks(last_ids)
+            until_due, *awaited = rest
+            marks.update(awaited)
             if until_due >= 0:
                 sleep = min(sleep, until_due + 1)
         if not leased and marks and sleep > 0:
@@ -218,9 +216,9 @@ class RedisDriver:
         if self._awaited:
             self._ask(self._script(WAKE), keys=self._awaited)
 
-    def _sleep(self, marks: dict[str, bytes], sleep: int) -> None:
+    def _sleep(self, marks: dict[bytes, bytes], sleep: int) -> None:
         if self.names is None:
-            self._awaited = [key for key in marks if key.endswith(":wake")]
+            self._awaited = [key for key in marks if key.endswith(b":wake")]
             try:
                 self._ask(self.client.xread, marks, count=1, block=sleep)
             finally:

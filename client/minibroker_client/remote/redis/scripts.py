@@ -46,10 +46,10 @@ local function wake(key)
     redis.call('XADD', key, '*', 'n', '1')
 end
 local function last_of(key)
-    if redis.call('EXISTS', key) == 0 then return '0-0' end
+    if redis.call('EXISTS', key) == 0 then return {key, '0-0'} end
     local info = redis.call('XINFO', 'STREAM', key)
     for place = 1, #info, 2 do
-        if info[place] == 'last-generated-id' then return info[place + 1] end
+        if info[place] == 'last-generated-id' then return {key, info[place + 1]} end
     end
 end
 -- The ARGV of ack, nack and renew: `tokens_of` the leases, then a delay or the time of a lease.
@@ -77,10 +77,14 @@ def tokens_of(leases: Iterable[Leased]) -> bytes:
 
 
 def scripts_of(functions: str, steps: dict[str, str]) -> dict[str, str]:
-    """The whole script of each step of a layout. All but `ack` can use `now`."""
+    """The whole script of each step of a layout. All but `ack` can use `now`.
+
+    `take` answers with messages and, if asked, how many are left; or with none, the milliseconds
+    until something is due, and the keys to wait for, each with its last id.
+    """
     return {
         name: ("" if name == "ack" else _NOW) + _COMMON + functions + step
-        for name, step in steps.items()
+        for name, step in {**steps, "size": "return size()"}.items()
     }
 
 
@@ -93,6 +97,11 @@ local function give_back(id)
     local clock, number = string.match(id, '(%d+)-(%d+)')
     local score = clock * 2048 + math.min(tonumber(number), 2047)
     redis.call('ZADD', KEYS[2], string.format('%.0f', score), id)
+end
+-- End a lease: the message is ready now, or after a delay.
+local function release(id, delay)
+    if not redis.call('XCLAIM', KEYS[1], group, '-', 0, id, 'JUSTID')[1] then return end
+    if delay == '0' then give_back(id) else redis.call('ZADD', KEYS[3], now + delay, 'r:' .. id) end
 end
 -- The id, its owner, for how long, and how often it was handed out, which claiming counts.
 local function pending(id)
@@ -220,10 +229,7 @@ STREAM_STEPS = {
     """,
     "nack": """
         settle(function(id, owner, count)
-            if not stands(pending(id), owner, count) then return end
-            if not redis.call('XCLAIM', KEYS[1], group, '-', 0, id, 'JUSTID')[1] then return end
-            if ARGV[2] == '0' then give_back(id)
-            else redis.call('ZADD', KEYS[3], now + ARGV[2], 'r:' .. id) end
+            if stands(pending(id), owner, count) then release(id, ARGV[2]) end
         end)
         wake(KEYS[5])
     """,
@@ -231,8 +237,7 @@ STREAM_STEPS = {
         -- Give back all that a consumer has. ARGV: which one.
         local most = math.max(redis.call('XPENDING', KEYS[1], group)[1], 1)
         for _, row in ipairs(redis.call('XPENDING', KEYS[1], group, '-', '+', most, ARGV[1])) do
-            local id = redis.call('XCLAIM', KEYS[1], group, '-', 0, row[1], 'JUSTID')[1]
-            if id then give_back(id) end
+            release(row[1], '0')
         end
         wake(KEYS[5])
     """,
@@ -242,7 +247,6 @@ STREAM_STEPS = {
                 and redis.call('XCLAIM', KEYS[1], group, owner, 0, id, 'JUSTID')
         end)
     """,
-    "size": "return size()",
     "forget": """
         -- Delete consumers that have nothing. ARGV: which one, or '' for any; for how many
         -- milliseconds they have asked for nothing, at least. Who may not do that goes on without.
@@ -288,7 +292,12 @@ SORTED_FUNCTIONS = """
 local function end_lease(id, owner)
     return redis.call('HGET', KEYS[7], id) == owner and redis.call('ZREM', KEYS[2], id)
 end
-local function make_ready(id) redis.call('ZADD', KEYS[1], redis.call('HGET', KEYS[5], id), id) end
+-- What has no lease any more is ready now, or after a delay.
+local function release(id, delay)
+    redis.call('HDEL', KEYS[7], id)
+    if delay == '0' then redis.call('ZADD', KEYS[1], redis.call('HGET', KEYS[5], id), id)
+    else redis.call('ZADD', KEYS[3], now + delay, id) end
+end
 local function delete(id)
     for key = 4, 7 do redis.call('HDEL', KEYS[key], id) end
 end
@@ -315,8 +324,7 @@ SORTED_STEPS = {
         for _, key in ipairs({KEYS[3], KEYS[2]}) do
             for _, id in ipairs(redis.call('ZRANGEBYSCORE', key, '-inf', now)) do
                 redis.call('ZREM', key, id)
-                redis.call('HDEL', KEYS[7], id)
-                make_ready(id)
+                release(id, '0')
             end
         end
         local out, size_of_out = {}, 0
@@ -345,20 +353,15 @@ SORTED_STEPS = {
         end)
     """,
     "nack": """
-        settle(function(id, owner)
-            if not end_lease(id, owner) then return end
-            redis.call('HDEL', KEYS[7], id)
-            if ARGV[2] == '0' then make_ready(id)
-            else redis.call('ZADD', KEYS[3], now + ARGV[2], id) end
-        end)
+        settle(function(id, owner) if end_lease(id, owner) then release(id, ARGV[2]) end end)
         wake(KEYS[8])
     """,
     "abandon": """
         for _, id in ipairs(redis.call('ZRANGE', KEYS[2], 0, -1)) do
-            if string.match(redis.call('HGET', KEYS[7], id) or '', '^%x+') == ARGV[1] then
-                redis.call('ZREM', KEYS[2], id)
-                redis.call('HDEL', KEYS[7], id)
-                make_ready(id)
+            local owner = redis.call('HGET', KEYS[7], id) or ''
+            if string.match(owner, '^%x+') == ARGV[1] then
+                end_lease(id, owner)
+                release(id, '0')
             end
         end
         wake(KEYS[8])
@@ -368,7 +371,6 @@ SORTED_STEPS = {
             return end_lease(id, owner) and redis.call('ZADD', KEYS[2], now + ARGV[2], id)
         end)
     """,
-    "size": "return size()",
     "purge": """
         local ids = redis.call('ZRANGE', KEYS[1], 0, -1)
         for _, id in ipairs(ids) do

@@ -188,15 +188,15 @@ def test_a_task_that_is_published_here_is_run_by_celery(peers: Peers, applicatio
 
 
 def test_names_are_those_of_kombus_options() -> None:
-    assert KombuNames.lazy_getattr({}) is None
-    names = KombuNames.lazy_getattr({"envelope": "kombu"})
+    assert KombuNames.of({}) is None
+    names = KombuNames.of({"envelope": "kombu"})
     assert names is not None
     assert names.lists("q") == ["q", "q\x06\x163", "q\x06\x166", "q\x06\x169"]
     assert [names.place(each) for each in (None, 0, 2, 3, 5, 8, 9, 255)] == [0, 0, 0, 1, 1, 2, 3, 3]
     options = {"priority_steps": [5, 0], "sep": ":", "global_keyprefix": "p."}
-    names = KombuNames.lazy_getattr({"envelope": "kombu", **options})
+    names = KombuNames.of({"envelope": "kombu", **options})
     assert names is not None
     assert names.lists("q") == ["p.q", "p.q:5"]
     assert names.own("mine") == "p.mine-kombu"
     with pytest.raises(ValueError, match="priority_steps"):
-        KombuNames.lazy_getattr({"envelope": "kombu", "priority_steps": [1]})
+        KombuNames.of({"envelope": "kombu", "priority_steps": [1]})
