@@ -20,8 +20,7 @@ from ..driver import MIB, DriverError, Features, Leased, Outgoing, Put, QueueInf
 from ..transport import RemoteTransport, lease_of, needed
 from .bucket import Bucket
 from .loop_thread import LoopEndedError, LoopThread
-from .messages import leased_of
-from .pulls import NAK, PulledMessage, Puller, PullRequest
+from .pulls import NAK, Puller, PullRequest
 from .streams import Streams, bucket_name
 from .wire import PORT, Wire
 
@@ -120,13 +119,12 @@ class NatsDriver:
 
     def lease(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:
         """Pull of all queues at once."""
-        taken: list[PulledMessage] = []
+        taken: list[Leased] = []
         try:
             self._call(self._lease(wanted, wait, taken))
-            leased = [leased_of(*each) for each in taken]
             if self._streams.deduplicates:
-                note_leased(leased)
-            return leased
+                note_leased(taken)
+            return taken
         except DriverError:
             raise
         except BaseException:  # such as KeyboardInterrupt: nobody gets them
@@ -135,7 +133,7 @@ class NatsDriver:
             raise
 
     async def _lease(
-        self, wanted: Sequence[tuple[str, int]], wait: float, taken: list[PulledMessage]
+        self, wanted: Sequence[tuple[str, int]], wait: float, taken: list[Leased]
     ) -> None:
         loop = asyncio.get_running_loop()
         end = loop.time() + wait
@@ -155,9 +153,7 @@ class NatsDriver:
         names = self._streams.of(queue).names
         return PullRequest(queue, names.stream, names.subject, most)
 
-    async def _take(
-        self, wanted: list[PullRequest], wait: float, taken: list[PulledMessage]
-    ) -> set[str]:
+    async def _take(self, wanted: list[PullRequest], wait: float, taken: list[Leased]) -> set[str]:
         odd = await self._puller.take(wanted, wait, taken)
         if wait <= 0 and not taken:
             # What was put a moment ago may be in the stream, and not known to the consumer yet.
@@ -168,7 +164,7 @@ class NatsDriver:
 
     def interrupt(self) -> list[Leased]:
         """End all pulls. NATS keeps the order in which messages are given back."""
-        return [leased_of(*each) for each in self._call(self._puller.interrupt())]
+        return self._call(self._puller.interrupt())
 
     def ack(self, leases: Sequence[Leased]) -> list[Leased]:
         """Ack those whose lease has not ended by the clock."""

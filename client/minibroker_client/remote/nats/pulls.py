@@ -15,6 +15,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
+from ..driver import Leased
+from .messages import Token, leased_of
 from .wire import PATIENCE, APIError, Wire, status_of
 
 CONSUMER = "minibroker"
@@ -38,15 +40,6 @@ class PullRequest(NamedTuple):
     stream: str
     subject: str
     most: int
-
-
-class PulledMessage(NamedTuple):
-    """A message that came: it is leased."""
-
-    queue: str
-    message: Any
-    until: float
-    """When the lease ends, by the loop's clock."""
 
 
 @dataclass(slots=True, eq=False)
@@ -78,7 +71,7 @@ class Inbox:
         wire: Wire,
         lease_seconds: float,
         changed: Callable[[], None],
-        came_late: Callable[[PulledMessage], None],
+        came_late: Callable[[Leased], None],
     ) -> None:
         """`changed` is called after each answer, `came_late` with what nobody waits for."""
         self._wire = wire
@@ -90,7 +83,7 @@ class Inbox:
         """By subject, and by where the server says that it has ended."""
         self._number = 0
         self._subscription: Any = None
-        self.taken: list[PulledMessage] | None = None
+        self.taken: list[Leased] | None = None
         """Where messages go while somebody waits for them."""
 
     async def open(self) -> None:
@@ -112,7 +105,7 @@ class Inbox:
             pull.ended = pull.ended or pull.left <= 0
             until = asyncio.get_running_loop().time() + self._lease_seconds * (1 - ON_ITS_WAY)
             receive = self._came_late if self.taken is None else self.taken.append
-            receive(PulledMessage(pull.queue, message, until))
+            receive(leased_of(pull.queue, message, until))
         self._changed()
 
     async def end(self) -> None:
@@ -170,7 +163,7 @@ class Puller:
         self._inboxes: list[Inbox] = []
         self._open: dict[str, Pull] = {}
         """The last pull of each queue that waits beside others."""
-        self._late: list[PulledMessage] = []
+        self._late: dict[Token, Leased] = {}
         self._interrupted = 0
         """How often."""
         self._events: set[asyncio.Event] = set()
@@ -179,7 +172,7 @@ class Puller:
         wire.watchers.add(self._changed)
 
     async def take(
-        self, wanted: Sequence[PullRequest], wait: float, taken: list[PulledMessage]
+        self, wanted: Sequence[PullRequest], wait: float, taken: list[Leased]
     ) -> set[str]:
         """Add to `taken` what is there, waiting up to `wait` seconds for the first.
 
@@ -199,7 +192,7 @@ class Puller:
         return odd
 
     async def _pull(
-        self, wanted: Sequence[PullRequest], wait: float, taken: list[PulledMessage]
+        self, wanted: Sequence[PullRequest], wait: float, taken: list[Leased]
     ) -> list[Pull]:
         self._wire.check()
         loop = asyncio.get_running_loop()
@@ -255,36 +248,34 @@ class Puller:
 
     # -- what comes late
 
-    def _came_late(self, taken: PulledMessage) -> None:
-        self._late.append(taken)
+    def _came_late(self, taken: Leased) -> None:
+        self._late[taken.token] = taken
         asyncio.get_running_loop().call_later(self._hold, self._send_back, taken)
 
-    def _hand_out(self, wanted: Sequence[PullRequest], taken: list[PulledMessage]) -> bool:
+    def _hand_out(self, wanted: Sequence[PullRequest], taken: list[Leased]) -> bool:
         """Whether anything that came late is wanted, which is in `taken` then."""
         if not self._late:
             return False
         count = len(taken)
         for each in wanted:
-            mine = [late for late in self._late if late.queue == each.queue][: each.most]
-            taken += mine
-            self._late = [late for late in self._late if not any(late is one for one in mine)]
+            mine = [token for token, late in self._late.items() if late.queue == each.queue]
+            taken += map(self._late.pop, mine[: each.most])
         return len(taken) > count
 
-    def _keep(self, wanted: Sequence[PullRequest], taken: list[PulledMessage]) -> None:
+    def _keep(self, wanted: Sequence[PullRequest], taken: list[Leased]) -> None:
         """Keep for the next call what came late and is more than was wanted now."""
         for each in wanted:
             for late in [one for one in taken if one.queue == each.queue][each.most :]:
-                taken[:] = [one for one in taken if one is not late]
+                taken.remove(late)
                 self._came_late(late)
 
-    def _send_back(self, taken: PulledMessage) -> None:
-        if any(late is taken for late in self._late) and self._wire.lost is None:
-            self._late = [late for late in self._late if late is not taken]
+    def _send_back(self, taken: Leased) -> None:
+        if self._wire.lost is None and self._late.pop(taken.token, None):
             task = asyncio.ensure_future(self.give_back([taken]))
             self._tasks.add(task)  # a task that nobody knows may vanish
             task.add_done_callback(self._tasks.discard)
 
-    async def interrupt(self) -> list[PulledMessage]:
+    async def interrupt(self) -> list[Leased]:
         """End all pulls; what came late is the caller's. Who waits returns with what came."""
         self._interrupted += 1
         now = asyncio.get_running_loop().time()
@@ -292,25 +283,25 @@ class Puller:
         self._inboxes = [each for each in self._inboxes if each not in open_]
         for inbox in open_:
             await inbox.end()
-        late, self._late = self._late, []
-        return late
+        late, self._late = self._late, {}
+        return list(late.values())
 
     async def close(self) -> None:
         """Give back what came late."""
-        late, self._late = self._late, []
-        await self.give_back(late)
+        late, self._late = self._late, {}
+        await self.give_back(list(late.values()))
 
-    async def give_back(self, messages: Sequence[PulledMessage]) -> None:
+    async def give_back(self, messages: Sequence[Leased]) -> None:
         """Nak messages that nobody has got."""
         for each in messages:
-            await self._wire.tell(each.message.reply, NAK)
+            await self._wire.tell(each.token.reply, NAK)
 
 
 def _pull_subject(stream: str) -> str:
     return f"$JS.API.CONSUMER.MSG.NEXT.{stream}.{CONSUMER}"
 
 
-def _is_awaited(pulls: Sequence[Pull], taken: list[PulledMessage], beside: bool) -> bool:
+def _is_awaited(pulls: Sequence[Pull], taken: list[Leased], beside: bool) -> bool:
     """Whether to wait on: for what else a pull brings, else for the first thing of any.
 
     With `beside` they wait for several queues, and one that ends without anything ends the wait.
