@@ -35,8 +35,6 @@ ANSWER = 12_000
 """Milliseconds that an answer may take: the connection is taken for dead then."""
 MAJORITY = 10_000
 """Milliseconds in which most servers of a replica set must have what is written."""
-USUAL = {False: "minibroker", True: "kombu_default"}
-"""The database where the URL says none: that of this client, and that of Kombu."""
 # In an envelope a body is base64.
 SHARED_FEATURES = replace(FEATURES, max_message_size=12 * MIB - 65536)
 VERSION = "version"
@@ -78,7 +76,7 @@ class MongoDriver:
         self.clock = ServerClock()
         self.form = KombuForm(self.clock) if is_shared else OwnForm(self.clock)
         database = self.client.get_database(
-            address.virtual_host.strip("/") or USUAL[is_shared],
+            address.virtual_host.strip("/") or ("kombu_default" if is_shared else "minibroker"),
             write_concern=pymongo.WriteConcern("majority", wtimeout=MAJORITY),
             read_concern=needed("pymongo.read_concern", "mongodb").ReadConcern("majority"),
             read_preference=pymongo.ReadPreference.PRIMARY,
@@ -89,7 +87,7 @@ class MongoDriver:
         if is_shared:
             self._share(database, prefix, address.options)
         try:
-            self._ask(self.clock.ask, self.client)
+            self._look_at_clock()
         except BaseException:
             self.client.close()
             raise

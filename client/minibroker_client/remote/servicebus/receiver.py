@@ -11,6 +11,7 @@ from __future__ import annotations
 import selectors
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
 from ..driver import DriverError, in_batches
@@ -141,16 +142,17 @@ class Receiver(Link):
                                number, None, tag, False, outcome, None)  # fmt: skip
                 going[place] = number
             else:  # it came by a link that is no more
-                done[place] = self._settle_by_token(getattr(end, otherwise), each.message)
+                done[place] = self._while_locked(getattr(end, otherwise), each.message)
         self._until(lambda: all(pending[number]["settled"] for number in going.values()))
         for place, number in going.items():
             done[place] = _was_applied(pending.pop(number)["outcome"])
         return done
 
-    def _settle_by_token(self, settle: Callable[[Any], None], message: Any) -> bool:
+    def _while_locked(self, function: Callable[..., None], *arguments: Any) -> bool:
+        """Ask for something that needs locks; whether they were still there."""
         errors = self.azure.errors
         try:
-            self.azure.ask(settle, message)
+            self.azure.ask(function, *arguments)
         except DriverError as error:
             if isinstance(error.__cause__, errors.MessageLockLostError):
                 return False
@@ -164,22 +166,13 @@ class Receiver(Link):
         done: list[bool] = []
         for some in in_batches(held, AT_ONCE):
             with self._lock:
-                end = self._opened()
-                if self._renew(end, some):
+                renew = partial(self._opened()._renew_locks, timeout=links.PATIENCE)
+                tokens = [each.message.lock_token for each in some]
+                if self._while_locked(renew, *tokens):
                     done += [True] * len(some)
                 else:  # one of them, which is not said
-                    done += [self._renew(end, [each]) for each in some]
+                    done += [self._while_locked(renew, token) for token in tokens]
         return done
-
-    def _renew(self, end: Any, held: Sequence[LockedMessage]) -> bool:
-        tokens = [each.message.lock_token for each in held]
-        try:
-            self.azure.ask(end._renew_locks, *tokens, timeout=links.PATIENCE)
-        except DriverError as error:
-            if isinstance(error.__cause__, self.azure.errors.MessageLockLostError):
-                return False
-            raise
-        return True
 
     def peek(self, first: int, most: int) -> list[Any]:
         """Messages from a sequence number on, in order, without receiving them."""

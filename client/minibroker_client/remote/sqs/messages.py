@@ -202,7 +202,7 @@ class KombuForm(NamedTuple):
     renews nothing: Kombu's option `visibility_timeout`."""
 
     @classmethod
-    def lazy_getattr(cls, options: Mapping[str, Any]) -> KombuForm | None:
+    def of(cls, options: Mapping[str, Any]) -> KombuForm | None:
         """That of the transport options; None without `envelope="kombu"`."""
         if not is_asked_for(options):
             return None

@@ -85,7 +85,7 @@ class SQSDriver:
         self.lease_seconds = float(options.get("lease", 30))
         if not 1 <= self.lease_seconds <= LONGEST_LEASE:
             raise ValueError(f"lease is 1 to {LONGEST_LEASE} seconds, not {self.lease_seconds:g}")
-        self.kombu = KombuForm.lazy_getattr(options)
+        self.kombu = KombuForm.of(options)
         self.prefix = prefix_of_names(address)
         predefined = options.get("predefined_queues") or {}
         self.places = {name: each["url"] for name, each in predefined.items() if "url" in each}
@@ -135,7 +135,7 @@ class SQSDriver:
     def _ask_of(self, queue: str, function: Any, **arguments: Any) -> Any:
         """Make a request about a queue; None where that is not there any more."""
         try:
-            return self._requests.ask(function, **arguments)
+            return self._requests.ask(function, QueueUrl=self._url(queue), **arguments)
         except QueueGone:
             self.urls.pop(queue, None)
             return None
@@ -164,27 +164,26 @@ class SQSDriver:
         }
         if name.endswith(FIFO):
             attributes["FifoQueue"] = "true"
-        if self._url(queue.name) is None:
+        try:
+            self._url(queue.name)
+        except QueueGone:
             create = self.client.create_queue
             made = self._requests.ask(create, QueueName=name, Attributes=attributes)
             self.urls[queue.name] = made["QueueUrl"]
             self._requests.expect(name)
 
-    def _url(self, queue: str) -> str | None:
-        """Where a queue is, None where it is not."""
-        url = self.urls.get(queue) or self.places.get(queue)
+    def _url(self, queue: str) -> str:
+        """Where a queue is; `QueueGone` where it is not."""
+        url: str | None = self.urls.get(queue) or self.places.get(queue)
         if url is None:
-            found = self._ask_of(queue, self.client.get_queue_url, QueueName=self._name(queue))
-            if found is None:
-                return None
-            url = self.urls[queue] = found["QueueUrl"]
+            found = self._requests.ask(self.client.get_queue_url, QueueName=self._name(queue))
+            url = self.urls[queue] = str(found["QueueUrl"])
         return url
 
     def delete(self, queue: str) -> None:
         """Delete the queue. SQS takes up to a minute, in which it cannot be made again."""
-        url = self._url(queue)
-        if url is not None and self.creates:
-            self._ask_of(queue, self.client.delete_queue, QueueUrl=url)
+        if self.creates:
+            self._ask_of(queue, self.client.delete_queue)
         self._requests.expect_no_more(self._name(queue))
         self.urls.pop(queue, None)
         self._retention.pop(queue, None)
@@ -195,11 +194,7 @@ class SQSDriver:
 
     def _attribute(self, queue: str, name: str) -> int:
         """What SQS says of a queue; 0 where that is not there."""
-        url = self._url(queue)
-        if url is None:
-            return 0
-        ask = self.client.get_queue_attributes
-        found = self._ask_of(queue, ask, QueueUrl=url, AttributeNames=[name])
+        found = self._ask_of(queue, self.client.get_queue_attributes, AttributeNames=[name])
         return 0 if found is None else int(found["Attributes"][name])
 
     def purge(self, queue: str) -> int:
@@ -260,11 +255,8 @@ class SQSDriver:
         self, queue: str, function: Any, entries: list[dict[str, Any]]
     ) -> list[dict[str, Any]] | None:
         """Which of the entries of a request failed; None where the queue is not there."""
-        url = self._url(queue)
-        if url is None:
-            return None
         try:
-            return self._requests.ask_for_each(function, url, entries)
+            return self._requests.ask_for_each(function, self._url(queue), entries)
         except QueueGone:
             self.urls.pop(queue, None)
             return None
@@ -299,9 +291,6 @@ class SQSDriver:
         return found
 
     def _receive(self, queue: str, most: int, seconds: int) -> list[Leased]:
-        url = self._url(queue)
-        if url is None:
-            return []
         leased: list[Leased] = []
         while len(leased) < most:
             asked = min(AT_ONCE, most - len(leased))
@@ -309,7 +298,6 @@ class SQSDriver:
             answer = self._ask_of(
                 queue,
                 (self._polling if seconds else self.client).receive_message,
-                QueueUrl=url,
                 MaxNumberOfMessages=asked,
                 WaitTimeSeconds=0 if leased else seconds,
                 VisibilityTimeout=int(self.lease_seconds),

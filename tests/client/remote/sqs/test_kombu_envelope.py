@@ -110,10 +110,8 @@ def test_another_text_stays_what_it_is(text: str) -> None:
 
 
 def test_the_form_is_that_of_the_options() -> None:
-    assert KombuForm.lazy_getattr({}) is None
-    assert KombuForm.lazy_getattr({"envelope": "kombu"}) == KombuForm(True)
+    assert KombuForm.of({}) is None
+    assert KombuForm.of({"envelope": "kombu"}) == KombuForm(True)
     options = {"envelope": "kombu", "sqs_base64_encoding": False}
-    assert KombuForm.lazy_getattr(options) == KombuForm(False)
-    assert KombuForm.lazy_getattr({"envelope": "kombu", "visibility_timeout": 60}) == KombuForm(
-        True, 60
-    )
+    assert KombuForm.of(options) == KombuForm(False)
+    assert KombuForm.of({"envelope": "kombu", "visibility_timeout": 60}) == KombuForm(True, 60)
