@@ -242,6 +242,15 @@ class Abandoning(Protocol):
         ...
 
 
+@runtime_checkable
+class Forgetting(Protocol):
+    """What a driver has besides that remembers something of each queue."""
+
+    def forget(self, queue: str) -> None:
+        """Another client has deleted a queue that was known. Asks the system for nothing."""
+        ...
+
+
 def grouped(items: Iterable[T], key: Callable[[T], K]) -> dict[K, list[T]]:
     """The items of each key, in their order."""
     groups: dict[K, list[T]] = defaultdict(list)

@@ -11,8 +11,6 @@ from __future__ import annotations
 import time
 from collections.abc import Iterable
 
-from minibroker.model.queues import BaseQueue
-
 from .remote_queue import RemoteQueue
 
 AT_ONCE = 50
@@ -20,17 +18,12 @@ SHORTEST, LONGEST = 0.05, 15.0
 """Seconds between two looks at one queue: a quarter of its time to live, but between these."""
 
 
-def sweep(queues: Iterable[BaseQueue]) -> float:
+def sweep(queues: Iterable[RemoteQueue]) -> float:
     """Look at the queues that are due; the seconds until one is due again, at most `LONGEST`."""
     now = time.monotonic()
     soonest = now + LONGEST
     for queue in list(queues):
-        if (
-            isinstance(queue, RemoteQueue)
-            and queue.settings.message_ttl is not None
-            and queue.settings.dead_letter_exchange is not None
-            and not queue.consumers.all
-        ):
+        if not queue.consumers.all and not queue.deleted:
             if queue.next_sweep <= now:
                 queue.next_sweep = now + _expire_head(queue)
             soonest = min(soonest, queue.next_sweep)

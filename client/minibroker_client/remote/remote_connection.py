@@ -460,7 +460,7 @@ class RemoteConnection(Connection):
         """
         if self.consumes:  # a publisher reads when it publishes
             self.refresh()
-            wait = min(wait, sweep(self.vhost.queues.values()))
+            wait = min(wait, sweep(self.vhost.expiring))
         with self.lock:
             if self._phase is Phase.CLOSING:  # by another thread, which tells when it has done so
                 self._changed.wait_for(lambda: self.closed, PATIENCE)

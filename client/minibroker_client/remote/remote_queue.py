@@ -204,9 +204,10 @@ class RemoteQueue(BaseQueue):
         return self._ask(self.remote.driver.size)
 
     def _ask(self, count: Callable[[str], int]) -> int:
+        if not self.deleted:
+            self.remote.flush()  # which may find that it is
         if self.deleted:
             return 0
-        self.remote.flush()
         return sum(self.remote.ask(count, level) for level in self.levels)
 
     @property

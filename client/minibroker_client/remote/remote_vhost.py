@@ -29,7 +29,7 @@ from minibroker.model.queues import BaseQueue
 from minibroker.model.vhost import VHost
 from minibroker.wire.fields import Table
 
-from .driver import QueueInfo
+from .driver import Forgetting, QueueInfo
 from .facts import (
     BindingFact,
     binding_key,
@@ -84,6 +84,8 @@ class RemoteVHost(VHost):
         """The keys of the facts in which a name stands."""
         self._dropped: list[str] = []
         """The exchanges that are gone here, and whose facts are still to be looked at."""
+        self.expiring: set[RemoteQueue] = set()
+        """The queues that dead-letter what has been in them for some time."""
         self.reading = True
         """Whether changes come from the system, so that it need not be told."""
         self.delay = 0
@@ -288,6 +290,8 @@ class RemoteVHost(VHost):
         """Make a queue here that stands for one in the system."""
         queue = RemoteQueue(declaration, settings, owner, self.connection)
         self.enter_queue(queue)
+        if settings.message_ttl is not None and settings.dead_letter_exchange is not None:
+            self.expiring.add(queue)
         if owner is not None:
             owner.exclusive[queue.name] = queue
         return queue
@@ -295,10 +299,14 @@ class RemoteVHost(VHost):
     def remove_queue(self, queue: BaseQueue) -> None:
         """Delete a queue, also in the system."""
         super().remove_queue(queue)
-        if not self.reading:
-            self._withdraw(queue.name)
-            for level in levels_of(queue.declaration, self.driver.features):
+        assert isinstance(queue, RemoteQueue)
+        self.expiring.discard(queue)
+        self._withdraw(queue.name)
+        for level in queue.levels:
+            if not self.reading:
                 self.connection.ask(self.driver.delete, level)
+            elif isinstance(self.driver, Forgetting):
+                self.driver.forget(level)
 
     def release(self, exchange: Exchange, held: Message, message: Message) -> None:
         """A delayed exchange got a message: route it, to be handed out when it is due."""

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from minibroker.wire.amqp.spec import QueueDeclare
+from minibroker.wire.amqp.spec import QueueDeclare, QueueDelete
 from minibroker_client import exceptions
 from minibroker_client.remote.expiry import LONGEST, sweep
 from minibroker_client.settings.parameters import Parameters
@@ -195,11 +195,19 @@ def test_what_has_not_expired_stays_in_its_place_and_is_looked_at_when_it_does(
     remote: Any = side.connection
     queues = remote.remote.vhost.queues
     before = time.monotonic()
-    assert sweep(queues.values()) <= LONGEST
+    assert sweep(remote.remote.vhost.expiring) <= LONGEST
     assert queues["long"].next_sweep - before == pytest.approx(LONGEST, abs=1)
     got = side.channel.get("long")
     assert got is not None
     assert got.delivery.message.body == b"1"
+
+
+def test_only_queues_that_dead_letter_by_time_are_looked_at(side: FakeSide) -> None:
+    declare_dying(side)
+    side.channel.call(QueueDeclare("step", arguments=STEP))
+    assert [queue.name for queue in side.remote.vhost.expiring] == ["step"]
+    side.channel.call(QueueDelete("step"))
+    assert not side.remote.vhost.expiring
 
 
 def test_a_queue_that_is_consumed_from_is_left_to_its_consumer(on_sqlite: Side) -> None:
@@ -207,7 +215,7 @@ def test_a_queue_that_is_consumed_from_is_left_to_its_consumer(on_sqlite: Side) 
     side.channel.consume("step", side.deliveries.append)
     remote: Any = side.connection
     queues = remote.remote.vhost.queues
-    sweep(queues.values())
+    sweep(remote.remote.vhost.expiring)
     assert queues["step"].next_sweep == 0
 
 
@@ -224,5 +232,5 @@ def test_what_has_expired_is_dead_lettered_under_the_lock(
         return False
 
     monkeypatch.setattr(remote.vhost.queues["step"], "drop_if_overdue", drop_if_overdue)
-    sweep(remote.vhost.queues.values())
+    sweep(remote.vhost.expiring)
     assert locked == [True]

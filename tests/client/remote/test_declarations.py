@@ -287,6 +287,27 @@ def test_a_queue_is_known_to_the_driver_before_it_is_used(opened: Opened) -> Non
     assert queue.declaration.arguments == {"x-max-priority": 3}
 
 
+def test_a_driver_may_forget_the_queues_that_another_has_deleted(opened: Opened) -> None:
+    other, side = (opened(replace(FEATURES, priority=False)) for _ in range(2))
+    driver: Any = side.driver
+    driver.forget = lambda queue: driver.calls.append(("forget", queue))
+    other.channel.call(QueueDeclare("q", arguments={"x-max-priority": 1}))
+    read(side)
+    other.channel.call(QueueDelete("q"))
+    read(side)
+    assert driver.taken("forget") == [("forget", "q"), ("forget", "q.p1")]
+
+
+def test_a_queue_that_turns_out_to_be_deleted_while_it_is_counted_is_empty(
+    confirming: FakeSide, opened: Opened
+) -> None:
+    queue = confirming.remote.vhost.queues["q"]
+    confirming.publish("q")
+    opened().channel.call(QueueDelete("q"))
+    assert queue.message_count == 0
+    assert confirming.driver.taken("size") == []
+
+
 def test_a_consumer_reads_what_others_declared_once_in_a_while(
     side: FakeSide, clock: Clock
 ) -> None:

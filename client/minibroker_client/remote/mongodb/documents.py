@@ -93,7 +93,9 @@ class OwnForm:
 
     def know(self, queue: QueueInfo) -> None:
         """A queue is there, or comes: remember its highest priority."""
-        self._highest[queue.name] = int(queue.arguments.get("x-max-priority", 0))
+        self._highest.pop(queue.name, None)
+        if highest := queue.arguments.get("x-max-priority"):
+            self._highest[queue.name] = int(highest)
 
     def documents(self, batch: Sequence[Outgoing]) -> list[dict[str, Any]]:
         """What is inserted for messages: with numbers that grow, those of this client's clock."""

@@ -99,6 +99,10 @@ class NatsDriver:
         """Delete the stream."""
         self._call(self._streams.delete(queue))
 
+    def forget(self, queue: str) -> None:
+        """Forget its names."""
+        self._streams.forget(queue)
+
     def size(self, queue: str) -> int:
         """How many are there and not with a client.
 

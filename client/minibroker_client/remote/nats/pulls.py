@@ -270,7 +270,8 @@ class Puller:
                 self._came_late(late)
 
     def _send_back(self, taken: Leased) -> None:
-        if self._wire.lost is None and self._late.pop(taken.token, None):
+        if self._wire.lost is None and taken.token in self._late:
+            del self._late[taken.token]
             task = asyncio.ensure_future(self.give_back([taken]))
             self._tasks.add(task)  # a task that nobody knows may vanish
             task.add_done_callback(self._tasks.discard)

@@ -77,7 +77,7 @@ class Stream:
 
 
 class Streams:
-    """The queues of one prefix. Only `of` is for any thread."""
+    """The queues of one prefix. Only `of` and `forget` are for any thread."""
 
     def __init__(
         self, wire: Wire, prefix: str, lease_seconds: float, options: Mapping[str, Any]
@@ -98,6 +98,10 @@ class Streams:
         if stream is None:
             stream = self._streams[queue] = Stream(names_of(queue, self._prefix))
         return stream
+
+    def forget(self, queue: str) -> None:
+        """Forget that."""
+        self._streams.pop(queue, None)
 
     async def declare(self, queue: str) -> None:
         """Make what is not there."""
@@ -244,5 +248,5 @@ class Streams:
 
     async def delete(self, queue: str) -> None:
         """Delete the stream, with its consumer."""
-        self._streams.pop(queue, None)
+        self.forget(queue)
         await self._wire.api_if_there(f"STREAM.DELETE.{names_of(queue, self._prefix).stream}")

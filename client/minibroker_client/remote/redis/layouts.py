@@ -48,6 +48,8 @@ class Layout(ABC):
         base = f"{prefix}:{{{queue}}}"
         self.keys = [base + part for part in self.parts]
         self.counters = [f"{self.keys[0]}:held-ids", f"{self.keys[0]}:seq"]
+        self.looked = 0.0
+        """When leases that have ended were last looked for, by the monotonic clock; 0: never."""
 
     @abstractmethod
     def put(self, outgoing: Outgoing) -> tuple[str | None, list[Any]]:

@@ -1,7 +1,4 @@
-"""The driver for Redis: one pool of connections, scripts by their hashes.
-
-Facts lie in one hash with a counter of their changes, which `put` reads along.
-"""
+"""The driver for Redis: one pool of connections, scripts by their hashes."""
 
 from __future__ import annotations
 
@@ -31,9 +28,10 @@ from ..kombu import KombuFacts, Row
 from ..transport import RemoteTransport, lease_of, needed
 from .acks import AckConnection
 from .clients import PORT, client_for, in_one_slot, is_in_cluster, owner_of
+from .fact_hash import FactHash
 from .kombu_lists import KombuNames, ListLayout
 from .layouts import Layout, StreamLayout, layout_of
-from .scripts import ADD_FACT, REMOVE_FACTS, WAKE, tokens_of
+from .scripts import WAKE, tokens_of
 
 FEATURES = Features(
     priority=True,
@@ -72,14 +70,13 @@ class RedisDriver:
             self.features = LIST_FEATURES
         self.consumer = secrets.token_hex(8)
         self.layouts: dict[str, Layout] = {}
-        self._looked: dict[str, float] = {}
         self._awaited: list[bytes] = []
         """The streams that `lease` waits for, to which any entry may be added."""
         self._turn = 0
         self.client = self._connected(address)
         self._script: Callable[[str], Any] = cache(self.client.register_script)
         self._acks = AckConnection(self.client, self.redis.exceptions.NoScriptError)
-        facts = RedisFacts(self._ask, self.client, self.prefix)
+        facts = FactHash(self._ask, self.client, self.prefix)
         self._counter = facts.counter
         self.facts: Facts = facts
         if self.names is not None:
@@ -121,8 +118,7 @@ class RedisDriver:
         except (self.redis.RedisError, OSError) as error:
             raise DriverError(f"Redis: {error}") from error
 
-    def _step(self, queue: str, step: str, *arguments: Any) -> Any:
-        layout = self.layouts[queue]
+    def _step(self, layout: Layout, step: str, *arguments: Any) -> Any:
         script = self._script(layout.scripts[step])
         try:
             return self._ask(script, layout.keys, arguments)
@@ -143,8 +139,9 @@ class RedisDriver:
 
     def declare(self, queue: QueueInfo) -> None:
         """Make the group of a stream."""
-        if isinstance(self.layouts[queue.name], StreamLayout):
-            self._step(queue.name, "declare")
+        layout = self.layouts[queue.name]
+        if isinstance(layout, StreamLayout):
+            self._step(layout, "declare")
 
     def delete(self, queue: str) -> None:
         """Delete its keys."""
@@ -152,13 +149,17 @@ class RedisDriver:
         if layout is not None:
             self._ask(self.client.delete, *layout.keys, *layout.counters)
 
+    def forget(self, queue: str) -> None:
+        """Forget its layout."""
+        self.layouts.pop(queue, None)
+
     def size(self, queue: str) -> int:
         """How many are ready."""
-        return int(self._step(queue, "size"))
+        return int(self._step(self.layouts[queue], "size"))
 
     def purge(self, queue: str) -> int:
         """Delete what is ready."""
-        return int(self._step(queue, "purge"))
+        return int(self._step(self.layouts[queue], "purge"))
 
     # -- messages
 
@@ -197,7 +198,7 @@ class RedisDriver:
             if layout is None:
                 continue
             gets = wait <= 0  # for `basic.get`, which says what is left
-            taken, *rest = self._take(queue, most, gets)
+            taken, *rest = self._take(layout, most, gets)
             if taken:
                 leased += layout.leased(taken, self.consumer)
                 if gets:
@@ -235,21 +236,24 @@ class RedisDriver:
                 raise
             time.sleep(seconds)
 
-    def _take(self, queue: str, most: int, counts: bool) -> Any:
+    def _take(self, layout: Layout, most: int, counts: bool) -> Any:
         """The step `take`; now and then it also looks for leases that have ended."""
-        if queue not in self._looked:
-            self._forget(queue, "", FORGOTTEN)  # such as of this program's killed predecessors
+        if not layout.looked:
+            self._dismiss(layout, "", FORGOTTEN)  # such as this program's killed predecessors
         lease = int(self.lease_seconds * 1000)
         now = time.monotonic()
-        looks = now - self._looked.get(queue, 0.0) > min(1.0, self.lease_seconds / 4)
+        looks = not layout.looked or now - layout.looked > min(1.0, self.lease_seconds / 4)
         if looks:
-            self._looked[queue] = now
-        return self._step(queue, "take", self.consumer, most, lease, int(looks), int(counts))
+            layout.looked = now
+        return self._step(layout, "take", self.consumer, most, lease, int(looks), int(counts))
 
-    def _forget(self, queue: str, consumer: str, idle: int) -> None:
+    def _dismiss(self, layout: Layout, consumer: str, idle: int) -> None:
         """Delete a consumer of the group ("": any) that has nothing and was idle for so long."""
-        if isinstance(self.layouts.get(queue), StreamLayout):
-            self._step(queue, "forget", consumer, idle)
+        if isinstance(layout, StreamLayout):
+            self._step(layout, "dismiss", consumer, idle)
+
+    def _leased_from(self) -> list[Layout]:
+        return [layout for layout in list(self.layouts.values()) if layout.looked]
 
     def ack(self, leases: Sequence[Leased]) -> list[Leased]:
         """Delete those that are still this one's."""
@@ -272,8 +276,8 @@ class RedisDriver:
 
     def abandon(self) -> None:
         """Give back all that this client has leased."""
-        for queue in self._looked.keys() & self.layouts.keys():
-            self._step(queue, "abandon", self.consumer)
+        for layout in self._leased_from():
+            self._step(layout, "abandon", self.consumer)
 
     def renew(self, leases: Sequence[Leased]) -> list[Leased]:
         """Let the leases begin anew."""
@@ -282,10 +286,11 @@ class RedisDriver:
     def _settle(self, step: str, leases: Sequence[Leased], milliseconds: int = 0) -> list[Leased]:
         lost: list[Leased] = []
         for queue, mine in by_queue(leases).items():
-            if queue not in self.layouts:  # deleted, with all that was in it
+            layout = self.layouts.get(queue)
+            if layout is None:  # deleted, with all that was in it
                 continue
             for some in in_batches(mine, 500):
-                places = self._step(queue, step, tokens_of(some), milliseconds)
+                places = self._step(layout, step, tokens_of(some), milliseconds)
                 lost += [some[place] for place in places or ()]
         return lost
 
@@ -293,49 +298,14 @@ class RedisDriver:
         """Give the connections back."""
         with suppress(DriverError):
             self._call(self._acks.finish)
-            for queue in self._looked:
-                self._forget(queue, self.consumer, 0)
+            for layout in self._leased_from():
+                self._dismiss(layout, self.consumer, 0)
         self.client.close()
 
 
 def _is_full(error: Exception) -> bool:
     """Whether Redis has as much as it may have, and evicts nothing."""
     return "used memory > 'maxmemory'" in str(error)
-
-
-class RedisFacts:
-    """The facts of one prefix. `ask` is the driver's way to call the client. Thread-safe."""
-
-    def __init__(self, ask: Callable[..., Any], client: Any, prefix: str) -> None:
-        self._ask = ask
-        self._client = client
-        self._hash = f"{prefix}:facts"
-        self.counter = f"{prefix}:version"
-        """The key of the counter."""
-        self._add = client.register_script(ADD_FACT)
-        self._remove = client.register_script(REMOVE_FACTS)
-
-    def version(self) -> object:
-        """The counter of changes."""
-        return self._ask(self._client.get, self.counter) or b""
-
-    def next_version(self, version: Any) -> object:
-        """The counter after one more change."""
-        return b"%d" % (int(version or 0) + 1)
-
-    def load(self) -> dict[str, str]:
-        """All facts."""
-        found = self._ask(self._client.hgetall, self._hash)
-        return {key.decode(): value.decode() for key, value in found.items()}
-
-    def add(self, key: str, value: str) -> str:
-        """HSETNX, and count."""
-        there: bytes = self._ask(self._add, keys=[self._hash, self.counter], args=[key, value])
-        return there.decode()
-
-    def remove(self, keys: Sequence[str]) -> None:
-        """HDEL, and count."""
-        self._ask(self._remove, keys=[self._hash, self.counter], args=keys)
 
 
 transport = RemoteTransport(RedisDriver, FEATURES, PORT)

@@ -16,18 +16,6 @@ import msgpack
 
 from ..driver import Leased
 
-ADD_FACT = """
--- A fact, unless there is one. KEYS: facts, version. ARGV: key, value.
-if redis.call('HSETNX', KEYS[1], ARGV[1], ARGV[2]) == 1 then redis.call('INCR', KEYS[2]) end
-return redis.call('HGET', KEYS[1], ARGV[1])
-"""
-
-REMOVE_FACTS = """
--- KEYS: facts, version. ARGV: keys.
-for _, key in ipairs(ARGV) do redis.call('HDEL', KEYS[1], key) end
-redis.call('INCR', KEYS[2])
-"""
-
 _NOW = """
 local clock = redis.call('TIME')
 local now = clock[1] * 1000 + math.floor(clock[2] / 1000)
@@ -247,7 +235,7 @@ STREAM_STEPS = {
                 and redis.call('XCLAIM', KEYS[1], group, owner, 0, id, 'JUSTID')
         end)
     """,
-    "forget": """
+    "dismiss": """
         -- Delete consumers that have nothing. ARGV: which one, or '' for any; for how many
         -- milliseconds they have asked for nothing, at least. Who may not do that goes on without.
         local found = redis.pcall('XINFO', 'CONSUMERS', KEYS[1], group)

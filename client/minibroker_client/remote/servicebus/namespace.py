@@ -58,8 +58,6 @@ class Namespace:
         self.client, self.admin = _connected(self.azure, address, creates)
         self._senders: dict[str, Sender] = {}
         self._receivers: dict[str, Receiver] = {}
-        self._names: dict[str, str] = {}
-        """Queues by their names there in lower case."""
         self._lock = threading.Lock()
 
     def name(self, queue: str) -> str:
@@ -94,10 +92,6 @@ class Namespace:
         for each in old:
             each.close()
         return link
-
-    def claim(self, queue: str) -> str:
-        """Let a queue have its name there; which one has it, as case makes no difference there."""
-        return self._names.setdefault(self.name(queue).lower(), queue)
 
     def create(self, queue: str, keeps_expired: bool = False) -> None:
         """Create a queue if that is allowed. Of one that is there only `keeps_expired` is set."""
@@ -151,11 +145,10 @@ class Namespace:
             count += sum(_is_active(message) for message in found)
         return count
 
-    def forget(self, queue: str) -> None:
+    def close_links(self, queue: str) -> None:
         """Close what leads to a queue, which is deleted."""
         with self._lock:
             links = [self._senders.pop(queue, None), self._receivers.pop(queue, None)]
-            self._names.pop(self.name(queue).lower(), None)
         for link in links:
             if link is not None:
                 link.close()

@@ -83,6 +83,8 @@ class ServiceBusDriver:
         self.namespace = Namespace(address, prefix, creates, self.lease_seconds, named)
         self._keeps_dead: set[str] = set()
         """Queues whose expired messages go to an exchange of AMQP: the service must keep them."""
+        self._claims: dict[str, str] = {}
+        """Queues by their names there in lower case."""
         self._interrupted = False
         self._held: dict[str, int] = {}
         """How many messages of each queue are leased here."""
@@ -95,13 +97,17 @@ class ServiceBusDriver:
 
     def know(self, queue: QueueInfo) -> None:
         """Whether the service itself may let messages of the queue expire."""
-        self.namespace.claim(queue.name)
+        self._claim(queue.name)
         if "x-dead-letter-exchange" in queue.arguments:
             self._keeps_dead.add(queue.name)
 
+    def _claim(self, queue: str) -> str:
+        """Let a queue have its name there; which one has it, as case makes no difference there."""
+        return self._claims.setdefault(self.namespace.name(queue).lower(), queue)
+
     def declare(self, queue: QueueInfo) -> None:
         """Create the queue where that can be done; one that is there stays as it is."""
-        other = self.namespace.claim(queue.name)
+        other = self._claim(queue.name)
         if other != queue.name:
             text = "Service Bus takes queue {!r} for {!r}: it knows no upper and lower case"
             raise DriverError(text.format(queue.name, other))
@@ -111,7 +117,12 @@ class ServiceBusDriver:
         """Delete the queue, or where that cannot be done what is ready in it."""
         if not self.namespace.delete(queue):
             self.purge(queue)
-        self.namespace.forget(queue)
+        self.namespace.close_links(queue)
+        self.forget(queue)
+
+    def forget(self, queue: str) -> None:
+        """Let another queue have its name. Links to it are closed when they have been unused."""
+        self._claims.pop(self.namespace.name(queue).lower(), None)
         self._keeps_dead.discard(queue)
         self._held.pop(queue, None)
 

@@ -184,6 +184,10 @@ class SQSDriver:
         """Delete the queue. SQS takes up to a minute, in which it cannot be made again."""
         if self.creates:
             self._ask_of(queue, self.client.delete_queue)
+        self.forget(queue)
+
+    def forget(self, queue: str) -> None:
+        """Forget where it was."""
         self._requests.expect_no_more(self._name(queue))
         self.urls.pop(queue, None)
         self._retention.pop(queue, None)

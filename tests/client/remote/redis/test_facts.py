@@ -2,8 +2,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+import pytest
+
 from ..drivers import declare, outgoing
 from ..facts_contract import FactsContract
+from .conftest import empty
 
 if TYPE_CHECKING:
     from .conftest import Opened
@@ -26,3 +29,60 @@ def test_places_with_different_prefixes_do_not_see_each_other(opened: Opened) ->
     other = opened(prefix=f"{one.prefix}:more")
     one.facts.add("k", "v")
     assert other.facts.load() == {}
+
+
+def test_only_the_facts_that_have_changed_are_read_again(opened: Opened) -> None:
+    one, other = opened(), opened()
+    for key in "abc":
+        one.facts.add(key, "old")
+    other.facts.load()
+    one.client.hset(f"{one.prefix}:facts", "a", "not read")
+    one.facts.remove(["b", "c"])
+    one.facts.add("c", "new é")
+    other.facts.add("d", "")
+    assert other.facts.load() == other.facts.load() == {"a": "old", "c": "new é", "d": ""}
+
+
+@pytest.mark.parametrize("later", [0, 1])
+def test_a_change_by_an_earlier_version_which_lists_none_is_read(
+    opened: Opened, later: int
+) -> None:
+    one, other = opened(), opened()
+    one.facts.add("a", "")
+    other.facts.load()
+    one.client.hset(f"{one.prefix}:facts", "b", "")
+    one.client.incr(f"{one.prefix}:version")
+    for _ in range(later):
+        one.facts.add("c", "")
+    assert sorted(other.facts.load()) == ["a", "b", "c"][: 2 + later]
+
+
+def test_more_changes_than_are_listed_are_read(opened: Opened) -> None:
+    one, other = opened(), opened()
+    one.facts.add("first", "")
+    other.facts.load()
+    for number in range(150):
+        one.facts.add(str(number), "")
+    assert len(other.facts.load()) == 151
+    assert one.client.xlen(f"{one.prefix}:changes") == 100
+
+
+def test_all_is_read_again_of_a_server_that_was_emptied(opened: Opened) -> None:
+    one, other = opened(), opened()
+    one.facts.add("old", "")
+    other.facts.load()
+    empty(one)
+    for key in "ab":
+        one.facts.add(key, "")
+    assert other.facts.load() == {"a": "", "b": ""}
+
+
+def test_a_queue_that_is_forgotten_leaves_nothing_here_and_all_there(opened: Opened) -> None:
+    one, other = opened(), opened()
+    for each in (one, other):
+        declare(each)
+    one.put([outgoing(), outgoing()])
+    held = one.lease([("q", 1)], 0)
+    one.forget("q")
+    assert (one.layouts, one.lease([("q", 1)], 0), one.ack(held)) == ({}, [], [])
+    assert other.size("q") == 1

@@ -61,7 +61,8 @@ def ended(driver: RedisDriver) -> None:
     leases = layout.keys[-4]
     for member in driver.client.zrange(leases, 0, -1):
         driver.client.zadd(leases, {member: 1})
-    driver._looked.clear()
+    for layout in driver.layouts.values():
+        layout.looked = 0.0
 
 
 def test_messages_come_in_their_order(opened: Opened) -> None:

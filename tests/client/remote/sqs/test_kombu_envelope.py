@@ -57,7 +57,7 @@ class TestOnSQS(Contract):
         self, peers: Peers
     ) -> None:
         side: Any = peers.side(lease=2)
-        driver = side.connection.remote.driver.driver  # below the levels
+        driver = side.connection.remote.driver
         url = driver.urls[peers.queue]
         asked = {"QueueUrl": url, "AttributeNames": ["VisibilityTimeout"]}
         found = driver.client.get_queue_attributes(**asked)["Attributes"]
