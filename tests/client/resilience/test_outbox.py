@@ -387,6 +387,8 @@ FULL_DISK = """
 import resource, signal, sys
 from minibroker_client import Connection
 from minibroker_client.exceptions import BufferFull
+from minibroker_client.resilience.buffering import spool
+spool.PATIENCE = 0.05
 signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
 options = {"buffer": {"directory": sys.argv[2]}}
 connection = Connection(sys.argv[1], transport_options=options)
