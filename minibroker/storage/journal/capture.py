@@ -8,8 +8,10 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from itertools import chain
+from typing import TypeAlias
 
 from ...model.exchanges import DelayedExchange, Exchange
 from ...model.host import Host
@@ -25,6 +27,8 @@ from .places import HeldPlace, row
 
 PAGES = 4096
 """Pages in one record."""
+Records: TypeAlias = Callable[[list[Entry]], Iterator[Fact]]
+"""Makes the records of a queue, given its unacked entries."""
 
 
 def capture(host: Host) -> Iterator[Fact]:
@@ -48,15 +52,10 @@ def capture(host: Host) -> Iterator[Fact]:
 
 def _vhost(vhost: VHost) -> Iterator[Fact]:
     exchanges = vhost.exchanges.values()
-    unacked: defaultdict[BaseQueue, list[Entry]] = defaultdict(list)
-    for entry in vhost.handed_out():
-        unacked[entry.queue].append(entry)
-    queues = [
-        _queue(each, unacked[each]) for each in vhost.queues.values() if each.place is not None
-    ]
+    queues = {each: _queue(each) for each in vhost.queues.values() if each.place is not None}
     bindings = [each for exchange in exchanges if exchange.name for each in exchange.bindings]
     bound = (facts.bound(kinds.BOUND, vhost.name, each) for each in bindings if each.lasting)
-    return chain(list(_declared(vhost)), *queues, bound)
+    return chain(list(_declared(vhost)), _queues(queues, list(vhost.handed_out())), bound)
 
 
 def _declared(vhost: VHost) -> Iterator[Fact]:
@@ -90,17 +89,26 @@ def _exchange(vhost: VHost, exchange: Exchange) -> Iterator[Fact]:
 # -- the entries of a queue
 
 
-def _queue(queue: BaseQueue, unacked: list[Entry]) -> Iterator[Fact]:
-    """Notes what a queue has now; its records are made later."""
+def _queues(queues: dict[BaseQueue, Records], handed_out: list[Entry]) -> Iterator[Fact]:
+    unacked: defaultdict[BaseQueue, list[Entry]] = defaultdict(list)
+    for entry in handed_out:
+        unacked[entry.queue].append(entry)
+    for queue, records in queues.items():
+        yield from records(unacked[queue])
+
+
+def _queue(queue: BaseQueue) -> Records:
+    """Notes what a queue has now."""
     if isinstance(queue, Stream):
         offsets = queue.offsets
         pieces = [(0, piece) for piece in offsets.pieces()]
-        return _stream(queue, offsets.next - 1, offsets.first, queue.size, pieces)
+        records = _stream(queue, offsets.next - 1, offsets.first, queue.size, pieces)
+        return lambda _: records
     assert isinstance(queue, Queue)
     ready = list(queue.ready.pieces()) if queue.ready else []
     delayed = queue.delayed.items() if isinstance(queue, QuorumQueue) else ()
     retries = [[0, *row(entry, timer.when, False)] for entry, timer in delayed]
-    return _entries(queue, queue.seq, queue.expiring, ready, retries, unacked)
+    return partial(_entries, queue, queue.seq, queue.expiring, ready, retries)
 
 
 def _stream(
