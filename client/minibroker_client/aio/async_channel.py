@@ -45,6 +45,7 @@ from .async_queue import Queue, QueueIterator
 from .backlog import Backlog, ConsumerCallback
 from .returns import Returns
 from .shells import Shell
+from .shells.local import LocalShell
 
 if TYPE_CHECKING:
     from .async_connection import Connection
@@ -364,30 +365,30 @@ class Channel:
         """`publish`, without another try."""
         shell = self.shell
         record = raw.properties(properties)
-        while True:
-            await shell.ready(timeout, self.confirming)
-            try:
-                number: Any = raw.publish(exchange, routing_key, body, record, mandatory, 0)
-                if type(number) is not int:  # on a thread
-                    number = await number
-            except PublisherRefused:
-                raise
-            except PublisherBlocked:  # it was blocked again meanwhile
-                continue
-            break
-        if not self.confirming:
-            await shell.sent()
-            return
+        awaited = None
         if mandatory:
-            self._returns.expect(number, (exchange, routing_key, body))
-        returned = None
+            awaited = self._returns.expect((exchange, routing_key, body), record.headers)
         try:
+            while True:
+                await shell.ready(timeout, self.confirming)
+                try:
+                    number: Any = raw.publish(exchange, routing_key, body, record, mandatory, 0)
+                    if type(number) is not int:  # on a thread
+                        number = await number
+                    break
+                except PublisherRefused:
+                    raise
+                except PublisherBlocked:  # it was blocked again meanwhile
+                    continue
+            if not self.confirming:
+                await shell.sent()
+                return
             ok = await shell.confirmed(raw, number)
         finally:
-            if mandatory:
-                returned = self._returns.take(number)
-        if returned is not None:
-            raise returned
+            if awaited is not None:
+                self._returns.forget(awaited)
+        if awaited is not None and awaited.returned is not None:
+            raise awaited.returned
         if not ok:
             raise MessageNacked(
                 f"the broker refused the message to exchange {exchange!r} "
@@ -400,8 +401,7 @@ class Channel:
         if self.on_return is not None:
             self.on_return(error)
         else:
-            carried = returned.message
-            self._returns.came((carried.exchange, carried.routing_key, carried.body), error)
+            self._returns.came(returned.message, error)
 
     # -- consuming
 
@@ -726,6 +726,9 @@ class Channel:
         except LOST:  # which has closed it, too
             if not (self.connection.recovers and shell.closed):
                 raise
+        finally:
+            if isinstance(shell, LocalShell):  # no event tells those who wait for confirms
+                shell.wake()
 
     def interrupted(self) -> None:
         """It has ended, or its connection has: consumers that wait are restored with the others."""

@@ -3,47 +3,52 @@
 from __future__ import annotations
 
 from collections import deque
-from typing import TypeAlias
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, TypeAlias
 
 from ..exceptions import MessageReturned
+from ..transport.base import Carried
 
 Content: TypeAlias = tuple[str, str, bytes]
 """Exchange, routing key and body."""
 
 
+@dataclass(slots=True, eq=False)
+class Mandatory:
+    """A mandatory message whose publisher waits for the confirm."""
+
+    content: Content
+    headers: Mapping[str, Any]
+    returned: MessageReturned | None = None
+
+
 class Returns:
-    """The mandatory messages of one channel."""
+    """The mandatory messages of one channel that may still come back."""
 
     def __init__(self) -> None:
-        self._awaited: dict[int, Content] = {}
-        """What was published as mandatory and is not confirmed, by sequence number."""
-        self._returned: dict[int, MessageReturned] = {}
-        self._unclaimed: deque[tuple[Content, MessageReturned]] = deque(maxlen=256)
-        """What came back, and is not known yet to be one of these."""
+        self._awaited: dict[Content, deque[Mandatory]] = {}
 
-    def expect(self, number: int, content: Content) -> None:
-        """A mandatory message was published: on a thread it may have come back before that."""
-        self._awaited[number] = content
-        self._claim(number)
+    def expect(self, content: Content, headers: Mapping[str, Any] | None) -> Mandatory:
+        """Note a message before it is published: it may be back before that call returns."""
+        message = Mandatory(content, headers or {})
+        self._awaited.setdefault(content, deque()).append(message)
+        return message
 
-    def came(self, content: Content, error: MessageReturned) -> None:
-        """A message came back."""
-        self._unclaimed.append((content, error))
-        for number in self._awaited:
-            if self._claim(number):
-                return
+    def came(self, carried: Carried, error: MessageReturned) -> None:
+        """Give the error to the oldest message like this one, if any is awaited."""
+        alike = self._awaited.get((carried.exchange, carried.routing_key, bytes(carried.body)))
+        if alike:
+            # Headers may decide the route, but need not come back just as they were sent.
+            headers = carried.properties.headers or {}
+            message = next((each for each in alike if each.headers == headers), alike[0])
+            self.forget(message)
+            message.returned = error
 
-    def take(self, number: int) -> MessageReturned | None:
-        """The error for a message that is confirmed, if it came back. It is forgotten."""
-        self._awaited.pop(number, None)
-        return self._returned.pop(number, None)
-
-    def _claim(self, number: int) -> bool:
-        if number in self._returned:
-            return False
-        for each in self._unclaimed:
-            if each[0] == self._awaited[number]:
-                self._unclaimed.remove(each)
-                self._returned[number] = each[1]
-                return True
-        return False
+    def forget(self, message: Mandatory) -> None:
+        """Await it no longer."""
+        if message.returned is None:
+            alike = self._awaited[message.content]
+            alike.remove(message)
+            if not alike:
+                del self._awaited[message.content]

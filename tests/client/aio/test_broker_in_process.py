@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from pathlib import Path
 
 import pytest
 
@@ -12,10 +13,13 @@ from minibroker.model.gate import DISK, MEMORY
 from minibroker_client import aio
 from minibroker_client.exceptions import (
     NotAllowed,
+    NotFound,
     PublisherBlocked,
     PublisherRefused,
     RecoverableConnectionError,
 )
+
+from ...counting import calls
 
 
 def test_messages_from_other_threads_wake_the_loop(real_broker: Broker) -> None:
@@ -140,5 +144,45 @@ def test_who_publishes_hears_at_once_where_waiting_is_no_use(real_broker: Broker
             for publishing in (waiting, channel.publish("", "q", b"y")):
                 with pytest.raises(PublisherRefused, match="the log has ended"):
                     await publishing
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("routing_key", ["q", "nowhere"])
+def test_a_publish_costs_no_more_among_many_that_wait(tmp_path: Path, routing_key: str) -> None:
+    async def publish(count: int) -> None:
+        async with asyncio.timeout(100), aio.connect(f"file://{tmp_path}") as connection:
+            channel = await connection.channel()
+            await channel.declare_queue("q", durable=True)
+            await asyncio.gather(
+                *(
+                    channel.publish("", routing_key, b"%d" % n, {"delivery_mode": 2}, True)
+                    for n in range(count)
+                ),
+                return_exceptions=True,
+            )
+
+    def looks_for_each(count: int) -> float:
+        made = calls(lambda: asyncio.run(publish(count)))
+        return sum(name.startswith(("LocalShell.", "Returns.")) for name in made) / count
+
+    assert looks_for_each(2000) < 1.2 * looks_for_each(500)
+
+
+@pytest.mark.parametrize("ends", ["channel", "error", "connection"])
+def test_who_waits_for_a_confirm_hears_that_none_will_come(real_broker: Broker, ends: str) -> None:
+    async def main() -> None:
+        async with asyncio.timeout(100), aio.connect(real_broker) as connection:
+            channel = await connection.channel()
+            channel.raw.confirms.published(1)  # as one whose commit takes its time
+            waiting = asyncio.create_task(connection.shell.confirmed(channel.raw, 1))
+            await asyncio.sleep(0.01)
+            if ends == "error":
+                with pytest.raises(NotFound):
+                    await channel.declare_queue("nowhere", passive=True)
+            else:
+                await (channel if ends == "channel" else connection).close()
+            with pytest.raises(RecoverableConnectionError, match="closed"):
+                await waiting
 
     asyncio.run(main())

@@ -191,3 +191,46 @@ def test_a_transaction_publishes_at_its_commit(run: Run) -> None:
         assert message.body == b"2"
 
     run(test)
+
+
+def test_each_of_many_messages_that_come_back_is_raised(run: Run) -> None:
+    async def test(connection: Connection) -> None:
+        channel = await connection.channel()
+        results = await asyncio.gather(
+            *(channel.publish("", "nowhere", b"%d" % n, mandatory=True) for n in range(600)),
+            return_exceptions=True,
+        )
+        assert {type(each) for each in results} == {MessageReturned}
+
+    run(test)
+
+
+def test_a_return_that_nobody_waited_for_is_not_that_of_a_later_publish(run: Run) -> None:
+    async def test(connection: Connection) -> None:
+        channel = await connection.channel()
+        given_up = asyncio.create_task(channel.publish("", "q", b"x", mandatory=True))
+        await asyncio.sleep(0)
+        given_up.cancel()
+        await asyncio.wait([given_up])
+        if not given_up.cancelled():
+            assert isinstance(given_up.exception(), MessageReturned)
+        await channel.declare_queue("q")
+        await channel.publish("", "q", b"x", mandatory=True)
+
+    run(test)
+
+
+def test_messages_that_differ_in_their_headers_alone_are_told_apart(run: Run) -> None:
+    async def test(connection: Connection) -> None:
+        channel = await connection.channel()
+        queue = await channel.declare_queue("q", durable=True)
+        await channel.declare_exchange("e", "headers")
+        await queue.bind("e", arguments={"to": "q"})
+        both = [{"headers": {"to": to}, "delivery_mode": 2} for to in ("q", "nowhere")]
+        results = await asyncio.gather(
+            *(channel.publish("e", "", b"x", each, mandatory=True) for each in both),
+            return_exceptions=True,
+        )
+        assert [type(each) for each in results] == [type(None), MessageReturned]
+
+    run(test)

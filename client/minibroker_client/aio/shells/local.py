@@ -9,11 +9,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
 from ...exceptions import PublisherBlocked, RecoverableConnectionError
-from ...transport.base import Listener, TransportChannel
+from ...transport.base import Listener
 
 MOST = 200
 """Events that are dealt with in one turn of the loop."""
@@ -39,13 +40,14 @@ class LocalShell:
         self._woken = False
         self._held = False
         self._ended = False
-        self._next_event: asyncio.Future[None] | None = None
+        self._confirming: set[Any] = set()
+        """The channels on which somebody may be waiting for a confirm."""
         self._unblocked: asyncio.Future[None] | None = None
         """Done when the broker takes messages again, or the connection is closed."""
         self._gate = self._inner.inner.vhost.host.gate
         self._left = MOST
         """Events that are left of this turn of the loop."""
-        self._inner.watch(self._wake)
+        self._inner.watch(self.wake)
         self._inner.relieve(ROOM)
 
     @property
@@ -56,10 +58,10 @@ class LocalShell:
 
     def channel(self, listener: Listener) -> Any:
         """channel.open."""
-        return self._inner.channel(listener)
+        return self._inner.channel(replace(listener, ended=self.wake))
 
-    def _wake(self) -> None:
-        """Something lies in the outbox, or it was closed. By any thread, under the lock."""
+    def wake(self) -> None:
+        """Something lies in the outbox, or was closed. By any thread, also under the lock."""
         if not self._woken:
             self._woken = True
             with suppress(RuntimeError):  # the loop is closed
@@ -68,16 +70,23 @@ class LocalShell:
     def _look(self) -> None:
         self._woken = False
         self._left = MOST
-        _finish(self._next_event)
         if self._inner.closed:
             self._end()
         else:
             self._on_event()
+            self._give_up_confirms()
+
+    def _give_up_confirms(self) -> None:
+        """Wake those who wait for a confirm on a channel that is closed."""
+        for raw in list(self._confirming):
+            if raw.closed or not raw.unconfirmed:
+                self._confirming.remove(raw)
+                raw.confirms.abandon()
 
     def dispatch(self) -> bool:
         """Deal with one event that came; False when there is none, or others have their turn."""
         if not self._left:
-            self._wake()
+            self.wake()
             return False
         self._left -= 1
         found: bool = self._inner.dispatch_one()
@@ -122,23 +131,24 @@ class LocalShell:
         with suppress(RuntimeError):  # the loop is closed
             self._loop.call_soon_threadsafe(_finish, unblocked)
 
-    async def confirmed(self, raw: TransportChannel, number: int) -> bool:
+    async def confirmed(self, raw: Any, number: int) -> bool:
         """Whether a publish was acked, once that is known. Raises what ended the channel."""
-        while (ok := raw.answer(number)) is None:
-            if raw.closed:
-                raise RecoverableConnectionError("the channel is closed", "basic.publish")
-            if self._next_event is None or self._next_event.done():
-                self._next_event = self._loop.create_future()
-            waiting = self._next_event
-            self._on_event()
-            if raw.unconfirmed and not raw.closed:
-                await asyncio.shield(waiting)
+        ok: bool | None = raw.answer(number)
+        if ok is None and not raw.closed:
+            answered = self._loop.create_future()
+            raw.confirms.when_answered(number, lambda _: _finish(answered))
+            self._confirming.add(raw)
+            self._on_event()  # the answer may be there already
+            await answered
+            ok = raw.answer(number)
+        if ok is None:
+            raise RecoverableConnectionError("the channel is closed", "basic.publish")
         return ok
 
     def hold(self, held: bool) -> None:
         """Take no more than the outbox has room for, or go on."""
         if self._held and not held:
-            self._wake()
+            self.wake()
         self._held = held
 
     async def close(self) -> None:
@@ -152,6 +162,7 @@ class LocalShell:
         if not self._ended:
             self._ended = True
             _finish(self._unblocked)
+            self._give_up_confirms()
             self._on_lost()
 
 

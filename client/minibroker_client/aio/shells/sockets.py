@@ -209,23 +209,23 @@ class SocketShell(asyncio.BufferedProtocol):
     def dispatch(self) -> bool:
         """Deal with one event that came; False when there is none, or others have their turn."""
         protocol = self.protocol
+        if protocol.urgent:  # never put off: a return is heard before its confirm wakes anybody
+            protocol.urgent.popleft()()
+            return True
         self._left -= 1
         if self._left < 0:
             if self._left == -1:
                 self._reading.behind(True)
                 self._loop.call_soon(self._go_on)
             return False
-        if protocol.urgent:
-            protocol.urgent.popleft()()
-        elif protocol.inbox:
-            item: Any = protocol.inbox.popleft()
-            if hasattr(item, "consumer"):
-                protocol.handed_out(len(item.body))
-                item.consumer.callback(item)
-            else:
-                item()
-        else:
+        if not protocol.inbox:
             return False
+        item: Any = protocol.inbox.popleft()
+        if hasattr(item, "consumer"):
+            protocol.handed_out(len(item.body))
+            item.consumer.callback(item)
+        else:
+            item()
         return True
 
     def _go_on(self) -> None:
@@ -352,8 +352,9 @@ class SocketShell(asyncio.BufferedProtocol):
         self.protocol.in_doubt = 0
         if self.protocol.size:
             self._flush()
-        if (self.protocol.inbox or self.protocol.urgent) and self._left >= 0:
-            self._left = MOST
+        if self.protocol.inbox or self.protocol.urgent:
+            if self._left >= 0:
+                self._left = MOST
             self._on_event()
 
     def pause_writing(self) -> None:
