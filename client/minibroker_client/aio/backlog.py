@@ -92,11 +92,15 @@ class ConsumerCallback:
     def _done(self, task: asyncio.Future[Any]) -> None:
         self._tasks.discard(task)
         error = None if task.cancelled() else task.exception()
-        try:
-            if self._backlog:
+        if error is not None:
+            _report(task, error)
+        while self._backlog and len(self._tasks) < (self._limit or 0):  # a call may make no task
+            try:
                 self(self._backlog.take())
-        finally:
-            if error is not None:
-                task.get_loop().call_exception_handler({
-                    "message": "a callback of a consumer", "exception": error, "future": task,
-                })  # fmt: skip
+            except Exception as failure:  # noqa: BLE001 -- one message must not stop the others
+                _report(task, failure)
+
+
+def _report(task: asyncio.Future[Any], error: BaseException) -> None:
+    context = {"message": "a callback of a consumer", "exception": error, "future": task}
+    task.get_loop().call_exception_handler(context)

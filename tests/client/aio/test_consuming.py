@@ -9,7 +9,7 @@ import pytest
 
 from minibroker_client.aio import Connection
 
-from .running import Run
+from .running import Run, until
 
 
 def test_a_coroutine_function_gets_messages_so_many_at_a_time(run: Run) -> None:
@@ -140,5 +140,27 @@ def test_an_error_in_a_callback_goes_to_the_loop(run: Run) -> None:
         while not told:
             await asyncio.sleep(0)
         assert isinstance(told[0]["exception"], KeyError)
+
+    run(test)
+
+
+def test_a_callback_that_starts_no_task_holds_up_none_that_wait(run: Run) -> None:
+    async def test(connection: Connection) -> None:
+        channel = await connection.channel()
+        queue = await channel.declare_queue("q")
+        for body in (b"slow", b"1", b"2", b"3"):
+            await channel.publish("", "q", body)
+        seen: list[bytes] = []
+        go_on = asyncio.Event()
+
+        def handle(message: Any) -> object:
+            seen.append(message.body)
+            return go_on.wait() if message.body == b"slow" else None
+
+        tag = await queue.consume(handle, limit=1)
+        await until(lambda: len(channel._backlogs[tag]) == 3)
+        go_on.set()
+        await until(lambda: len(seen) == 4)
+        assert seen == [b"slow", b"1", b"2", b"3"]
 
     run(test)
