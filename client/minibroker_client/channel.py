@@ -763,8 +763,11 @@ class Channel:
     def close(self) -> None:
         """Close the channel; its unacked messages go back to their queues. Twice does nothing."""
         self.connection.channels.discard(self)
-        self.ended = False
-        self.current.close()
+        raw = self.current
+        if self.ended:  # it is not opened again: what is called now hears that it is closed
+            self.ended = False
+            self.send, self.ack, self.nack, self.reject = raw.publish, raw.ack, raw.nack, raw.reject
+        raw.close()
 
     def __enter__(self) -> Self:
         return self

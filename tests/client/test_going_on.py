@@ -217,3 +217,12 @@ def test_a_wrong_delivery_tag_is_an_error_and_no_end(
             raised.append(error)
     assert len(raised) == 1
     assert channel.declare_queue(JOBS.name, passive=True).queue == JOBS.name
+
+
+def test_a_channel_that_is_closed_after_an_error_says_so(channel: Channel) -> None:
+    break_it(channel)
+    channel.close()
+    with pytest.raises(RecoverableConnectionError, match="closed"):
+        channel.publish("", JOBS.name, b"x")
+    with pytest.raises(RecoverableConnectionError, match="closed"):
+        channel.ack(1)
