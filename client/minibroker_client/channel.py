@@ -783,14 +783,13 @@ class Channel:
 def _contents(message: Any) -> tuple[bytes, dict[str, Any]]:
     """Body and properties of a message of ours or of py-amqp's, by AMQP's names."""
     said = dict(message.properties or {})
-    headers = said.pop("application_headers", None)
+    headers, body = said.pop("application_headers", None), message.body
     if isinstance(message, Message):
         said["content_type"], said["content_encoding"] = (
             message.content_type, message.content_encoding
         )  # fmt: skip
-        headers = message.headers
+        headers, body = message.headers, message._body_as_sent()
     said["headers"] = headers or None
-    body = message.body
     if isinstance(body, str):
         said["content_encoding"] = said.get("content_encoding") or "utf-8"
         body = body.encode(said["content_encoding"])

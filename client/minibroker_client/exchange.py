@@ -189,7 +189,7 @@ class Exchange(Entity):
         self.channel.publish(
             exchange_name(exchange or self),
             routing_key or "",
-            message.body,
+            message._body_as_sent(),
             {**message.properties, **content},
             mandatory,
         )

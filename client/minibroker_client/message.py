@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
 from minibroker.wire.properties import FIELDS
 
-from .compression import decompress
+from .compression import compress, decompress
 from .exceptions import MessageReturned, MessageStateError, SerializationError
 from .serialization import loads
 from .timestamps import Timestamp
@@ -282,6 +282,11 @@ class Message:
                 self.body = decompress(body, compression)
             except SerializationError:
                 self.errors.append(sys.exc_info())  # type: ignore[arg-type]  # inside an except
+
+    def _body_as_sent(self) -> Any:
+        """Undo `_open`: the body that belongs to its headers."""
+        compression = self.headers.get("compression")
+        return compress(self.body, compression)[0] if compression and not self.errors else self.body
 
     def _not_settleable(self) -> Exception:
         if self.channel is None:

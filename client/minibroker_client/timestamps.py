@@ -47,6 +47,9 @@ class Timestamp(datetime):
     def __eq__(self, other: object) -> bool:
         return int(self) == other if isinstance(other, _NUMBERS) else super().__eq__(other)
 
+    def __ne__(self, other: object) -> bool:
+        return not self == other  # datetime has its own, which knows no numbers
+
     __hash__ = datetime.__hash__
 
     def __lt__(self, other: Any) -> bool:

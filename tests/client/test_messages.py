@@ -12,7 +12,7 @@ from unittest.mock import create_autospec
 
 import pytest
 
-from minibroker_client import Channel, Connection, Message, Producer
+from minibroker_client import Channel, Connection, Exchange, Message, Producer
 from minibroker_client.exceptions import (
     ContentDisallowed,
     DecodeError,
@@ -20,6 +20,7 @@ from minibroker_client.exceptions import (
     PreconditionFailed,
 )
 from minibroker_client.message import SettledMessage
+from minibroker_client.timestamps import Timestamp
 
 
 def received(
@@ -262,3 +263,17 @@ def test_it_shows_what_it_is(channel: Channel) -> None:
 def test_a_mock_made_after_it_has_all_its_attributes() -> None:
     message = create_autospec(Message, instance=True, channel=None, delivery_tag=3)
     assert (message.delivery_tag, message.channel, len(message.body)) == (3, None, 0)
+
+
+def test_a_timestamp_is_not_unequal_to_its_number() -> None:
+    sent = Timestamp.of(datetime.fromtimestamp(1000, UTC))
+    assert (sent != 1000, sent != 1001) == (False, True)
+
+
+def test_a_compressed_message_is_published_compressed(channel: Channel) -> None:
+    channel.declare_queue("packed")
+    headers = {"compression": "application/x-gzip"}
+    message = channel.prepare_message(zlib.compress(b"text"), headers=headers)
+    channel.basic_publish(message, "", "packed")
+    Exchange("")(channel).publish(message, "packed")
+    assert [channel.get("packed").body for _ in range(2)] == [b"text", b"text"]
