@@ -107,11 +107,12 @@ class SerializerRegistry:
     def unregister(self, name: str) -> None:
         """Remove a serializer. Raises `SerializerNotInstalled` when there is none of that name."""
         content_type = self.type_of(name)
+        if self.name_to_type.pop(name, None) is None:  # a content type
+            raise _unknown(name, self.name_to_type)
         self._encoders.pop(name, None)
         self._decoders.pop(content_type, None)
         self.type_to_name.pop(content_type, None)
         self._texts.discard(content_type)
-        del self.name_to_type[name]
         self.changes += 1
 
     def enable(self, name: str) -> None:

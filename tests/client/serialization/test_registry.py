@@ -209,3 +209,11 @@ def test_a_content_type_stands_for_itself() -> None:
     assert type_for("a", {"a": "x/a"}) == "x/a"
     with pytest.raises(SerializerNotInstalled, match=r"no serializer 'b' \(there are a\)"):
         type_for("b", {"a": "x/a"})
+
+
+def test_a_content_type_is_no_name_to_unregister() -> None:
+    registry = SerializerRegistry()
+    registry.register("upper", str.upper, str.lower, UPPER)
+    with pytest.raises(SerializerNotInstalled, match="no serializer"):
+        registry.unregister(UPPER)
+    assert registry.loads("HI", UPPER, "ascii") == "hi"
