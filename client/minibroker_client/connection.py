@@ -35,7 +35,7 @@ from .resilience.recovery import restore, run
 from .resilience.retry import RetryPolicy, retry_over_time
 from .resilience.topology import Topology
 from .settings.options import checked_options
-from .settings.parameters import MASK, Parameters, Password
+from .settings.parameters import MASK, URL_PARTS, Parameters, Password
 from .settings.spelling import spelled
 from .simple import SimpleBuffer, SimpleQueue
 from .transport import get_transport
@@ -758,7 +758,8 @@ class Connection:
 
     def identity(self) -> tuple[object, ...]:
         """Equal for connections to the same place, as the same user, with the same options."""
-        return (*self.parameters.identity(), self.login_method, repr(self.transport_options))
+        options = repr(self.parameters.ssl), repr(self.transport_options)
+        return (*self.parameters.identity(), self.login_method, *options)
 
     def supports_exchange_type(self, exchange_type: str) -> bool:
         """Whether the transport has this type of exchange."""
@@ -937,7 +938,11 @@ class Connection:
 
     def clone(self, **kwargs: Any) -> Connection:
         """Another connection with the same settings, not connected; `kwargs` change some."""
-        return Connection(**{**self.settings(), **kwargs})
+        settings = {**self.settings(), **kwargs}
+        if "hostname" in kwargs:
+            return Connection(**settings)
+        base = {name: getattr(self.base, name) for name in URL_PARTS if name not in kwargs}
+        return _unpickled(settings, base, self.parameters.query)
 
     def release(self) -> None:
         """Close it, or give it back to its pool."""
@@ -965,7 +970,8 @@ class Connection:
         self.release()
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return _unpickled, (self.settings(),)
+        base = {name: getattr(self.base, name) for name in URL_PARTS}
+        return _unpickled, (self.settings(), base, self.parameters.query)
 
     def __repr__(self) -> str:
         return f"<Connection: {self.as_uri()} at {id(self):#x}>"
@@ -1013,8 +1019,16 @@ def _scheme(url: str | None) -> str | None:
     return url.strip().partition("://")[0].lower() if url is not None and is_url(url) else None
 
 
-def _unpickled(info: dict[str, Any]) -> Connection:
-    return Connection(**info)
+def _unpickled(
+    settings: dict[str, Any], base: dict[str, Any] | None = None, query: str = ""
+) -> Connection:
+    """A copy. `settings` have what the URL in use says, but for its `query`; its alternates are
+    completed with `base` instead.
+    """
+    connection = Connection(**settings)
+    connection.base = replace(connection.base, **base or {})
+    connection.parameters = connection._first = replace(connection.parameters, query=query)
+    return connection
 
 
 def is_connection(obj: object) -> bool:

@@ -144,3 +144,8 @@ def test_a_url_that_cannot_be_used_changes_nothing(connection: Connection) -> No
     with pytest.raises(ValueError, match="Invalid transport scheme"):
         connection.switch("some.module://localhost")
     assert connection.connected
+
+
+def test_connections_that_differ_in_tls_do_not_share_a_pool() -> None:
+    ways = [False, True, {"certfile": "ann.pem"}, {"certfile": "bob.pem"}]
+    assert len({Connection("amqp://there", ssl=each).identity() for each in ways}) == len(ways)

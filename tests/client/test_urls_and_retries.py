@@ -266,3 +266,29 @@ def test_autoretry_gives_the_call_a_channel(connection: Connection) -> None:
     failures.append(RecoverableConnectionError("lost"))
     own.close()
     assert connection.autoretry(call, own)("a")[1] is connection.default_channel
+
+
+def pickled(connection: Connection) -> Connection:
+    return pickle.loads(pickle.dumps(connection))
+
+
+@pytest.mark.parametrize("copy", [Connection.clone, pickled])
+def test_a_copy_keeps_what_the_url_says_to_the_driver(copy: Any) -> None:
+    connection = Connection("mongodb://me:secret@a:1,b:2/db?replicaSet=one&authSource=admin")
+    assert copy(connection).parameters == connection.parameters
+
+
+@pytest.mark.parametrize("copy", [Connection.clone, pickled])
+def test_a_copy_fails_over_as_the_original_does(copy: Any) -> None:
+    connection = Connection("amqp://me:secret@a:1/v;amqp://b", userid="given")
+    twin = copy(connection)
+    for _ in range(3):
+        assert twin.parameters == connection.parameters
+        connection.maybe_switch_next()
+        twin.maybe_switch_next()
+
+
+def test_what_a_clone_is_given_counts_for_its_alternates_too() -> None:
+    twin = Connection("amqp://me@a;amqp://b").clone(userid="other")
+    twin.switch("amqp://b")
+    assert twin.userid == "other"

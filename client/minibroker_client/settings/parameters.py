@@ -36,7 +36,8 @@ _TLS_QUERY: dict[str, Callable[[str], Any]] = {
     "ssl_cert_reqs": parse_ssl_cert_reqs,
 }  # fmt: skip
 """What Kombu reads there of TLS: options as in the argument `ssl`."""
-_PARTS = ("port", "userid", "password", "virtual_host")
+URL_PARTS = ("port", "userid", "password", "virtual_host")
+"""What a URL may say besides its scheme, its host and its query."""
 _AS_OPTIONS = {
     "socket_connect_timeout": "connect_timeout", "connect_timeout": "connect_timeout",
     "heartbeat": "heartbeat", "ssl": "ssl", "is_secure": "ssl",
@@ -153,7 +154,7 @@ def parse_url(url: str) -> dict[str, Any]:
     if url.lstrip()[:5].lower() == "file:":
         directory, query = path_of_url(url)
         found: dict[str, Any] = {"transport": "file", "hostname": directory}
-        return found | dict.fromkeys(_PARTS) | _read_query("file", query)
+        return found | dict.fromkeys(URL_PARTS) | _read_query("file", query)
     parts = read_url(url)
     scheme, query = parts.scheme, parts.query
     before, _, socket = scheme.rpartition("+")
