@@ -63,6 +63,15 @@ class StartedConsumer(NamedTuple):
     prefetch: spec.BasicQos | None
     """The `qos` that was set before, which counts for it."""
 
+    def left(self, topology: Topology, is_consumed: Callable[[str], bool]) -> None:
+        """It has ended: an auto-delete queue goes with its last consumer.
+
+        `is_consumed` looks at all consumers of the connection, so it is asked of no other queue.
+        """
+        declared = topology.queues.get(self.queue)
+        if declared is not None and declared.auto_delete and not is_consumed(self.queue):
+            topology.consumer_left(self.queue)
+
 
 class Channel:
     """One channel of a connection. Several threads may use it, but one for each is faster.
@@ -548,8 +557,8 @@ class Channel:
         """A consumer was cancelled from here, or ended with its connection."""
         self.cancel_callbacks.pop(tag, None)
         started = self.consumers.pop(tag, None)
-        if started is not None and not self.connection.consumes_from(started.queue):
-            self.topology.consumer_left(started.queue)
+        if started is not None:
+            started.left(self.topology, self.connection.consumes_from)
 
     def leave_all(self) -> None:
         """Stop its consumers, as `leave`: somebody else is going to use the channel."""

@@ -8,6 +8,8 @@ import pytest
 
 from minibroker_client.exceptions import NotFound
 
+from ..counting import calls
+
 if TYPE_CHECKING:
     from minibroker_client import Channel, Connection
 
@@ -53,3 +55,20 @@ def test_closing_the_connection_forgets_everything(connection: Connection) -> No
     connection.default_channel.declare_queue("q")
     connection.close()
     assert not connection.topology.queues
+
+
+def test_an_auto_delete_queue_is_forgotten_with_its_last_consumer(connection: Connection) -> None:
+    one, other = connection.channel(), connection.channel()
+    one.declare_queue("q", auto_delete=True)
+    for channel, tag in [(each, each.consume("q", print)) for each in (one, one, other)]:
+        assert "q" in connection.topology.queues
+        channel.cancel(tag)
+    assert not connection.topology.queues
+
+
+def test_cancelling_a_consumer_of_a_lasting_queue_does_not_look_at_the_others(
+    connection: Connection, channel: Channel
+) -> None:
+    channel.declare_queue("q")
+    tag = channel.consume("q", print)
+    assert "Connection.consumes_from" not in calls(lambda: channel.cancel(tag))

@@ -540,13 +540,17 @@ class Channel:
             or self._missing.pop(tag, None)
             or self.paused.pop(tag, None)
         )
-        channels = self.connection.channels
-        if started is not None and not any(each._consumes_from(started.queue) for each in channels):
-            self.connection.topology.consumer_left(started.queue)
+        if started is not None:
+            started.left(self.connection.topology, self._is_consumed)
 
-    def _consumes_from(self, queue: str) -> bool:
-        consumers = self.consumers | self._missing | self.paused
-        return any(started.queue == queue for started in consumers.values())
+    def _is_consumed(self, queue: str) -> bool:
+        """Whether any channel of the connection has a consumer of the queue."""
+        return any(
+            started.queue == queue
+            for channel in self.connection.channels
+            for consumers in (channel.consumers, channel._missing, channel.paused)
+            for started in consumers.values()
+        )
 
     def _on_cancelled(self, tag: str) -> None:
         """The broker ended a consumer."""
