@@ -83,9 +83,9 @@ class Channel:
     """
 
     __slots__ = (
-        "__weakref__", "_unheard_returns", "ack", "busy", "cancel_callbacks", "confirming",
-        "connection", "consumers", "current", "ended", "events", "given_back", "nack", "pool",
-        "prefetch", "reject", "returned", "returning", "send", "topology", "transactional",
+        "__weakref__", "_batches", "_unheard_returns", "_window", "ack", "busy", "cancel_callbacks",
+        "confirming", "connection", "consumers", "current", "ended", "events", "given_back", "nack",
+        "pool", "prefetch", "reject", "returned", "returning", "send", "topology", "transactional",
         "unanswered",
     )  # fmt: skip
 
@@ -114,6 +114,9 @@ class Channel:
         self._unheard_returns = False
         """Whether a message may come back whose publisher waits no more."""
         self.confirming = False
+        self._batches: list[int] = []
+        """The sizes of the batches that are open: those of several threads end in any order."""
+        self._window = connection.confirm_window
         self.unanswered = 0
         """How many publishes had no confirm when an error closed the channel."""
         self.transactional = False
@@ -206,7 +209,7 @@ class Channel:
                 # A closed channel says why, once, or else that it is closed.
                 old.call(spec.BasicRecover(requeue=True))
             self.unanswered += old.unconfirmed
-            if self.connection.confirm_window and self.connection.buffer is None:
+            if self._window and self.connection.buffer is None:
                 # Refusals that nobody has heard of. It does not wait: no more are outstanding.
                 self.unanswered += len(old.wait_for_confirms(old.unconfirmed))
             run(reopen_channel(self, self.connection.link))
@@ -315,20 +318,25 @@ class Channel:
         self.confirming = True
         self.send = self._sender()
 
-    def adapt(self) -> None:
-        """Publish as the connection's window asks for now."""
+    def adapt(self, size: int, begins: bool) -> None:
+        """A batch of this size begins or ends: the last one that is open says the window."""
+        if begins:
+            self._batches.append(size)
+        else:
+            self._batches.remove(size)
         self._unheard_returns = True
         self.send = self._sender()
 
     def _sender(self) -> Callable[[str, str, bytes, Any, bool, float | None], object]:
         """How to publish in the present mode."""
+        self._window = next(reversed(self._batches), self.connection.confirm_window)
         buffer = self.connection.buffer
         if buffer is not None and not self.transactional:
             buffer.channel = self
             return buffer.send
         if not self.confirming:
             return self.raw.publish
-        return self.send_windowed if self.connection.confirm_window else self.send_confirmed
+        return self.send_windowed if self._window else self.send_confirmed
 
     def publish(  # noqa: PLR0913 -- the fields of basic.publish and the two times to wait
         self,
@@ -389,7 +397,7 @@ class Channel:
             with self.returning:
                 of_others, self._unheard_returns = self._unheard_returns, True
                 number = publish(exchange, routing_key, body, record, True, timeout)
-                if of_others and not self.connection.confirm_window:
+                if of_others and not self._window:
                     self.returned.clear()
                 ok = confirmed(number, confirm_timeout)
                 self._unheard_returns = False
@@ -420,9 +428,8 @@ class Channel:
         """
         raw = self.current
         raw.publish(exchange, routing_key, body, record, mandatory, timeout)
-        window = self.connection.confirm_window
-        if raw.unconfirmed >= window:
-            self.wait_for_confirms(window // 2)
+        if raw.unconfirmed >= self._window:
+            self.wait_for_confirms(self._window // 2)
 
     def wait_for_confirms(self, outstanding: int = 0, timeout: float | None = None) -> None:
         """Wait until at most so many publishes of this channel have no answer.

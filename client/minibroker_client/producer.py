@@ -438,10 +438,13 @@ class Batch:
             raise ValueError(f"max_size is {max_size}, not 1 or more messages")
         self.producer = producer
         self.max_size = max_size
-        self._before = 0
+        self._channels: list[Channel] = []
+        """One for each block that is open: the producer may get another meanwhile."""
 
     def __enter__(self) -> Self:
-        self._before = self._set(self.max_size)
+        channel = self.producer.channel
+        channel.adapt(self.max_size, begins=True)
+        self._channels.append(channel)
         return self
 
     def __exit__(self, exc_type: type[BaseException] | None, *_: object) -> None:
@@ -450,18 +453,10 @@ class Batch:
             if exc_type is None:
                 self.flush()
         finally:
-            self._set(self._before)
+            self._channels.pop().adapt(self.max_size, begins=False)
 
     def flush(self) -> None:
         """Wait for the confirms of all that was published, in confirm mode or with a buffer."""
         channel = self.producer.channel
         if channel.confirming or channel.connection.buffer is not None:
             channel.wait_for_confirms()
-
-    def _set(self, window: int) -> int:
-        """How many publishes may have no answer, from now on. Returns how many it was."""
-        channel = self.producer.channel
-        connection = channel.connection
-        before, connection.confirm_window = connection.confirm_window, window
-        channel.adapt()
-        return before

@@ -145,3 +145,18 @@ def test_the_class_of_a_transport_is_found_by_its_names() -> None:
     assert "redis" in TRANSPORT_ALIASES
     with pytest.raises(ValueError, match="no transport for URL scheme 'kafka'"):
         get_transport_cls("kafka")
+
+
+@pytest.mark.parametrize("one_channel", [True, False])
+def test_publishes_are_waited_for_after_batches_that_overlap(
+    broker: Broker, one_channel: bool
+) -> None:
+    with Connection(broker, transport_options={"confirm_publish": True}) as connection:
+        one = connection.Producer()
+        other = connection.Producer(None if one_channel else connection.channel())
+        batches = [one.batch().__enter__(), other.batch().__enter__()]  # as two threads may
+        for batch in batches:
+            batch.__exit__(None)
+        for producer in (one, other, connection.Producer(connection.channel())):
+            with pytest.raises(MessageReturned):
+                producer.publish(1, routing_key="nobody", mandatory=True)
