@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from .channel import Channel
 from .exceptions import ChannelLimitExceeded, ConnectionLimitExceeded
-from .resource import Resource
+from .resource import Resource, T
 
 if TYPE_CHECKING:
     from .connection import Connection
@@ -40,9 +40,7 @@ class ConnectionPool(Resource["Connection"]):
 
     def release(self, resource: Connection) -> None:
         """Stop its consumers, and give it back."""
-        if resource in self._used:
-            for channel in resource.open_channels():
-                channel.leave_all()
+        _stop_consumers(self, resource, resource.open_channels())
         super().release(resource)
 
     def close_resource(self, resource: Connection) -> None:
@@ -82,6 +80,16 @@ class ChannelPool(Resource[Channel]):
 
     def release(self, resource: Channel) -> None:
         """Stop its consumers, and give it back."""
-        if resource in self._used:
-            resource.leave_all()
+        _stop_consumers(self, resource, [resource])
         super().release(resource)
+
+
+def _stop_consumers(pool: Resource[T], resource: T, channels: list[Channel]) -> None:
+    """Of a resource that is in use. If that fails it is closed, and another may take its place."""
+    if resource in pool._used:
+        try:
+            for channel in channels:
+                channel.leave_all()
+        except BaseException:
+            pool.replace(resource)
+            raise

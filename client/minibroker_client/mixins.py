@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import time
+from abc import abstractmethod
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
@@ -39,13 +40,15 @@ class ConsumerMixin:
     sleep: Callable[[float], object] = staticmethod(time.sleep)
     monotonic: Callable[[], float] = staticmethod(time.monotonic)
 
+    @abstractmethod  # without ABC: as in Kombu, a subclass may do without it
     def get_consumers(
         self,
         Consumer: Callable[..., Consumer],  # noqa: N803 -- Kombu's name
         channel: Channel,
     ) -> Sequence[Consumer]:
         """The consumers, made by calling `Consumer(queues=…, callbacks=…)` (its channel is set)."""
-        raise NotImplementedError
+        name = type(self).__name__
+        raise NotImplementedError(f"{name} needs a method get_consumers(Consumer, channel)")
 
     def on_connection_revived(self) -> None:
         """Called when there is a connection, the first or a new one."""

@@ -7,6 +7,7 @@ room for 10 each (`set_limit`). Thread-safe.
 from __future__ import annotations
 
 import threading
+from abc import abstractmethod
 from typing import Any, Generic, TypeVar
 
 from .connection import Connection
@@ -90,9 +91,10 @@ class PoolGroup(Generic[PoolT]):
         self._pools: dict[tuple[object, ...], PoolT] = {}
         self._lock = threading.RLock()
 
+    @abstractmethod  # without ABC: as in Kombu, a subclass may do without it
     def create(self, connection: Connection, limit: int | None) -> PoolT:
         """Make a pool: for subclasses."""
-        raise NotImplementedError
+        raise NotImplementedError(f"{type(self).__name__} needs a method create(connection, limit)")
 
     def __getitem__(self, connection: Connection) -> PoolT:
         key = connection.identity()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from abc import abstractmethod
 from typing import Any, Generic, Self, TypeVar, cast
 
 from minibroker.common.real_time import monotonic
@@ -31,9 +32,10 @@ class Resource(Generic[T]):
         self._pending = 0
         self._changed = threading.Condition()
 
+    @abstractmethod  # without ABC: as in Kombu, a subclass may do without it
     def new(self) -> T:
         """Make one: for subclasses."""
-        raise NotImplementedError
+        raise NotImplementedError(f"{type(self).__name__} needs a method new() that makes one")
 
     def prepare(self, resource: T) -> T:
         """Make one ready to be handed out: for subclasses."""

@@ -9,6 +9,7 @@ import pytest
 
 from minibroker import Broker
 from minibroker_client import Connection, Exchange, Queue, connections, pools, producers
+from minibroker_client.connection import maybe_channel
 from minibroker_client.connection_pool import ConnectionPool
 from minibroker_client.exceptions import (
     ChannelLimitExceeded,
@@ -124,7 +125,7 @@ def test_a_group_of_ones_own_has_a_limit_of_its_own(broker: Broker) -> None:
     group = pools.register_group(Own(limit=3))
     assert group[Connection(broker)].limit == 3
     pools._groups.remove(group)
-    with pytest.raises(NotImplementedError):
+    with pytest.raises(NotImplementedError, match="PoolGroup needs a method create"):
         _ = pools.PoolGroup[ConnectionPool]()[Connection(broker)]
 
 
@@ -339,6 +340,21 @@ def test_a_limit_is_a_number(limit: object) -> None:
 
 def test_a_bare_pool_does_not_know_what_it_holds() -> None:
     pool = Resource[Thing](limit=1)
-    with pytest.raises(NotImplementedError):
+    with pytest.raises(NotImplementedError, match="Resource needs a method new"):
         pool.acquire()
     assert pool.prepare(Thing()) is not None
+
+
+@pytest.mark.parametrize("kind", ["Pool", "ChannelPool"])
+def test_a_consumer_that_fails_when_it_is_stopped_keeps_no_place(
+    connection: Connection, kind: str
+) -> None:
+    pool = getattr(connection, kind)(limit=1)
+    taken = pool.acquire()
+    channel = maybe_channel(taken)
+    channel.declare_queue("q")
+    channel.publish("", "q", b"x")
+    channel.consume("q", lambda _: 1 / 0, no_ack=True)
+    with pytest.raises(ZeroDivisionError):
+        taken.release()
+    assert pool.acquire() is not taken
