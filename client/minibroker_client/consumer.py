@@ -181,6 +181,7 @@ class Consumer:
         comes back no more than that come ahead, and few, unless there is a prefetch limit already.
         """
         channel = self.channel
+        self._ahead &= {tag for tag, _ in self._active.values()}
         if channel.prefetch is None and any(
             counts_returns(each.queue_arguments) for each in self.queues
         ):

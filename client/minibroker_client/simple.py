@@ -246,6 +246,7 @@ class SimpleQueue(SimpleBase):
                 **{**self.queue_opts, **(queue_opts or {})},
             )
         consumer = Consumer(channel, queue, accept=accept)
+        [queue] = consumer.queues  # declared: the broker may have named it
         producer = Producer(
             channel,
             queue.exchange,

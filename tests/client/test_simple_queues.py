@@ -233,3 +233,17 @@ def test_no_python_code_of_ours_runs_with_each_garbage_collection() -> None:
     """It would get a Ctrl-C that came during the collection, and Python would drop that."""
     modules = [getattr(each, "__module__", None) or "" for each in gc.callbacks]
     assert not [name for name in modules if name.startswith("minibroker")]
+
+
+def test_a_queue_that_the_broker_names_gets_what_is_put(connection: Connection) -> None:
+    with connection.SimpleQueue(Queue(exclusive=True)) as simple:
+        simple.put("x")
+        assert simple.get_nowait().payload == "x"
+
+
+def test_nothing_is_kept_of_the_consumers_of_earlier_waits(connection: Connection) -> None:
+    with connection.SimpleQueue("q", no_ack=True, queue_args={"x-queue-type": "quorum"}) as simple:
+        for _ in range(5):
+            with pytest.raises(simple.Empty):
+                simple.get(timeout=0)
+        assert len(simple.consumer._ahead) <= 1

@@ -557,6 +557,8 @@ class Channel:
         started = self.consumers.pop(tag, None)
         if started is not None:
             self.connection.topology.forget_queue(started.queue)
+        if not self._backlogs.get(tag):  # else `cancel` may still give back what waits
+            self._backlogs.pop(tag, None)
         callback = self._on_cancel.pop(tag, None)
         if callback is not None:
             callback(tag)

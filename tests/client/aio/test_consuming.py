@@ -164,3 +164,16 @@ def test_a_callback_that_starts_no_task_holds_up_none_that_wait(run: Run) -> Non
         assert seen == [b"slow", b"1", b"2", b"3"]
 
     run(test)
+
+
+def test_nothing_is_kept_of_a_consumer_that_the_broker_has_ended(run: Run) -> None:
+    async def test(connection: Connection) -> None:
+        channel = await connection.channel()
+        queue = await channel.declare_queue("q")
+        ended: list[str] = []
+        await queue.consume(print, on_cancel=ended.append)
+        await queue.delete()
+        await until(lambda: ended)
+        assert not channel._backlogs
+
+    run(test)
