@@ -15,12 +15,12 @@ from dataclasses import replace
 from functools import partial
 from itertools import chain, count
 from math import inf
-from typing import Any, Generic, Self, TypeVar, cast, overload
+from typing import Any, Generic, Self, TypeVar, overload
 from weakref import WeakSet
 
 from minibroker.common import forks
 from minibroker.common.real_time import monotonic
-from minibroker.common.urls import is_url, split_urls
+from minibroker.common.urls import is_url
 
 from .channel import Channel, maybe_channel
 from .connection_pool import ChannelPool, ConnectionPool
@@ -35,7 +35,7 @@ from .resilience.recovery import restore, run
 from .resilience.retry import RetryPolicy, retry_over_time
 from .resilience.topology import Topology
 from .settings.options import checked_options
-from .settings.parameters import MASK, URL_PARTS, Parameters, Password
+from .settings.parameters import MASK, URL_PARTS, Parameters, Password, destinations
 from .settings.spelling import spelled
 from .simple import SimpleBuffer, SimpleQueue
 from .transport import get_transport
@@ -178,7 +178,7 @@ class Connection:
     ) -> None:
         if login_method is not None:
             self.login_method = login_method
-        urls, broker = _destinations(hostname)
+        urls, broker = destinations(hostname)
         base = Parameters(
             None, userid, password, virtual_host or "/", port, ssl, transport or "amqp",
             connect_timeout, heartbeat, broker,
@@ -999,19 +999,6 @@ class _RepeatedCall:
         if self.channel is None:
             self.channel = self.connection.default_channel
         return self.fun(*args, channel=self.channel, **kwargs), self.channel
-
-
-def _destinations(
-    hostname: str | Sequence[str] | EmbeddedBroker | None,
-) -> tuple[list[str], EmbeddedBroker | None]:
-    """The URLs in `Connection`'s first argument, or the broker that it is."""
-    if hostname is None:
-        return [], None
-    if isinstance(hostname, str):
-        return split_urls(hostname), None
-    if hasattr(hostname, "connect"):
-        return [], cast("EmbeddedBroker", hostname)
-    return list(cast("Sequence[str]", hostname)), None  # type: ignore[redundant-cast]  # not to pyright
 
 
 def _scheme(url: str | None) -> str | None:

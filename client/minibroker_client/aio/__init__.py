@@ -17,12 +17,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
-from typing import Any, cast
-
-from minibroker.common.urls import split_urls
+from typing import Any
 
 from ..settings.options import checked_options
-from ..settings.parameters import Parameters, Password
+from ..settings.parameters import Parameters, Password, destinations
 from ..transport import get_transport
 from ..transport.base import EmbeddedBroker
 from .async_channel import Channel
@@ -61,15 +59,14 @@ def connect(  # noqa: PLR0913 -- as minibroker_client.Connection
 
     `ValueError` for a URL that there is no transport for; awaiting it raises as connecting does.
     """
-    parameters = Parameters(
-        None, userid, password, virtual_host or "/", port, ssl, "amqp", connect_timeout, heartbeat
-    ).with_options(transport_options or {})
-    if hasattr(hostname, "connect"):
-        parameters.transport, parameters.broker = "memory", cast("EmbeddedBroker", hostname)
-        places = [parameters]
-    else:
-        urls: Any = split_urls(hostname) if isinstance(hostname, str) else hostname
-        places = [parameters.with_url(url) for url in urls]
+    urls, broker = destinations(hostname)
+    if not urls and broker is None:
+        raise ValueError(f"no URL to connect to: {hostname!r}")
+    base = Parameters(
+        None, userid, password, virtual_host or "/", port, ssl, "amqp" if urls else "memory",
+        connect_timeout, heartbeat, broker,
+    ).with_options(transport_options or {})  # fmt: skip
+    places = [base.with_url(url) for url in urls] or [base]
     options = checked_options(transport_options, [each.transport for each in places])
     for each in places:
         get_transport(each.transport)  # an unknown scheme fails now

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
-from typing import Any
+from typing import Any, cast
 from urllib.parse import quote, urlencode
 
 from minibroker.common.advice import meant
-from minibroker.common.urls import has_own_query, is_url, read_url, write_url
+from minibroker.common.urls import has_own_query, is_url, read_url, split_urls, write_url
 
 from ..transport import scheme_of
 from ..transport.base import Address, EmbeddedBroker
@@ -139,6 +139,17 @@ class Parameters:
             self.transport, self.hostname, self.userid, self.password, self.virtual_host,
             self.port, self.query, id(self.broker) if self.broker is not None else None,
         )  # fmt: skip
+
+
+def destinations(
+    hostname: str | Sequence[str] | EmbeddedBroker | None,
+) -> tuple[list[str], EmbeddedBroker | None]:
+    """The URLs in the first argument of a connection, or the broker that it is."""
+    if hasattr(hostname, "connect"):
+        return [], cast("EmbeddedBroker", hostname)
+    if isinstance(hostname, str):
+        return split_urls(hostname), None
+    return list(cast("Iterable[str]", hostname or ())), None
 
 
 def parse_url(url: str) -> dict[str, Any]:

@@ -100,3 +100,8 @@ def test_connecting_can_be_a_task_that_is_cancelled(proxy: Proxy, scheme: str) -
             await task
 
     within(test)
+
+
+def test_a_list_without_urls_is_refused() -> None:
+    with pytest.raises(ValueError, match="no URL"):
+        aio.connect([])
