@@ -211,7 +211,7 @@ class Consumer:
         """A message that came ahead, as the application gets it."""
         consumer = message._delivery.consumer
         late = consumer is not None and consumer.tag in self._ahead
-        return settled(message) if late else message
+        return settled(message, SettledMessage) if late else message
 
     def _receiver(self, no_ack: bool) -> Callable[[Delivery], None]:
         """What the transport calls with each delivery."""

@@ -7,16 +7,18 @@ where a queue ends with its consumer there are no others.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from minibroker.wire.properties import PSEUDO_QUEUE
 
 from .message import SettledMessage
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Mapping
 
     from .message import ReceivedMessage
+
+Settled = TypeVar("Settled", bound=SettledMessage)
 
 FEW = 10
 """Messages that come ahead at most, without a prefetch limit, from a queue that counts returns: so
@@ -51,9 +53,7 @@ def patient(arguments: Mapping[str, Any] | None) -> dict[str, Any]:
     return {"x-consumer-timeout": NEVER, **(arguments or {})}
 
 
-def settled(
-    message: ReceivedMessage, kind: Callable[..., SettledMessage] = SettledMessage
-) -> SettledMessage:
+def settled(message: ReceivedMessage, kind: type[Settled]) -> Settled:
     """Ack a message that is asked for now, and give it as one that was delivered without acks."""
     message.ack()
     channel = message.channel

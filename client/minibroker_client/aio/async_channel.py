@@ -563,9 +563,7 @@ class Channel:
         if callback is not None:
             callback(tag)
 
-    async def get(
-        self, queue: str, no_ack: bool = False
-    ) -> IncomingMessage | SettledIncomingMessage | None:
+    async def get(self, queue: str, no_ack: bool = False) -> IncomingMessage | None:
         """Fetch the first ready message of a queue, None when there is none.
 
         If this is cancelled the message is there for the next one who asks.

@@ -11,7 +11,6 @@ from typing import Generic, TypeVar
 
 from ..exceptions import AMQPError, LeaseLost
 from ..message import ReceivedMessage, SettledMessage
-from ..transport.base import Delivery
 
 logger = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -35,17 +34,15 @@ class PropertyField(Generic[T]):
     def __set_name__(self, owner: type, name: str) -> None:
         self._name = name
 
-    def __get__(self, message: AMQPAttributes | None, _: object) -> T | None:
+    def __get__(self, message: IncomingMessage | None, _: object) -> T | None:
         if message is None:  # asked of the class
             return self  # type: ignore[return-value]  # only for who looks at classes
         value: T | None = getattr(message._delivery.message.properties, self._name)
         return value
 
 
-class AMQPAttributes:
-    """What AMQP says of a message, None where its publisher has said nothing."""
-
-    _delivery: Delivery
+class IncomingMessage(ReceivedMessage):
+    """A message that is to be settled: by `ack`, `reject`, `requeue`, or `process`."""
 
     @property
     def exchange(self) -> str:
@@ -83,10 +80,6 @@ class AMQPAttributes:
     app_id = PropertyField[str]()
     """The program that published it."""
 
-
-class IncomingMessage(AMQPAttributes, ReceivedMessage):
-    """A message that is to be settled: by `ack`, `reject`, `requeue`, or `process`."""
-
     def ack(self, multiple: bool = False) -> CompletedCall:  # type: ignore[override]  # awaitable
         """Settle it; with `multiple` also all before it. Need not be awaited."""
         super().ack(multiple)
@@ -113,36 +106,28 @@ class IncomingMessage(AMQPAttributes, ReceivedMessage):
         queue, but with `reject_on_redelivered` not a second time. A block that is cancelled puts it
         back. With `ignore_processed` the block may settle it itself.
         """
+        ignore_processed = ignore_processed or isinstance(self, SettledMessage)
         return ProcessBlock(self, requeue, reject_on_redelivered, ignore_processed)
 
 
-class SettledIncomingMessage(AMQPAttributes, SettledMessage):
-    """A message that was delivered without acks."""
+class SettledIncomingMessage(IncomingMessage, SettledMessage):  # type: ignore[misc]  # awaitable
+    """A message that was delivered without acks: `process` has nothing to settle."""
 
     def ack(self, multiple: bool = False) -> CompletedCall:  # type: ignore[override]  # awaitable
         """Do nothing."""
         return COMPLETED
-
-    def process(
-        self,
-        requeue: bool = False,
-        reject_on_redelivered: bool = False,
-        ignore_processed: bool = False,
-    ) -> ProcessBlock:
-        """As `IncomingMessage.process`, with nothing to settle."""
-        return ProcessBlock(self, requeue, reject_on_redelivered, True)
 
 
 @dataclass(slots=True, eq=False)
 class ProcessBlock:
     """The `async with` block of `process`, and its arguments."""
 
-    message: IncomingMessage | SettledIncomingMessage
+    message: IncomingMessage
     requeue: bool
     reject_on_redelivered: bool
     ignore_processed: bool
 
-    async def __aenter__(self) -> IncomingMessage | SettledIncomingMessage:
+    async def __aenter__(self) -> IncomingMessage:
         return self.message
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable
-from typing import TYPE_CHECKING, Any, Self, TypeAlias
+from typing import TYPE_CHECKING, Any, Self
 
 from ..prefetching import acked_when_asked_for, counts_returns, patient, settled
 from ..transport.base import Arguments, Declared
@@ -14,8 +14,6 @@ from .async_producer import Exchange, name_of
 
 if TYPE_CHECKING:
     from .async_channel import Channel
-
-Incoming: TypeAlias = IncomingMessage | SettledIncomingMessage
 
 TURN = 100
 """Messages that are taken in one turn of the loop."""
@@ -30,7 +28,7 @@ class Queue:
         self.declared = declared
         """The broker's answer, with the counts of messages and consumers at that time."""
 
-    def __aiter__(self) -> AsyncIterator[Incoming]:
+    def __aiter__(self) -> AsyncIterator[IncomingMessage]:
         return ForLoopIterator(self.iterator())
 
     def iterator(
@@ -76,7 +74,7 @@ class Queue:
         """Stop a consumer that `consume` has started."""
         await self.channel.cancel(tag)
 
-    async def get(self, no_ack: bool = False) -> Incoming | None:
+    async def get(self, no_ack: bool = False) -> IncomingMessage | None:
         """The first ready message, None when there is none."""
         return await self.channel.get(self.name, no_ack)
 
@@ -170,10 +168,10 @@ class QueueIterator:
             return None
         return channel.connection.undoing.start(channel.leave(tag, self._messages.take_unacked))
 
-    def __aiter__(self) -> AsyncIterator[Incoming]:
+    def __aiter__(self) -> AsyncIterator[IncomingMessage]:
         return self if self._begun else ForLoopIterator(self)
 
-    async def __anext__(self) -> Incoming:
+    async def __anext__(self) -> IncomingMessage:
         """The next message. Ends when the broker cancels the consumer.
 
         Raises what closed the channel, or the connection if that does not come back by itself.
@@ -195,7 +193,7 @@ class QueueIterator:
                 raise StopAsyncIteration
             await self._wait()
         message: IncomingMessage = self._messages.take()
-        return settled(message, SettledIncomingMessage) if self._acks else message  # type: ignore[return-value]  # of that kind
+        return settled(message, SettledIncomingMessage) if self._acks else message
 
     async def _wait(self) -> None:
         waiter = asyncio.get_running_loop().create_future()
@@ -209,7 +207,7 @@ class QueueIterator:
                 self._waiters.remove(waiter)
             raise
 
-    def _came(self, message: Incoming) -> None:
+    def _came(self, message: IncomingMessage) -> None:
         self._messages.put(message)
         self._wake(1)
 
@@ -251,7 +249,7 @@ class ForLoopIterator:
     def __aiter__(self) -> ForLoopIterator:
         return self
 
-    async def __anext__(self) -> Incoming:
+    async def __anext__(self) -> IncomingMessage:
         task = asyncio.current_task()
         if task is not self._task:
             self._shared = self._task is not None
