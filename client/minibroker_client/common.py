@@ -6,7 +6,7 @@ import os
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, suppress
 from functools import cache
 from itertools import count
 from typing import TYPE_CHECKING, Any
@@ -236,14 +236,6 @@ def collect_replies(
         yield body
 
 
-@contextmanager
-def _ignoring(conn: Any) -> Iterator[None]:
-    try:
-        yield
-    except conn.connection_errors + conn.channel_errors:
-        pass
-
-
 def ignore_errors(
     conn: Any, fun: Callable[..., Any] | None = None, *args: Any, **kwargs: Any
 ) -> AbstractContextManager[None] | Any:
@@ -252,12 +244,12 @@ def ignore_errors(
     With `fun` it is called with the arguments, and its result (None after an error) returned;
     without, this is a context manager. `conn` has `connection_errors` and `channel_errors`.
     """
+    ignoring = suppress(*conn.connection_errors, *conn.channel_errors)
     if fun is None:
-        return _ignoring(conn)
-    try:
+        return ignoring
+    with ignoring:
         return fun(*args, **kwargs)
-    except conn.connection_errors + conn.channel_errors:
-        return None
+    return None
 
 
 def revive_connection(

@@ -65,6 +65,8 @@ class _CarrotConsumer(consumers.Consumer):
     """What the two kinds of consumers share: a channel of their own, and ways to wait."""
 
     backend: Channel
+    _own = True
+    """Whether the channel was opened for it."""
 
     def iterconsume(self, limit: int | None = None, no_ack: bool | None = None) -> Iterator[None]:
         """Consume, and yield after each event, `limit` times or for ever."""
@@ -78,9 +80,10 @@ class _CarrotConsumer(consumers.Consumer):
         return self.purge()
 
     def close(self) -> None:
-        """Stop consuming, and close the channel."""
+        """Stop consuming, and close the channel if it is its own."""
         self.cancel()
-        self.backend.close()
+        if self._own:
+            self.backend.close()
 
     def __enter__(self) -> Self:
         return self
@@ -179,12 +182,6 @@ class ConsumerSet(_CarrotConsumer):
     def add_consumer_from_dict(self, queue: str, **options: Any) -> Queue:
         """Consume from another queue, too; `options` are those of `Queue.from_dict`."""
         return self.add_queue(Queue.from_dict(queue, **options))
-
-    def close(self) -> None:
-        """Stop consuming, and close the channel if it is its own."""
-        self.cancel()
-        if self._own:
-            self.backend.close()
 
 
 def _set_given(target: object, **given: Any) -> None:

@@ -16,6 +16,7 @@ from __future__ import annotations
 import sys
 import zlib
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from functools import partial
 from importlib import import_module
 from typing import Any, Protocol
@@ -32,6 +33,7 @@ from .extensions import offered
 Encoder = Callable[[Any], bytes]
 Decoder = Callable[[Any], bytes]
 BoundedDecoder = Callable[[Any, int], bytes]
+Codec = tuple[Encoder, BoundedDecoder]
 
 __all__ = [
     "DEFAULT_MAX_SIZE",
@@ -62,9 +64,8 @@ class CompressionRegistry:
         self.max_size = DEFAULT_MAX_SIZE
         self._group = group
         self._aliases: dict[str, str] = {}
-        self._encoders: dict[str, Encoder] = {}
-        self._decoders: dict[str, BoundedDecoder] = {}
-        self._loaders: dict[str, Callable[[], tuple[Encoder, BoundedDecoder]]] = {}
+        self._codecs: dict[str, Codec] = {}
+        self._loaders: dict[str, Callable[[], Codec]] = {}
 
     def register(
         self,
@@ -93,8 +94,7 @@ class CompressionRegistry:
 
         It raises `DecompressedTooLarge` when its output passes `max_size` bytes.
         """
-        self._encoders[content_type] = encoder
-        self._decoders[content_type] = decoder  # last: _load takes it for a sign
+        self._codecs[content_type] = encoder, decoder
         self._aliases.update(dict.fromkeys(aliases, content_type))
 
     def register_lazy(
@@ -114,7 +114,7 @@ class CompressionRegistry:
         """Add what installed packages offer, but for content types that are taken."""
         if self._group is not None:
             for encoder, decoder, content_type, *aliases in offered(self._group).values():
-                if content_type not in self._decoders and content_type not in self._loaders:
+                if content_type not in self._codecs and content_type not in self._loaders:
                     self.register(encoder, decoder, content_type, *aliases)
             self._group = None  # last: another thread may ask meanwhile
 
@@ -122,11 +122,9 @@ class CompressionRegistry:
         """The content types that can be used here, those with a missing package left out."""
         self.discover()
         for content_type in self._loaders:
-            try:
+            with suppress(CompressionNotInstalled):
                 self._load(content_type)
-            except CompressionNotInstalled:
-                continue
-        return list(self._encoders)
+        return list(self._codecs)
 
     def get_encoder(self, t: str) -> tuple[Encoder, str]:
         """The encoder and content type for an alias or content type.
@@ -134,7 +132,7 @@ class CompressionRegistry:
         Raises `CompressionNotInstalled` when it is unknown, or its package is missing.
         """
         content_type = self._load(t)
-        return self._encoders[content_type], content_type
+        return self._codecs[content_type][0], content_type
 
     def get_decoder(self, t: str) -> Decoder:
         """A function that undoes a compression, within the process's limit.
@@ -165,7 +163,7 @@ class CompressionRegistry:
         if not 0 <= limit < sys.maxsize:
             raise ValueError(f"max_size is {limit}, not between 0 and {sys.maxsize - 1} bytes")
         try:
-            return self._decoders[full_type](body, limit)
+            return self._codecs[full_type][1](body, limit)
         except DecompressedTooLarge as exc:
             raise DecompressedTooLarge(f"{full_type} content: {exc}") from None
         except SerializationError:
@@ -176,10 +174,10 @@ class CompressionRegistry:
     def _load(self, t: str) -> str:
         """The content type for an alias or content type, which can be used from now on."""
         content_type = self._aliases.get(t, t)
-        if content_type not in self._decoders and content_type not in self._loaders:
+        if content_type not in self._codecs and content_type not in self._loaders:
             self.discover()
             content_type = self._aliases.get(t, t)
-        if content_type in self._decoders:
+        if content_type in self._codecs:
             return content_type
         loader = self._loaders.get(content_type)
         if loader is None:
@@ -306,20 +304,18 @@ def _brotli_decode(new: Callable[[], Any], body: Any, max_size: int) -> bytes:
 
 def _first_of(names: tuple[str, ...], extra: str) -> Any:
     for name in names:
-        try:
+        with suppress(ImportError):
             return import_module(name)
-        except ImportError:
-            continue
     hint = f'pip install "minibroker[{extra}]"' if extra else "part of a complete Python"
     raise CompressionNotInstalled(f"the package {names[-1]} is missing: {hint}")
 
 
-def _load_bz2() -> tuple[Encoder, BoundedDecoder]:
+def _load_bz2() -> Codec:
     bz2 = _first_of(("bz2",), "")
     return bz2.compress, lambda body, limit: _decode_once(bz2.BZ2Decompressor(), body, limit)
 
 
-def _load_lzma() -> tuple[Encoder, BoundedDecoder]:
+def _load_lzma() -> Codec:
     lzma = _first_of(("lzma",), "")
 
     def decode(body: Any, max_size: int) -> bytes:
@@ -330,19 +326,19 @@ def _load_lzma() -> tuple[Encoder, BoundedDecoder]:
     return lzma.compress, decode
 
 
-def _load_lz4() -> tuple[Encoder, BoundedDecoder]:
+def _load_lz4() -> Codec:
     frame = _first_of(("lz4.frame",), "lz4")
     return frame.compress, partial(_lz4_decode, frame.LZ4FrameDecompressor)
 
 
-def _load_zstd() -> tuple[Encoder, BoundedDecoder]:
+def _load_zstd() -> Codec:
     # The standard library's (3.14), its backport, which Kombu uses, or the older package.
     module = _first_of(("compression.zstd", "backports.zstd", "zstandard"), "zstd")
     decode = _stdlib_zstd_decode if hasattr(module, "get_frame_info") else _zstandard_decode
     return module.compress, partial(decode, module)
 
 
-def _load_brotli() -> tuple[Encoder, BoundedDecoder]:
+def _load_brotli() -> Codec:
     brotli = _first_of(("brotli",), "brotli")
     if not hasattr(brotli.Decompressor, "can_accept_more_data"):
         raise CompressionNotInstalled(

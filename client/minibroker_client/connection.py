@@ -15,6 +15,7 @@ from dataclasses import replace
 from functools import partial
 from itertools import chain, count
 from math import inf
+from types import SimpleNamespace
 from typing import Any, Generic, Self, TypeVar, overload
 from weakref import WeakSet
 
@@ -307,8 +308,7 @@ class Connection:
                     self._open(None if most is None else max(SHORTEST_ATTEMPT, most))
 
         def failed(error: BaseException, intervals: Iterator[float], retries: int) -> float:
-            whole_round = not (retries + 1) % hosts
-            interval = next(intervals) if whole_round else 0.0
+            interval = next(intervals) if self.completes_cycle(retries) else 0.0
             try:
                 if errback is not None:
                     errback(error, interval)
@@ -814,8 +814,8 @@ class Connection:
         end = inf if policy.timeout is None else self.monotonic() + policy.timeout
         most = inf if policy.max_retries is None else policy.max_retries
         failed: BaseException | None = None
-        wait = 0.0
-        for retries in count():
+        wait, retries = 0.0, 0
+        while True:
             try:
                 if failed is not None:  # what is lost while it comes back is lost once more
                     self._recover(obj, failed, policy, wait, retries)
@@ -831,11 +831,10 @@ class Connection:
                         raise
                     raise OperationalError(str(error)) from error
                 failed = error
-            assert failed is not None
+            retries += 1
             intervals = intervals or policy.intervals()
             wait = max(0.0, min(next(intervals), end - self.monotonic()))
             self._tell(failed, policy, wait)
-        return None  # pragma: no cover -- count() does not end
 
     def _tell(self, error: BaseException, policy: RetryPolicy, wait: float) -> None:
         """Drop a lost connection, and call `errback`: what that raises ends all attempts."""
@@ -871,8 +870,18 @@ class Connection:
 
         It returns the result and the channel in use at the end.
         """
-        revival = _RepeatedCall(self, fun, channel)
-        return self.ensure(revival, revival, **ensure_options)
+
+        def revive(new: Channel) -> None:
+            nonlocal channel
+            channel = new
+
+        def call(*args: Any, **kwargs: Any) -> tuple[Any, Channel]:
+            nonlocal channel
+            channel = channel or self.default_channel
+            return fun(*args, channel=channel, **kwargs), channel
+
+        call.__name__, call.__doc__ = getattr(fun, "__name__", "call"), fun.__doc__
+        return self.ensure(SimpleNamespace(revive=revive), call, **ensure_options)
 
     def revive(self, new_channel: Channel) -> None:
         """Take a channel for the default one; the old one is closed."""
@@ -882,15 +891,16 @@ class Connection:
 
     def maybe_close_channel(self, channel: Channel) -> None:
         """Close a channel, ignoring connection and channel errors."""
-        try:
+        with suppress(*self.connection_errors, *self.channel_errors):
             channel.close()
-        except self.connection_errors + self.channel_errors:
-            pass
 
     # -- the end
 
-    def _drop(self) -> None:
-        """Close the connection; it is made again with its channels."""
+    def collect(self, socket_timeout: float | None = None) -> None:
+        """Drop the connection without asking the other side: it is lost, or that of a parent.
+
+        When it is made again, its channels come back.
+        """
         self.declared_entities.clear()
         self._drain = self._connect_and_drain
         if self._link is not None:
@@ -898,12 +908,7 @@ class Connection:
             with suppress(*self.connection_errors):  # it was lost before
                 link.close()
 
-    def collect(self, socket_timeout: float | None = None) -> None:
-        """Drop the connection without asking the other side: it is lost, or that of a parent.
-
-        When it is made again, its channels come back.
-        """
-        self._drop()
+    _drop = collect  # what is called here, also where a subclass has its own `collect`
 
     def forked(self, parent: int) -> None:
         """In a forked child a thread that is not there may hold the lock, and what is kept is the
@@ -978,27 +983,6 @@ class Connection:
 
 
 BrokerConnection = Connection
-
-
-class _RepeatedCall:
-    """A call with a channel that can be exchanged between attempts."""
-
-    def __init__(
-        self, connection: Connection, fun: Callable[..., Any], channel: Channel | None
-    ) -> None:
-        self.connection = connection
-        self.fun = fun
-        self.channel = channel
-        self.__name__ = getattr(fun, "__name__", "call")
-        self.__doc__ = fun.__doc__
-
-    def revive(self, channel: Channel) -> None:
-        self.channel = channel
-
-    def __call__(self, *args: Any, **kwargs: Any) -> tuple[Any, Channel]:
-        if self.channel is None:
-            self.channel = self.connection.default_channel
-        return self.fun(*args, channel=self.channel, **kwargs), self.channel
 
 
 def _scheme(url: str | None) -> str | None:

@@ -69,8 +69,8 @@ class Consumer:
         """What is None is taken from the class; `prefetch_count` None leaves the channel's."""
         self._channel: Channel | None = None
         self._active: dict[str, tuple[str, bool]] = {}
-        self._unread: list[Delivery] = []
-        """What could not be decoded, and nobody was given."""
+        self._unread: dict[str, list[Delivery]] = {}
+        """What could not be decoded, and nobody was given, by consumer tags."""
         self._ahead: set[str] = set()
         """The tags of consumers whose messages are acked when they are asked for."""
         self._failed = False
@@ -267,8 +267,9 @@ class Consumer:
         if self.on_decode_error is not None:
             self.on_decode_error(message, error)
             return
-        if not message.acknowledged:
-            self._unread.append(message._delivery)
+        delivery = message._delivery
+        if delivery.consumer is not None and not message.acknowledged:
+            self._unread.setdefault(delivery.consumer.tag, []).append(delivery)
         raise error
 
     def receive(self, body: Any, message: Message) -> None:
@@ -326,9 +327,7 @@ class Consumer:
 
     def _held(self, tag: str, held: Callable[[], Iterable[Delivery]]) -> list[Delivery]:
         """What came to a consumer of this tag and nobody has seen, in order."""
-        mine = [each for each in self._unread if each.consumer and each.consumer.tag == tag]
-        self._unread = [each for each in self._unread if each not in mine]
-        return sorted([*mine, *held()], key=lambda each: each.tag)
+        return sorted([*self._unread.pop(tag, ()), *held()], key=lambda each: each.tag)
 
     def consuming_from(self, queue: Queue | str) -> bool:
         """Whether it consumes from a queue at present."""

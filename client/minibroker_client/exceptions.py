@@ -16,6 +16,7 @@ from types import TracebackType
 from typing import Any, NoReturn
 
 from minibroker.common import advice
+from minibroker.wire.amqp import spec
 
 __all__ = [
     "AMQPError",
@@ -265,7 +266,8 @@ class AMQPError(MiniBrokerClientError):
         reply_code: int = 0,
     ) -> None:
         """The first two are enough; py-amqp's order and names. A method may be two numbers."""
-        method = method_name or _METHODS.get(method, "") if isinstance(method, tuple) else method
+        if isinstance(method, tuple):
+            method = method_name or (spec.method_name(*method) if method in spec.BY_ID else "")
         super().__init__(reply_text, method)
         self.message = self.reply_text = reply_text
         self.method = method or method_name
@@ -279,8 +281,8 @@ class AMQPError(MiniBrokerClientError):
 
     @property
     def method_sig(self) -> tuple[int, int] | None:
-        """The numbers of the method's class and of the method; None for one without an answer."""
-        return next((numbers for numbers, name in _METHODS.items() if name == self.method), None)
+        """The numbers of the method's class and of the method; None if it is not known."""
+        return next((ids for ids in spec.BY_ID if spec.method_name(*ids) == self.method), None)
 
     def __str__(self) -> str:
         text = f"({self.reply_code}) {self.reply_text}" if self.reply_code else self.reply_text
@@ -484,19 +486,6 @@ ChannelNotOpen = ChannelInvalid
 """py-amqp's name for 504."""
 AMQPNotImplementedError = NotImplementedByBroker
 """py-amqp's name for 540."""
-
-_METHODS = {
-    (10, 40): "connection.open", (20, 10): "channel.open", (40, 10): "exchange.declare",
-    (40, 20): "exchange.delete", (40, 30): "exchange.bind", (40, 40): "exchange.unbind",
-    (50, 10): "queue.declare", (50, 20): "queue.bind", (50, 30): "queue.purge",
-    (50, 40): "queue.delete", (50, 50): "queue.unbind", (60, 10): "basic.qos",
-    (60, 20): "basic.consume", (60, 30): "basic.cancel", (60, 40): "basic.publish",
-    (60, 50): "basic.return", (60, 70): "basic.get", (60, 80): "basic.ack",
-    (60, 90): "basic.reject", (60, 110): "basic.recover", (60, 120): "basic.nack",
-    (85, 10): "confirm.select", (90, 10): "tx.select", (90, 20): "tx.commit",
-    (90, 30): "tx.rollback",
-}  # fmt: skip
-"""The methods that can fail, by the numbers of their classes and their own."""
 
 _BY_CODE: dict[int, type[AMQPError]] = {
     cls.reply_code: cls

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from .channel import Channel
     from .transport.base import Carried, Delivery, Returned
 
-__all__ = ["Message", "MessageProperties", "ReceivedMessage", "SettledMessage", "returned_message"]
+__all__ = ["Message", "MessageProperties", "ReceivedMessage", "SettledMessage"]
 
 T = TypeVar("T")
 
@@ -427,23 +427,16 @@ def copied(value: Any) -> Any:
 
 
 def returned_error(returned: Returned) -> MessageReturned:
-    """The error for a message that came back to its publisher."""
-    carried = returned.message
-    return MessageReturned(
-        returned_message(carried), returned.reply_code, returned.reply_text,
-        carried.exchange, carried.routing_key,
-    )  # fmt: skip
-
-
-def returned_message(carried: Carried) -> Message:
-    """A message that came back to its publisher: it has no channel, so it cannot be settled."""
-    properties = carried.properties
-    headers: dict[str, Any] = copied(properties.headers or {})
-    return Message(
+    """The error for a message that came back to its publisher. It cannot be settled."""
+    carried, properties = returned.message, returned.message.properties
+    message = Message(
         carried.body,
         content_type=properties.content_type,
         content_encoding=properties.content_encoding,
         delivery_info={"exchange": carried.exchange, "routing_key": carried.routing_key},
         properties=MessageProperties.of(carried),
-        headers=headers,
+        headers=copied(properties.headers or {}),
+    )
+    return MessageReturned(
+        message, returned.reply_code, returned.reply_text, carried.exchange, carried.routing_key
     )

@@ -129,6 +129,8 @@ class Producer:
         """What is None is taken from the class; the default exchange, json, no compression."""
         self._channel: Channel | Connection | None = None
         self._open: Channel | None = None
+        """The channel once nothing is left to do per message but to publish: the exchange is
+        declared. Whatever changes that takes it away again."""
         self._memo: dict[tuple[Any, ...], Any] = {}
         self._policy: tuple[dict[str, Any], RetryPolicy] | None = None
         """The last `retry_policy`, as it was given and checked."""
@@ -299,7 +301,7 @@ class Producer:
             asked.exchange, asked.routing_key, asked.body, record, asked.mandatory, timeout,
             asked.confirm_timeout,
         )  # fmt: skip
-        if not self.auto_declare or self._declared_for_good:
+        if not (self.auto_declare and self._exchange.name) or self._exchange.can_cache_declaration:
             self._open = channel
 
     def _declare_all(self, needed: list[Exchange | Queue], channel: Channel) -> None:
@@ -317,13 +319,6 @@ class Producer:
                 _ = connection.default_channel  # the channel comes back with it
             else:
                 return
-
-    # `_open` is the channel once nothing is left to do per message but to publish: the exchange is
-    # declared. Whatever changes that takes it away again.
-
-    @property
-    def _declared_for_good(self) -> bool:
-        return not self._exchange.name or self._exchange.can_cache_declaration
 
     @property
     def exchange(self) -> Exchange:
