@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from copy import copy
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from .channel import Channel, maybe_channel
 from .exceptions import NotBoundError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import Self
-
     from .connection import Connection
 
 __all__ = ["Entity", "MaybeChannelBound", "Object"]

@@ -9,9 +9,10 @@ that calling it costs nothing; what outlives a lost connection is remembered.
 from __future__ import annotations
 
 import threading
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import AbstractContextManager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
 from minibroker.wire.amqp import spec
 from minibroker.wire.properties import FIELDS
@@ -32,21 +33,16 @@ from .resilience.recovery import (
     select_modes,
     stop_consumer,
 )
-from .transport.base import Listener
+from .resilience.topology import Topology
+from .transport.base import Arguments, Declared, Delivery, Listener, Returned, TransportChannel
+from .transport.base import Connection as TransportConnection
 from .transport.property_records import table_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
-    from contextlib import AbstractContextManager
-    from typing import Self
-
     from .connection import Connection
     from .connection_pool import ChannelPool
     from .consumer import Consumer
     from .producer import Producer
-    from .resilience.topology import Topology
-    from .transport.base import Arguments, Declared, Delivery, Returned, TransportChannel
-    from .transport.base import Connection as TransportConnection
 
 _BOUND = ("ack", "nack", "reject")
 """What a channel takes from the transport's as it is."""

@@ -3,28 +3,25 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable, Iterable
 from copy import copy
 from functools import partial
 from itertools import count
-from typing import TYPE_CHECKING, Any
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Self
 
 from .channel import Channel, maybe_channel
 from .exceptions import ContentDisallowed, NotBoundError, NotImplementedByBroker
-from .message import ReceivedMessage, SettledMessage
+from .message import Message, ReceivedMessage, SettledMessage
 from .prefetching import FEW, acked_when_asked_for, counts_returns, patient, settled
 from .queue import Queue
 from .resilience.recovery import nothing
 from .serialization import prepare_accept_content, registry
 from .settings.spelling import spelled
+from .transport.base import Arguments, Delivery
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-    from types import TracebackType
-    from typing import Self
-
     from .connection import Connection
-    from .message import Message
-    from .transport.base import Arguments, Delivery
 
 logger = logging.getLogger(__name__)
 

@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 from . import message as messages
 from .abstract import Entity
+from .channel import Channel
 from .settings.spelling import spelled
+from .transport.base import Arguments
 
 if TYPE_CHECKING:
-    from .channel import Channel
     from .connection import Connection
     from .queue import Queue
-    from .transport.base import Arguments
 
 TRANSIENT_DELIVERY_MODE = 1
 PERSISTENT_DELIVERY_MODE = 2

@@ -8,8 +8,11 @@ what it changes is not seen by another one of the same message.
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable, Collection
 from datetime import datetime
+from logging import Logger
 from operator import attrgetter
+from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
 from minibroker.wire.properties import FIELDS
@@ -18,14 +21,10 @@ from .compression import compress, decompress
 from .exceptions import MessageReturned, MessageStateError, SerializationError
 from .serialization import loads
 from .timestamps import Timestamp
+from .transport.base import Carried, Delivery, Returned
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
-    from logging import Logger
-    from types import TracebackType
-
     from .channel import Channel
-    from .transport.base import Carried, Delivery, Returned
 
 __all__ = ["Message", "MessageProperties", "ReceivedMessage", "SettledMessage"]
 

@@ -7,16 +7,12 @@ where a queue ends with its consumer there are no others.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, TypeVar
+from collections.abc import Mapping
+from typing import Any, TypeVar
 
 from minibroker.wire.properties import PSEUDO_QUEUE
 
-from .message import SettledMessage
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from .message import ReceivedMessage
+from .message import ReceivedMessage, SettledMessage
 
 Settled = TypeVar("Settled", bound=SettledMessage)
 

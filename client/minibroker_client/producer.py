@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import datetime
 from functools import partial
 from itertools import count
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Self
 
 from .channel import Channel, maybe_channel
 from .common import maybe_declare
 from .compression import compress
 from .exceptions import NotBoundError, RecoverableConnectionError
 from .exchange import PERSISTENT_DELIVERY_MODE, Exchange, maybe_delivery_mode
-from .message import copied
+from .message import Message, copied
+from .queue import Queue
 from .queue_arguments import milliseconds
 from .resilience.retry import RetryPolicy
 from .serialization import dumps
@@ -21,13 +24,7 @@ from .settings.spelling import spelled
 from .transport.property_records import Own, with_own
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
-    from datetime import datetime
-    from typing import Self
-
     from .connection import Connection
-    from .message import Message
-    from .queue import Queue
 
 PROPERTIES: tuple[str, ...] = (
     "headers", "delivery_mode", "priority", "correlation_id", "reply_to", "expiration",

@@ -5,22 +5,21 @@ As for exchanges, `nowait` is accepted for Kombu's sake and the reply is waited 
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from .abstract import Entity
+from .channel import Channel
 from .exceptions import ContentDisallowed
 from .exchange import Exchange, binding, exchange_name
+from .message import Message
 from .queue_arguments import SETTINGS, to_rabbitmq_queue_arguments
 from .serialization import prepare_accept_content
 from .settings.spelling import spelled
+from .transport.base import Arguments, Declared
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
-
-    from .channel import Channel
     from .connection import Connection
-    from .message import Message
-    from .transport.base import Arguments, Declared
 
 
 class Queue(Entity):

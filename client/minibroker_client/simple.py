@@ -5,30 +5,27 @@ from __future__ import annotations
 import gc
 from _thread import start_new_thread
 from collections import OrderedDict, deque
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from queue import Empty
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar, Self
 from weakref import ref
 
 from minibroker.common.real_time import monotonic
 
-from .channel import maybe_channel
+from .channel import Channel, maybe_channel
 from .consumer import Consumer
 from .exchange import Exchange
+from .message import Message, ReceivedMessage
 from .prefetching import counts_returns
 from .producer import Producer
 from .queue import Queue
 from .settings.spelling import spelled
+from .transport.base import Delivery
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
-    from typing import Self
-
-    from .channel import Channel
     from .connection import Connection
-    from .message import Message, ReceivedMessage
-    from .transport.base import Delivery
 
 __all__ = ["SimpleBase", "SimpleBuffer", "SimpleQueue"]
 

@@ -13,17 +13,15 @@ thread-safe.
 from __future__ import annotations
 
 import pickle
+from collections.abc import Iterable, Mapping
 from functools import cache
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ..exceptions import SerializerNotInstalled
 from . import typed_json
 from .serializers import SerializerRegistry, type_for
 from .typed_json import register_type
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping
 
 __all__ = [
     "SerializerRegistry",

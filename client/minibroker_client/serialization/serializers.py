@@ -5,17 +5,15 @@ Registering changes the table; do it at start-up. Encoding and decoding are thre
 
 from __future__ import annotations
 
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ..exceptions import ContentDisallowed, DecodeError, EncodeError, SerializerNotInstalled
 from ..extensions import offered
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Mapping
-
-    Encoder = Callable[[Any], bytes | str]
-    Decoder = Callable[[Any], Any]
+Encoder = Callable[[Any], bytes | str]
+Decoder = Callable[[Any], Any]
 
 _RAW_TYPE = "application/data"
 _TEXT_TYPE = "text/plain"
