@@ -34,18 +34,6 @@ STANDING = {"amq.direct": "direct", "amq.topic": "topic", "amq.fanout": "fanout"
 WILD = {"*": r"[^\.]+", "#": r".*?"}
 
 
-class Envelope(NamedTuple):
-    """What an envelope says."""
-
-    message: Message
-    expires: int | None = None
-    """When it expires, in milliseconds since the epoch; Kombu itself does not say that."""
-    due: int | None = None
-    """When it may be handed out first, in the same way."""
-    redelivered: bool = False
-    """Whether a consumer of Kombu's had it, and it was given back."""
-
-
 def is_asked_for(options: Mapping[str, Any]) -> bool:
     """Whether `envelope="kombu"` is among the transport options; ValueError for another value."""
     asked = options.get("envelope")
@@ -83,8 +71,8 @@ def envelope_of(message: Message, expires: int | None = None, due: int | None = 
     )
 
 
-def envelope_in(text: str | bytes, queue: str) -> Envelope | None:
-    """What an envelope says that was found in a queue; None for any other text.
+def envelope_in(text: str | bytes, queue: str, token: Any = None, count: int = 0) -> Leased | None:
+    """What an envelope says that was leased, `count` times before; None for any other text.
 
     A property that is not readable is left out, with a warning.
     """
@@ -109,8 +97,9 @@ def envelope_in(text: str | bytes, queue: str) -> Envelope | None:
         Properties(**values),
         body,
     )
-    redelivered = bool(information.get("redelivered") or found.get("redelivered"))
-    return Envelope(message, _time(given.get(EXPIRES)), _time(given.get(DUE)), redelivered)
+    if information.get("redelivered") or found.get("redelivered"):  # a consumer of Kombu's had it
+        count = max(count, 1)
+    return Leased(queue, token, message, count, _time(given.get(EXPIRES)), _time(given.get(DUE)))
 
 
 def _object(text: str | bytes) -> dict[str, Any] | None:
@@ -173,12 +162,10 @@ def leased_of_envelope(
     queue: str, token: Any, text: str | bytes, count: int, content_type: str | None = None
 ) -> Leased:
     """A text that was leased, `count` times before: an envelope, or another program's message."""
-    found = envelope_in(text, queue)
-    if found is None:
-        body = text.encode() if isinstance(text, str) else text
-        return Leased(queue, token, foreign(body, queue, content_type), count)
-    count = max(count, int(found.redelivered))
-    return Leased(queue, token, found.message, count, found.expires)
+    if found := envelope_in(text, queue, token, count):
+        return found
+    body = text.encode() if isinstance(text, str) else text
+    return Leased(queue, token, foreign(body, queue, content_type), count)
 
 
 class Row(NamedTuple):

@@ -106,7 +106,7 @@ class RemoteConnection(Connection):
         self.vhost.connections.add(self)
         self.renewer = LeaseRenewer(self)
         self.held: dict[int, RemoteEntry] = {}
-        """What is leased and not settled, by identity of the entry."""
+        """What is leased and not settled, by identity of the lease."""
         self.going: list[Outgoing] = []
         """What goes out with the next `flush`."""
         self.settled: list[Leased] = []
@@ -126,8 +126,8 @@ class RemoteConnection(Connection):
         """Whether another publish or ack follows at once, to be sent with this; None: unknown."""
         self._put_at = float("-inf")
         self._more_returns_by = float("-inf")
-        self.losses: set[int] = set()
-        """Leases that were settled, and turned out to be lost; by identity."""
+        self.losses = 0
+        """How many leases were settled, and turned out to be lost."""
         self._changed = threading.Condition(lock)
         self._poll = POLL_FIRST
         self._leasing: list[int] = []
@@ -224,7 +224,7 @@ class RemoteConnection(Connection):
         """Give entries back with the next `flush`."""
         for entry in entries:
             assert isinstance(entry, RemoteEntry)
-            if self.held.pop(id(entry), None) is not None and not entry.lost:
+            if self.held.pop(id(entry.lease), None) is not None and not entry.lost:
                 self.returned.append(entry.lease)
 
     def entered(self, entry: Entry) -> None:
@@ -236,7 +236,7 @@ class RemoteConnection(Connection):
     def left(self, entry: Entry) -> None:
         """Ack an entry with the next `flush`."""
         assert isinstance(entry, RemoteEntry)
-        if self.held.pop(id(entry), None) is not None and not entry.lost:
+        if self.held.pop(id(entry.lease), None) is not None and not entry.lost:
             self.settled.append(entry.lease)
 
     def return_together(self, more: bool) -> None:
@@ -378,20 +378,16 @@ class RemoteConnection(Connection):
 
     def mark_lost(self, lost: list[Leased]) -> None:
         """Leases were lost: settling them here has no effect any more."""
-        if not lost:
-            return
-        tokens = {id(each) for each in lost}
-        for entry in list(self.held.values()):
-            if id(entry.lease) in tokens:
+        for each in lost:
+            if (entry := self.held.get(id(each))) is not None:
                 entry.lost = True
-                tokens.discard(id(entry.lease))
-        self.losses |= tokens  # those were settled already
+            else:  # it was settled already
+                self.losses += 1
 
     def take_losses(self) -> int:
         """How many settled deliveries turned out to be lost since the last time."""
         with self.lock:
-            count = len(self.losses)
-            self.losses.clear()
+            count, self.losses = self.losses, 0
             return count
 
     def take_over(self, lost: RemoteConnection) -> None:
@@ -575,7 +571,7 @@ class RemoteConnection(Connection):
                     self.ask(self.driver.nack, [each], each.due - now)
                 elif queue is not None and not queue.deleted and not self.closed:
                     entry = RemoteEntry(queue, each, deadline)
-                    self.held[id(entry)] = entry
+                    self.held[id(each)] = entry
                     entries.append(entry)
                 else:
                     self.returned.append(each)
@@ -592,9 +588,8 @@ class RemoteConnection(Connection):
             return
         lost = self.ask(self.driver.renew, [entry.lease for entry in due])
         with self.lock:
-            held = {id(entry.lease) for entry in self.held.values()}
             # The others were settled meanwhile.
-            self.mark_lost([each for each in lost if id(each) in held])
+            self.mark_lost([each for each in lost if id(each) in self.held])
             for entry in due:
                 if not entry.lost:
                     entry.deadline = begun + self.driver.lease_seconds

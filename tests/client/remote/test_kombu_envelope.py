@@ -150,7 +150,7 @@ def test_the_times_of_a_message_travel_along() -> None:
     text = envelope_of(Message("", "q", Properties(), b""), expires=5, due=3)
     found = envelope_in(text, "q")
     assert found is not None
-    assert (found.expires, found.due, found.redelivered) == (5, 3, False)
+    assert (found.expires, found.due, found.deliveries) == (5, 3, 0)
 
 
 @pytest.mark.parametrize("where", ["delivery_info", "top"])
@@ -159,7 +159,7 @@ def test_an_envelope_says_whether_it_was_given_back(where: str) -> None:
     (raw["properties"]["delivery_info"] if where == "delivery_info" else raw)["redelivered"] = True
     found = envelope_in(json.dumps(raw), "q")
     assert found is not None
-    assert found.redelivered
+    assert found.deliveries == 1
 
 
 @pytest.mark.parametrize("encoding", [None, "utf-8", "UTF-8"])

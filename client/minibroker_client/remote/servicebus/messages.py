@@ -208,9 +208,7 @@ def wrapped(outgoing: Outgoing) -> Outgoing:
 
 def unwrapped(found: Leased) -> Leased:
     """What was received, or what it means if its body is an envelope."""
-    envelope = envelope_in(found.message.body, found.queue)
+    envelope = envelope_in(found.message.body, found.queue, found.token, found.deliveries)
     if envelope is None:
         return found
-    deliveries = max(found.deliveries, int(envelope.redelivered))
-    expires = envelope.expires if found.expires is None else found.expires
-    return found._replace(message=envelope.message, deliveries=deliveries, expires=expires)
+    return envelope if found.expires is None else envelope._replace(expires=found.expires)

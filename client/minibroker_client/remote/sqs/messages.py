@@ -24,7 +24,7 @@ from typing import Any, NamedTuple
 
 from ..driver import Leased, Outgoing
 from ..fields import UNREADABLE, fields_of, foreign, message_of, number_in
-from ..kombu import Envelope, envelope_in, envelope_of, is_asked_for
+from ..kombu import envelope_in, envelope_of, is_asked_for
 
 NOT_XML = re.compile("[^\t\n\r\u0020-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 OWN = (
@@ -129,8 +129,8 @@ def leased_of(queue: str, found: dict[str, Any]) -> Leased:
     if fields is None:  # of another program
         envelope = envelope_at(text, queue)
         if envelope is not None:
-            count = max(count - looks_before(envelope.due, first), int(envelope.redelivered), 0)
-            return Leased(queue, token, envelope.message, count, envelope.expires, envelope.due)
+            count = max(count - looks_before(envelope.due, first), envelope.deliveries)
+            return envelope._replace(token=token, deliveries=count)
         kind = "application/json" if text[:1] in {"{", "["} else "text/plain"
         values = {"headers": attributes or None, "message_id": found.get("MessageId")}
         return Leased(queue, token, foreign(text.encode(), queue, kind, **values), count)
@@ -181,7 +181,7 @@ def looks_before(due: int | None, first: int | None) -> int:
     return -(-(due - first) // ((LONGEST_LEASE - MARGIN) * 1000))
 
 
-def envelope_at(text: str, queue: str) -> Envelope | None:
+def envelope_at(text: str, queue: str) -> Leased | None:
     """The envelope that a text of a message is, as base64 or as it is; None where it is none."""
     found = envelope_in(text, queue)
     if found is not None or not text.startswith("ey"):  # which is how base64 of `{"` begins
