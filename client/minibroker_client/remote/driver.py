@@ -7,17 +7,12 @@ integers and seconds where they are floats; `expires` is milliseconds since the 
 
 from __future__ import annotations
 
-import time
-from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from operator import attrgetter
-from typing import Any, NamedTuple, Protocol, TypeVar, runtime_checkable
+from typing import Any, NamedTuple, Protocol, runtime_checkable
 
 from minibroker.model.message import Message
 
-T = TypeVar("T")
-K = TypeVar("K")
 MIB = 1 << 20
 
 
@@ -249,41 +244,3 @@ class Forgetting(Protocol):
     def forget(self, queue: str) -> None:
         """Another client has deleted a queue that was known. Asks the system for nothing."""
         ...
-
-
-def grouped(items: Iterable[T], key: Callable[[T], K]) -> dict[K, list[T]]:
-    """The items of each key, in their order."""
-    groups: dict[K, list[T]] = defaultdict(list)
-    for each in items:
-        groups[key(each)].append(each)
-    return groups
-
-
-def by_queue(leases: Iterable[Leased]) -> dict[str, list[Leased]]:
-    """The leases of each queue, in order: systems settle those of one together."""
-    return grouped(leases, attrgetter("queue"))
-
-
-def in_batches(items: Sequence[T], most: int) -> list[Sequence[T]]:
-    """The items in order, at most so many together."""
-    return [items[start : start + most] for start in range(0, len(items), most)]
-
-
-def wall_clock() -> int:
-    """Milliseconds since the epoch."""
-    return time.time_ns() // 1_000_000
-
-
-def purge_by_leasing(driver: Driver, queue: str, at_once: int) -> int:
-    """`purge` for systems whose own purge would also delete what others have leased."""
-    count = 0
-    while leased := driver.lease([(queue, at_once)], 0.0):
-        now = wall_clock()
-        ready = []
-        for each in leased:
-            if each.due is not None and each.due > now:
-                driver.nack([each], each.due - now)
-            else:
-                ready.append(each)
-        count += len(ready) - len(driver.ack(ready))
-    return count

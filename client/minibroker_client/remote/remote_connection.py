@@ -41,14 +41,13 @@ from .driver import (
     Outgoing,
     Put,
     Refused,
-    grouped,
-    wall_clock,
 )
 from .expiry import sweep
 from .levels import lease_by_levels
 from .remote_queue import RemoteEntry, RemoteQueue
 from .remote_vhost import PROFILE, RemoteVHost
 from .renewer import MOMENT, LeaseRenewer
+from .shared import grouped, wall_clock
 
 T = TypeVar("T")
 logger = logging.getLogger(__name__)

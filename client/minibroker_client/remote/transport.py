@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import atexit
-import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
-from importlib import import_module
-from typing import Any
 from weakref import WeakSet
 
 from minibroker.common import forks
@@ -16,7 +13,6 @@ from minibroker.model.exchanges import TYPES
 
 from .. import exceptions
 from ..transport.base import Address, Capabilities
-from ..transport.dialling import tls_files
 from ..transport.memory import translated
 from .driver import Driver, DriverError, Features
 from .remote_channel import RemoteLink
@@ -87,38 +83,3 @@ def _close_all() -> None:
     for connection in list(_open):
         with suppress(Exception):
             connection.close()
-
-
-def needed(module: str, extra: str) -> Any:
-    """A driver's library, or `ImportError` that says how to get it."""
-    try:
-        return import_module(module)
-    except ImportError as error:
-        package = module.partition(".")[0]
-        how = f"pip install 'minibroker[{extra}]'"
-        if getattr(sys, "frozen", False):
-            how = f"build this program where it is installed ({how})"
-        raise ImportError(f"this URL needs the package {package}: {how}") from error
-
-
-def lease_of(address: Address) -> float:
-    """The option `lease`, in seconds. `ValueError` where that is no time."""
-    seconds = float(address.options.get("lease", 30))
-    if not 0 < seconds < float("inf"):
-        raise ValueError(f"lease is a time above 0 s, not {seconds:g}")
-    return seconds
-
-
-def prefix_of_names(address: Address) -> str:
-    """What the names of queues begin with in a system where many programs have theirs."""
-    if address.options.get("envelope") and "queue_name_prefix" in address.options:
-        return str(address.options["queue_name_prefix"])
-    given = address.options.get("prefix")
-    name = address.virtual_host.strip("/") if given is None else str(given)
-    return f"{name}-" if name else ""
-
-
-def tls_options(address: Address) -> dict[str, Any]:
-    """What an address says of TLS, by the names of the client's options."""
-    given = dict(address.ssl) if isinstance(address.ssl, Mapping) else {}
-    return {**given, **tls_files(given)}

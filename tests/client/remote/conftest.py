@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker.wire.amqp.spec import QueueDeclare
-from minibroker_client.remote import driver, remote_channel, remote_connection
+from minibroker_client.remote import remote_channel, remote_connection, shared
 
 from .fake import Clock, FakeSide, FakeSystem, connected
 from .places import HOWTO_KIND, KINDS, one_place
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     """The time of the connections that are made after it."""
     clock = Clock()
-    for module in (remote_connection, driver, remote_channel):
+    for module in (remote_connection, shared, remote_channel):
         monkeypatch.setattr(module, "time", clock)
     return clock
 

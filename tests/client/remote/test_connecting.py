@@ -10,7 +10,7 @@ import pytest
 
 from minibroker_client import exceptions
 from minibroker_client.remote import DriverError, Features, RemoteTransport
-from minibroker_client.remote.transport import needed
+from minibroker_client.remote.shared import needed
 from minibroker_client.transport import get_transport
 from minibroker_client.transport.base import Address
 

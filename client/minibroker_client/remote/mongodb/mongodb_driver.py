@@ -19,9 +19,10 @@ from typing import Any
 from urllib.parse import quote
 
 from ...transport.base import Address
-from ..driver import MIB, DriverError, Facts, Features, Leased, Outgoing, Put, QueueInfo, grouped
+from ..driver import MIB, DriverError, Facts, Features, Leased, Outgoing, Put, QueueInfo
 from ..kombu import KombuFacts, Row, is_asked_for
-from ..transport import RemoteTransport, lease_of, needed, tls_options
+from ..shared import grouped, lease_of, needed, tls_options
+from ..transport import RemoteTransport
 from .documents import KombuForm, OwnForm, ServerClock
 
 FEATURES = Features(

@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from ..driver import DriverError
-from ..transport import needed
+from ..shared import needed
 from .wire import PATIENCE, Wire
 
 NEEDS_LIMIT = 10113

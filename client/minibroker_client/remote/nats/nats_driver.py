@@ -16,8 +16,9 @@ from typing import Any, TypeVar
 
 from ...transport.base import Address
 from ..deduplication import note_leased
-from ..driver import MIB, DriverError, Features, Leased, Outgoing, Put, QueueInfo, purge_by_leasing
-from ..transport import RemoteTransport, lease_of, needed
+from ..driver import MIB, DriverError, Features, Leased, Outgoing, Put, QueueInfo
+from ..shared import lease_of, needed, purge_by_leasing
+from ..transport import RemoteTransport
 from .bucket import Bucket
 from .loop_thread import LoopEndedError, LoopThread
 from .pulls import NAK, Puller, PullRequest

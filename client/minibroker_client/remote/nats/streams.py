@@ -19,7 +19,8 @@ from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from ..deduplication import name_of
-from ..driver import Outgoing, Refused, wall_clock
+from ..driver import Outgoing, Refused
+from ..shared import wall_clock
 from .messages import MESSAGE_ID, headers_of, size_of
 from .pulls import CONSUMER
 from .wire import NO_RESPONDERS, APIError, Question, Wire, read, status_of

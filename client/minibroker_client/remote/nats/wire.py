@@ -16,7 +16,7 @@ from typing import Any, TypeAlias, TypeVar
 from ...transport.base import Address
 from ...transport.dialling import server_name, shown, tls_context
 from ..driver import DriverError
-from ..transport import needed
+from ..shared import needed
 
 Question: TypeAlias = "tuple[str, bytes, dict[str, str] | None]"
 """A subject, a body, and headers."""

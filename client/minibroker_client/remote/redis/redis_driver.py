@@ -11,21 +11,10 @@ from functools import cache
 from typing import Any
 
 from ...transport.base import Address
-from ..driver import (
-    MIB,
-    DriverError,
-    Facts,
-    Features,
-    Leased,
-    Outgoing,
-    Put,
-    QueueInfo,
-    Refused,
-    by_queue,
-    in_batches,
-)
+from ..driver import MIB, DriverError, Facts, Features, Leased, Outgoing, Put, QueueInfo, Refused
 from ..kombu import KombuFacts, Row
-from ..transport import RemoteTransport, lease_of, needed
+from ..shared import by_queue, in_batches, lease_of, needed
+from ..transport import RemoteTransport
 from .acks import AckConnection
 from .clients import PORT, client_for, in_one_slot, is_in_cluster, owner_of
 from .fact_hash import FactHash

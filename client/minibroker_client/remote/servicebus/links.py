@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Any
 
 from ..driver import DriverError, Refused
-from ..transport import needed
+from ..shared import needed
 
 PATIENCE = 10.0
 """Seconds for an answer."""

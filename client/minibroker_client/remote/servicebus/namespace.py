@@ -17,7 +17,7 @@ from urllib.parse import parse_qsl
 
 from ...transport.base import Address
 from ..driver import DriverError
-from ..transport import needed, tls_options
+from ..shared import needed, tls_options
 from .links import Azure, Link, Sender
 from .messages import SCHEDULED, queue_name
 from .receiver import Receiver

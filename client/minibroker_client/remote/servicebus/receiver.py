@@ -14,7 +14,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
-from ..driver import DriverError, in_batches
+from ..driver import DriverError
+from ..shared import in_batches
 from . import links
 from .links import Link
 

@@ -15,23 +15,11 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from ...transport.base import Address
-from ..driver import (
-    MIB,
-    DriverError,
-    Features,
-    Leased,
-    Outgoing,
-    Put,
-    QueueInfo,
-    Refused,
-    by_queue,
-    grouped,
-    purge_by_leasing,
-    wall_clock,
-)
+from ..driver import MIB, DriverError, Features, Leased, Outgoing, Put, QueueInfo, Refused
 from ..facts import LocalFacts
 from ..kombu import is_asked_for
-from ..transport import RemoteTransport, prefix_of_names
+from ..shared import by_queue, grouped, prefix_of_names, purge_by_leasing, wall_clock
+from ..transport import RemoteTransport
 from .fact_log import FactLog
 from .links import QueueGone
 from .messages import entity_name, leased_of, message_in, queue_name, unwrapped, wrapped

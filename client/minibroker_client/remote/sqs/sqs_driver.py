@@ -12,23 +12,19 @@ from typing import Any
 
 from ...transport.base import Address
 from ..deduplication import name_of, note_leased
-from ..driver import (
-    MIB,
-    Facts,
-    Features,
-    Leased,
-    Outgoing,
-    Put,
-    QueueInfo,
-    Refused,
+from ..driver import MIB, Facts, Features, Leased, Outgoing, Put, QueueInfo, Refused
+from ..facts import LocalFacts
+from ..shared import (
     by_queue,
     grouped,
     in_batches,
+    needed,
+    prefix_of_names,
     purge_by_leasing,
+    tls_options,
     wall_clock,
 )
-from ..facts import LocalFacts
-from ..transport import RemoteTransport, needed, prefix_of_names, tls_options
+from ..transport import RemoteTransport
 from .messages import (
     FIFO,
     LONGEST_LEASE,
