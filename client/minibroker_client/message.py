@@ -278,7 +278,7 @@ class Message:
         compression = self.headers.get("compression")
         if compression:
             try:
-                self.body = decompress(body, compression)
+                self.body = decompress(body, str(compression))  # a sender may say anything
             except SerializationError:
                 self.errors.append(sys.exc_info())  # type: ignore[arg-type]  # inside an except
 

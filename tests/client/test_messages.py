@@ -14,6 +14,7 @@ import pytest
 
 from minibroker_client import Channel, Connection, Exchange, Message, Producer
 from minibroker_client.exceptions import (
+    CompressionNotInstalled,
     ContentDisallowed,
     DecodeError,
     MessageStateError,
@@ -277,3 +278,13 @@ def test_a_compressed_message_is_published_compressed(channel: Channel) -> None:
     channel.basic_publish(message, "", "packed")
     Exchange("")(channel).publish(message, "packed")
     assert [channel.get("packed").body for _ in range(2)] == [b"text", b"text"]
+
+
+@pytest.mark.parametrize("said", [["gzip"], {"by": "gzip"}, 7])
+def test_a_header_compression_that_is_no_name_is_an_error_of_the_body(
+    channel: Channel, said: object
+) -> None:
+    message = received(channel, b"x", headers={"compression": said})
+    assert message.body == b"x"
+    with pytest.raises(CompressionNotInstalled, match="no compression"):
+        message.decode()
