@@ -44,6 +44,8 @@ class Route(NamedTuple):
     """Exchanges that would hold the message for later."""
     by_key: bool
     """Whether the routing key alone decided."""
+    turning: tuple[Exchange, ...]
+    """Exchanges whose turn it would use up."""
     replies: tuple[BaseQueue, ...] = ()
     """Direct reply-to addresses that get it at once, and do not count as queues."""
 
@@ -110,11 +112,14 @@ class Router:
         visited = {exchange: None}
         waiting = [exchange]
         by_key = True
+        turning: tuple[Exchange, ...] = ()
         for current in waiting:  # which grows meanwhile: breadth first, and no recursion
             by_key = by_key and current.routes_by_key
             if current.holds(message):
                 holders.append(current)
                 continue
+            if current.takes_turns:
+                turning += (current,)
             for destination in current.match(message, keys) or self._alternate(current):
                 if not isinstance(destination, Exchange):
                     queues[destination] = None
@@ -124,8 +129,8 @@ class Router:
         if self._replies_at_once and not all(queue.keeps for queue in queues):
             kept = tuple(queue for queue in queues if queue.keeps)
             replies = tuple(queue for queue in queues if not queue.keeps)
-            return Route(kept, tuple(holders), by_key, replies)
-        return Route(tuple(queues), tuple(holders), by_key)
+            return Route(kept, tuple(holders), by_key, turning, replies)
+        return Route(tuple(queues), tuple(holders), by_key, turning)
 
     def _alternate(self, exchange: Exchange) -> tuple[Exchange, ...]:
         if not exchange.alternate:
@@ -144,6 +149,8 @@ class Router:
 
 def _taken(route: Route, message: Message) -> tuple[BaseQueue, ...]:
     """The queues of a route that is taken now: who would hold the message, holds it."""
+    for exchange in route.turning:
+        exchange.next_turn()
     for reply in route.replies:
         reply.push(message)
     for holder in route.holders:

@@ -42,6 +42,8 @@ class Transaction:
     def publish(self, message: Message, mandatory: bool) -> None:
         """A message waits from now on; but a direct reply goes at once."""
         route = self.vhost.router.plan(self.vhost.exchanges[message.exchange], message)
+        for exchange in route.turning:
+            exchange.next_turn()
         replies = set()
         for reply in route.replies:
             reply.push(message)

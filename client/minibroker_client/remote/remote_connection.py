@@ -24,7 +24,6 @@ from minibroker.errors import AMQPError, ConnectionForced, PreconditionFailed
 from minibroker.events import Confirmed
 from minibroker.model.channel import Channel
 from minibroker.model.connection import Connection
-from minibroker.model.exchanges import LocalRandomExchange
 from minibroker.model.host import Guard, Host, ParentsGuard
 from minibroker.model.message import Message
 from minibroker.model.queues import Entry
@@ -212,8 +211,6 @@ class RemoteConnection(Connection):
         exchange = self.vhost.exchanges.get(message.exchange)
         if exchange is None:
             return ()
-        if isinstance(exchange, LocalRandomExchange) and (picked := exchange.pick(())):
-            return (picked,)  # a plan would use up its turn
         route = self.vhost.router.plan(exchange, message)
         return route.queues or route.holders
 

@@ -40,7 +40,7 @@ class PlannedMove:
     def go(self) -> None:
         """Put the message into its queues."""
         queues, message = self.queues, self.message
-        if self.exchange is not None:  # once more: an exchange may take turns, or hold it
+        if self.exchange is not None:  # for good: an exchange may take a turn, or hold it
             keys = message.routing_key, *message.copies
             queues = self.vhost.router.walk(self.exchange, message, keys)
         self.vhost.dead_letters.deliver(message, queues)

@@ -42,7 +42,7 @@ class DelayedExchange(Exchange):
 
     def __init__(self, declaration: ExchangeDeclaration, vhost: VHost, inner: Exchange) -> None:
         super().__init__(declaration, vhost)
-        self.routes_by_key = False
+        self.routes_by_key, self.takes_turns = False, inner.takes_turns
         self.inner = inner
         self._bindings, self._by_destination = inner._bindings, inner._by_destination
         self.vhost = vhost
@@ -130,6 +130,10 @@ class DelayedExchange(Exchange):
     def match(self, message: Message, keys: tuple[str, ...]) -> Sequence[Destination]:
         """As the inner type does, whatever the delay."""
         return self.inner.match(message, keys)
+
+    def next_turn(self) -> None:
+        """As the inner type does."""
+        self.inner.next_turn()
 
     def _arm(self) -> None:
         if not self._held:

@@ -90,6 +90,7 @@ class Exchange(ABC):
         "published",
         "routes_by_key",
         "spread",
+        "takes_turns",
     )
 
     type: ClassVar[str]
@@ -103,6 +104,8 @@ class Exchange(ABC):
         self.alternate = alternate_in(self.arguments, self.name, vhost.name)
         self.memo: dict[str, tuple[BaseQueue, ...]] = {}
         self.routes_by_key = True
+        self.takes_turns = False
+        """Whether it has to be told of each message that goes its way, by `next_turn`."""
         self.place: HeldPlace | None = None
         """Where it keeps what it holds, if that has to outlive the process."""
         self._bindings: dict[Identity, Binding] = {}
@@ -206,8 +209,12 @@ class Exchange(ABC):
     def match(self, message: Message, keys: tuple[str, ...]) -> Sequence[Destination]:
         """The destinations of a message with these routing keys, the message's own first.
 
-        In the order of the bindings for each key; a destination may come more than once.
+        In the order of the bindings for each key; a destination may come more than once. Asking
+        changes nothing.
         """
+
+    def next_turn(self) -> None:  # noqa: B027 -- most types take no turns
+        """A message has gone where `match` said."""
 
     def holds(self, message: Message) -> bool:
         """Whether `hold` would keep the message; nothing is kept by asking."""

@@ -45,7 +45,7 @@ class LocalRandomExchange(PickingExchange):
 
     def __init__(self, declaration: ExchangeDeclaration, vhost: VHost) -> None:
         super().__init__(declaration, vhost)
-        self.routes_by_key = False
+        self.routes_by_key, self.takes_turns = False, True
         self._turn = 0
 
     def pick(self, keys: tuple[str, ...]) -> Destination | None:
@@ -53,11 +53,9 @@ class LocalRandomExchange(PickingExchange):
         destinations = self._destinations()
         return destinations[self._turn % len(destinations)] if destinations else None
 
-    def match(self, message: Message, keys: tuple[str, ...]) -> Sequence[Destination]:
-        """The destination whose turn it is; the turn then moves on."""
-        picked = super().match(message, keys)
+    def next_turn(self) -> None:
+        """Go on to the next destination."""
         self._turn += 1
-        return picked
 
     def validate(self, binding: Binding) -> None:
         """Refuse all but classic queues without a key. Raises PreconditionFailed."""

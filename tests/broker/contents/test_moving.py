@@ -389,3 +389,16 @@ def test_persistent_messages_alone_outlive_a_move_and_a_restart(
     channel.publish("", "from", b"persistent", persistent(priority=1))
     assert world.broker.contents.move("from", "to").count == 2
     assert bodies(restart(), "to") == ["persistent"]
+
+
+@pytest.mark.parametrize("behind", [False, True], ids=["itself", "behind another one"])
+def test_an_exchange_that_takes_turns_takes_one_for_each_message(broker, channel, behind):
+    channel.declare_exchange("turns", "x-local-random")
+    channel.bind_exchange("turns", "amq.fanout")
+    for name in ("from", "a", "b"):
+        channel.declare_queue(name)
+    for name in ("a", "b"):
+        channel.bind_queue(name, "turns")
+    fill(channel, "from", 4)
+    broker.contents.move("from", exchange="amq.fanout" if behind else "turns")
+    assert (bodies(broker, "a"), bodies(broker, "b")) == (["0", "2"], ["1", "3"])
