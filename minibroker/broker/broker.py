@@ -11,7 +11,8 @@ import os
 import secrets
 import sys
 import threading
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, cast, get_args
@@ -20,15 +21,14 @@ from ..clock import Clock, ManualClock, SystemClock
 from ..common.failures import Failures
 from ..common.forks import give_free, on_fork
 from ..common.turns import after_others, in_turns
-from ..errors import ConnectionForced, NotAllowed, PreconditionFailed
+from ..errors import ConnectionForced, PreconditionFailed
 from ..model.access import Access, Permissions, TopicPermissions
-from ..model.alarm import Alarm
 from ..model.arguments import QueueKind
+from ..model.broker_model import BrokerModel
 from ..model.connection import Connection
 from ..model.declare import check_name, check_text
-from ..model.gate import MEMORY, Gate
-from ..model.host import Host, ParentsGuard
-from ..model.limits import check_connection_limits, check_limit
+from ..model.guard import ParentsGuard
+from ..model.limits import check_limit
 from ..model.parameters import METADATA, PROTECTED, QUEUE_EXPIRY, USER_LIMITS
 from ..model.passwords import SALT_SIZE, hash_password, is_hash
 from ..model.policy import ApplyTo, Policy
@@ -42,7 +42,6 @@ from ..storage.journal.facts import Fact
 from ..storage.segments.filesystem import FileSystem
 from ..storage.segments.log import SEGMENT_SIZE
 from ..wire.fields import FieldValue, copy_table
-from .blocked_notices import BlockedNotices
 from .contents import Contents
 from .local import LocalConnection
 from .rehearsal import copy_declared
@@ -119,32 +118,29 @@ class Broker:
         self._durability: Durability | None = None
         self._ticker: Ticker | None = None
         failed = Failures().tell
-        changed = threading.Condition(self._lock)
-        gate = Gate(self._tell_connections, failed, changed, blocked_timeout, self._make_room)
         timers = Timers()
         if not isinstance(self.clock, ManualClock):
             self._ticker = Ticker(self, self.clock, failed)
             timers = Timers(self._ticker.earlier, self._timer_failed)
-        self.host = Host(
+        self.model = BrokerModel(
             self.clock.now,
-            _unique,
+            partial(secrets.token_urlsafe, 16),
             self._lock,
             self.profile,
-            timers,
-            gate=gate,
+            timers=timers,
             wall=getattr(self.clock, "wall", None),  # a test's clock has but one time
             # By a test's clock nothing happens until it moves.
             most=sys.maxsize if isinstance(self.clock, ManualClock) else SOME,
+            memory_limit=memory_limit,
+            waiting=threading.Condition(self._lock),
+            blocked_timeout=blocked_timeout,
             wait_for_guard=after_others,
             failed=failed,
         )
-        """Lock, clock, timers and gate, for a server."""
-        if memory_limit is not None:
-            self.host.alarm = Alarm(memory_limit, self._memory_changed)
-        self._notices = BlockedNotices(self.host, self._connections)
+        """Its virtual hosts and the rules across them, for servers and the log."""
         self._prepare()
-        self.users = self.host.users
-        self.vhosts = self.host.vhosts
+        self.users = self.model.users
+        self.vhosts = self.model.vhosts
         self.timers = timers
         options = DurabilityOptions(fsync, compress, segment_size)
         if isinstance(self.clock, ManualClock):
@@ -152,22 +148,22 @@ class Broker:
         self._ahead = 0
         """Milliseconds that the time by which everything falls due is ahead of the clock."""
         if data is None:
-            self.vhosts["/"] = VHost("/", self.host)
+            self.model.add_vhost("/")
         else:
             self._open(data, options)
-        self.contents = Contents(self.host, self._ensure_open, self._relieve)
+        self.contents = Contents(self.model, self._ensure_open, self._relieve)
         """What lies in the queues, to look at and to send on."""
         on_fork(self)
 
     def _prepare(self) -> None:
-        """Add to `host` what has to be there before the first virtual host: for the test kit."""
+        """Add to `model` what has to be there before the first virtual host: for the test kit."""
 
     def _open(
         self, data: str | bytes | os.PathLike[str] | FileSystem, options: DurabilityOptions
     ) -> None:
         try:
             with self._lock:
-                durability = Durability(data, options, self.host, self._lock)
+                durability = Durability(data, options, self.model, self._lock)
                 self._ahead = durability.clock.ahead
                 durability.catch_up()
         except BaseException:
@@ -200,12 +196,7 @@ class Broker:
 
     def _admit(self, vhost: str, user: str, client_id: str | None = None) -> tuple[VHost, Access]:
         self._ensure_open()
-        host = self.vhosts.get(vhost)
-        if host is None:
-            raise NotAllowed(f"vhost {vhost} not found")
-        access = self.users.access(user, vhost, self.profile, client_id)
-        check_connection_limits(host, user, self.users.connections(user))
-        return host, access
+        return self.model.admit(vhost, user, client_id)
 
     def _enter(self, connection: Connection) -> None:
         connection.impersonates = self.users.impersonates(connection.user)
@@ -218,7 +209,7 @@ class Broker:
         host.
         """
         with self._lock:
-            hosts = self.vhosts.values() if vhost is None else (self._vhost(vhost),)
+            hosts = self.vhosts.values() if vhost is None else (self.model.vhost(vhost),)
             found = [each for host in hosts for each in host.connections if each.listed]
         return sorted(found, key=lambda each: each.number)
 
@@ -236,10 +227,6 @@ class Broker:
             raise KeyError(f"no connection {name!r}")
         for each in found:
             each.close(ConnectionForced(reason))
-
-    def _connections(self) -> Iterator[Connection]:
-        for host in self.vhosts.values():
-            yield from host.connections
 
     # -- on sockets
 
@@ -315,6 +302,11 @@ class Broker:
 
     # -- what a server asks
 
+    def forget(self, callback: Callable[[], None]) -> None:
+        """Do not call back after all, as `on_close` was asked to: what it would close is closed."""
+        with suppress(ValueError):
+            self._on_close.remove(callback)
+
     def new_socket(self, server: Server) -> _Socket | None:
         """What a server reads a new client with; None: what it has for that.
 
@@ -362,7 +354,7 @@ class Broker:
             self._ensure_open()
             check_name("virtual host name", name)
             if name not in self.vhosts:
-                self.vhosts[name] = VHost(name, self.host)
+                self.model.add_vhost(name)
                 self._keep(facts.fact(kinds.VHOST_ADDED, name))
 
     def describe_vhost(
@@ -399,7 +391,7 @@ class Broker:
             said["default_queue_type"] = default_queue_type
         with self._lock:
             self._ensure_open()
-            self._set_parameter(name, *METADATA, {**self._vhost(name).metadata, **said})
+            self._set_parameter(name, *METADATA, {**self.model.vhost(name).metadata, **said})
 
     def delete_vhost(self, name: str) -> None:
         """Delete a virtual host with all that is in it; its connections are closed.
@@ -407,7 +399,7 @@ class Broker:
         Raises KeyError that names it if there is none, PreconditionFailed for a protected one.
         """
         with self._lock:
-            host = self._vhost(name)
+            host = self.model.vhost(name)
             if host.metadata.get(PROTECTED):
                 raise PreconditionFailed(f"vhost '{name}' is protected from deletion")
             connections, queues = list(host.connections), list(host.queues.values())
@@ -424,22 +416,8 @@ class Broker:
         in_turns(self._lock, remove_next)
         with self._lock:
             if self.vhosts.get(name) is host:  # unless another thread was as quick
-                self._remove_vhost(host, gone)
-
-    def _remove_vhost(self, host: VHost, gone: ConnectionForced) -> None:
-        for connection in list(host.connections):  # which came meanwhile
-            connection.close(gone)
-        for queue in list(host.queues.values()):
-            host.remove_queue(queue)
-        for exchange in list(host.exchanges.values()):
-            exchange.delete()
-        del self.vhosts[host.name]
-        for key in [key for key in self.host.parameters if key[0] == host.name]:
-            del self.host.parameters[key]
-        for user in self.users.by_name.values():
-            user.permissions.pop(host.name, None)
-            user.topics.pop(host.name, None)
-        self._keep(facts.fact(kinds.VHOST_REMOVED, host.name))
+                self.model.remove_vhost(host, gone)  # with what came meanwhile
+                self._keep(facts.fact(kinds.VHOST_REMOVED, name))
 
     def set_limits(
         self,
@@ -458,20 +436,14 @@ class Broker:
         check_limit("exchanges", exchanges)
         check_limit("connections", connections)
         with self._lock:
-            limits = self.host.limits if vhost is None else self._vhost(vhost).limits
+            limits = self.model.limits if vhost is None else self.model.vhost(vhost).limits
             limits.queues, limits.exchanges, limits.connections = queues, exchanges, connections
             self._keep(facts.limits_set(vhost, limits))
 
     def _keep(self, fact: Fact) -> None:
         """Report what has to outlive the process."""
-        if self.host.journal is not None:
-            self.host.journal.append(fact)
-
-    def _vhost(self, name: str) -> VHost:
-        try:
-            return self.vhosts[name]
-        except KeyError:
-            raise KeyError(f"no vhost {name!r}") from None
+        if self.model.journal is not None:
+            self.model.journal.append(fact)
 
     # -- users
 
@@ -514,7 +486,7 @@ class Broker:
             self.users.add(name, tags, connections)
             self._keep(facts.user_added(self.users.get(name)))
             limits = None if channels is None else {"max-channels": channels}
-            if limits != self.host.parameters.get((None, USER_LIMITS, name)):
+            if limits != self.model.parameters.get((None, USER_LIMITS, name)):
                 self._set_parameter(None, USER_LIMITS, name, limits)
             if hashed is not None:
                 self._set_password(name, hashed)
@@ -538,7 +510,7 @@ class Broker:
     def user_limits(self, name: str) -> dict[str, int]:
         """What a user may have at one time, by the names that RabbitMQ has for it."""
         with self._lock:
-            limits = dict(self.host.parameters.get((None, USER_LIMITS, name), {}))
+            limits = dict(self.model.parameters.get((None, USER_LIMITS, name), {}))
             connections = self.users.connections(name)
             return limits if connections is None else {"max-connections": connections, **limits}
 
@@ -566,12 +538,11 @@ class Broker:
             self._ensure_open()
             self.users.remove(name)
             self._keep(facts.fact(kinds.USER_REMOVED, name))
-            if (None, USER_LIMITS, name) in self.host.parameters:
+            if (None, USER_LIMITS, name) in self.model.parameters:
                 self._set_parameter(None, USER_LIMITS, name, None)
             gone = ConnectionForced(f"user '{name}' is deleted")
-            for host in self.vhosts.values():
-                for connection in [each for each in host.connections if each.user == name]:
-                    connection.close(gone)
+            for connection in [each for each in self.model.connections() if each.user == name]:
+                connection.close(gone)
 
     def set_permissions(
         self,
@@ -594,7 +565,7 @@ class Broker:
         allowed = [_copied(each) for each in topics]
         fact = facts.permissions_set(user, vhost, permissions, allowed)
         with self._lock:
-            self._vhost(vhost)
+            self.model.vhost(vhost)
             account = self.users.get(user)
             account.permissions[vhost] = permissions
             account.topics[vhost] = allowed
@@ -630,7 +601,7 @@ class Broker:
 
     def _set_topics(self, user: str, vhost: str, topics: list[TopicPermissions]) -> None:
         self._ensure_open()
-        self._vhost(vhost)
+        self.model.vhost(vhost)
         account = self.users.get(user)
         fact = facts.permissions_set(user, vhost, account.permissions.get(vhost), topics)
         account.topics[vhost] = topics
@@ -643,7 +614,7 @@ class Broker:
         """
         with self._lock:
             self._ensure_open()
-            self._vhost(vhost)
+            self.model.vhost(vhost)
             account = self.users.get(user)
             account.permissions.pop(vhost, None)
             account.topics.pop(vhost, None)
@@ -677,7 +648,7 @@ class Broker:
         policy = Policy(name, pattern, copy_table(definition), priority, apply_to)
         fact = facts.policy_set(vhost, policy, operator)
         with self._lock:
-            host = self._vhost(vhost)
+            host = self.model.vhost(vhost)
             policy.check(host.profile, operator)
             host.policies.set(policy, operator)
             self._keep(fact)  # first: what follows from it may fail, and the policy is there
@@ -690,7 +661,7 @@ class Broker:
     def delete_policy(self, name: str, *, vhost: str = "/", operator: bool = False) -> bool:
         """Remove a policy; False if there is none of that name."""
         with self._lock:
-            host = self._vhost(vhost)
+            host = self.model.vhost(vhost)
             found = host.policies.delete(name, operator)
             if found:
                 self._keep(facts.fact(kinds.POLICY_REMOVED, vhost, name, operator))
@@ -718,7 +689,7 @@ class Broker:
         with self._lock:
             self._ensure_open()
             if vhost is not None:
-                self._vhost(vhost)
+                self.model.vhost(vhost)
             self._set_parameter(vhost, component, name, value)
 
     def parameters(
@@ -728,16 +699,16 @@ class Broker:
         with self._lock:
             return {
                 (kind, name): value
-                for (where, kind, name), value in self.host.parameters.items()
+                for (where, kind, name), value in self.model.parameters.items()
                 if where == vhost and component in {None, kind} and kind not in HIDDEN
             }
 
     def _set_parameter(self, vhost: str | None, component: str, name: str, value: object) -> None:
         fact = facts.fact(kinds.PARAMETER_SET, vhost, component, name, value)
         if value is None:
-            self.host.parameters.pop((vhost, component, name), None)
+            self.model.parameters.pop((vhost, component, name), None)
         else:
-            self.host.parameters[vhost, component, name] = value
+            self.model.parameters[vhost, component, name] = value
         self._keep(fact)
 
     # -- whether it takes messages
@@ -749,31 +720,13 @@ class Broker:
         Memory, or a log that cannot be written. What is there can be consumed all the same.
         """
         with self._lock:
-            gate = self.host.gate
+            gate = self.model.gate
             return gate.detail if gate.words else None
 
     @property
     def memory_used(self) -> int | None:
         """Bytes that the queues hold, counted where there is a limit; None without one."""
-        return None if self.host.alarm is None else self.host.alarm.used
-
-    def _memory_changed(self, on: bool) -> None:
-        alarm = self.host.alarm
-        assert alarm is not None
-        if on:
-            self.host.gate.shut(
-                MEMORY,
-                lambda: f"the queues hold {alarm.used} bytes, the limit is {alarm.limit}",
-            )
-        else:
-            self.host.gate.open(MEMORY)
-
-    def _make_room(self) -> None:
-        if self._durability is not None:
-            self._durability.committer.make_room()
-
-    def _tell_connections(self, words: str | None) -> None:
-        self._notices.tell(words)
+        return None if self.model.alarm is None else self.model.alarm.used
 
     # -- time
 
@@ -804,7 +757,7 @@ class Broker:
             self._durability.committer.keep_up()
 
     def _timer_failed(self, timer: Timer, error: Exception) -> None:
-        self.host.failed(f"a timer, {timer.purpose}, is set again: it", error)
+        self.model.failed(f"a timer, {timer.purpose}, is set again: it", error)
 
     # -- the log
 
@@ -831,7 +784,7 @@ class Broker:
 
         The directory has to be empty, or is made. Publishing goes on meanwhile. Raises
         FileExistsError when something is there, ValueError for a broker without a log, LogError
-        while the log cannot be written, and OSError.
+        while the log cannot be written or after `close`, and OSError.
         """
         self._ensure_here()
         if self._durability is None:
@@ -841,7 +794,7 @@ class Broker:
     def rehearsal(self) -> Broker:
         """A broker in memory in which the same is declared, to try what may be refused here."""
         copied = Broker(clock=ManualClock(), profile=self.profile)
-        copy_declared(self.host, copied.host)
+        copy_declared(self.model, copied.model)
         return copied
 
     # -- the end
@@ -853,14 +806,14 @@ class Broker:
         is; LogError says that it is not, and the broker is closed all the same. So it is when a
         callback of `on_close` fails, or a connection cannot be closed in order: that is logged.
         """
-        if self.host.elsewhere:
+        if self.model.elsewhere:
             self.closed = True
             return
         self._call_back()
         with self._lock:
             if self.closed:
                 return
-            for connection in list(self._connections()):
+            for connection in list(self.model.connections()):
                 self._attempt(f"closing {connection.name or 'a connection'}", connection.close)
             self.closed = True
         self._call_back()  # what another thread has begun meanwhile
@@ -869,8 +822,9 @@ class Broker:
             self._durability.close()
 
     def _call_back(self) -> None:
-        while self._on_close:
-            self._attempt(CALLBACK, self._on_close.pop())
+        with suppress(IndexError):  # none is left, whoever else takes some meanwhile
+            while True:
+                self._attempt(CALLBACK, self._on_close.pop())
 
     def forked(self, parent: int) -> None:
         """In a forked child the broker is its parent's: all calls but `close` say so.
@@ -888,7 +842,7 @@ class Broker:
             f"it only after the fork, or let one process serve it by {serve}, and the others "
             "connect to that by amqp:// or minibroker://"
         )
-        self.host.leave_to_parent(guard)
+        self.model.leave_to_parent(guard)
         self._lock = cast("threading.RLock", guard)
         if self._ticker is not None:
             self._ticker.forked()
@@ -901,7 +855,7 @@ class Broker:
         try:
             call()
         except Exception as error:  # noqa: BLE001 -- it is told
-            self.host.failed(what, error)
+            self.model.failed(what, error)
 
     def _ensure_open(self) -> None:
         with self._lock:
@@ -936,13 +890,7 @@ class Broker:
     def _check(self) -> None:
         """Assert the invariants of everything in it; for tests."""
         with self._lock:
-            for host in self.vhosts.values():
-                host._check()
-            self.timers._check()
-
-
-def _unique() -> str:
-    return secrets.token_urlsafe(16)
+            self.model._check()
 
 
 def _tags(tags: Iterable[str]) -> tuple[str, ...]:

@@ -86,7 +86,7 @@ class LocalConnection(Connection):
 
     def _assist(self) -> None:
         """Writing the log is for whoever would wait for it."""
-        journal = self.vhost.host.journal
+        journal = self.vhost.broker.journal
         if journal is not None:
             journal.committer.assist()
 

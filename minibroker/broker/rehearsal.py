@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from ..model.broker_model import BrokerModel
 from ..model.connection import Connection
 from ..model.exchanges import Exchange, ExchangeDeclaration
-from ..model.host import Host
 from ..model.vhost import VHost
 
 
-def copy_declared(source: Host, to: Host) -> None:
+def copy_declared(source: BrokerModel, to: BrokerModel) -> None:
     """Bring all that an administrator sees of one broker into another, which nobody uses yet.
 
     Whatever there is can be there: limits and rules of declaring are not asked. Under the lock of
@@ -23,9 +23,7 @@ def copy_declared(source: Host, to: Host) -> None:
             to.users.by_name[user.name] = user.copy()
         listed = {name: _Declarations(vhost) for name, vhost in source.vhosts.items()}
     for name, declarations in listed.items():
-        if name not in to.vhosts:
-            to.vhosts[name] = VHost(name, to)
-        declarations.copy_to(to.vhosts[name])
+        declarations.copy_to(to.add_vhost(name))
 
 
 class _Declarations:

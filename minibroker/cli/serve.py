@@ -107,7 +107,7 @@ def _prepare(broker: Broker, values: Mapping[str, Any]) -> None:
         if values["default-queue-type"] and "default_queue_type" not in vhost.metadata:
             broker.describe_vhost(vhost.name, default_queue_type=values["default-queue-type"])
     # Also when there are none: a log has those of the run before.
-    limits = broker.host.limits
+    limits = broker.model.limits
     queues, connections = values["max-queues"], values["max-connections"]
     if (queues, connections) != (limits.queues, limits.connections):
         broker.set_limits(None, queues=queues, exchanges=limits.exchanges, connections=connections)
@@ -195,7 +195,7 @@ class BrokerProcess:
     async def _serve(self, broker: Broker) -> None:
         """Listen, say so, and wait for the signal that ends it."""
         loop, kit = asyncio.get_running_loop(), self._kit
-        tell_failures(loop, broker.host.failed)
+        tell_failures(loop, broker.model.failed)
         server = Server(broker, server_settings_of(self._values), own_loop=True)
         await self._listeners.open(server)
         for number in STOP_SIGNALS:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from .real_time import monotonic
 
 if TYPE_CHECKING:
-    from ..model.host import Guard
+    from ..model.guard import Guard
 
 TURN = 0.002
 """Seconds for which the lock is kept, about."""

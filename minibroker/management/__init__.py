@@ -67,10 +67,9 @@ def serve(
         found = make(node, origins, control, lambda: hosted.closing)
         return below(prefix, found) if prefix else found
 
-    failed, look = broker.host.failed, node.history.look
-    hosted = HostedApp(application, failed, host, port, beat=look, listed=broker.listeners)
+    failed, look = broker.model.failed, node.history.look
+    hosted = HostedApp(application, failed, host, port, beat=look, broker=broker)
     hosted.urls = [f"{each}{prefix}" for each in hosted.urls]
-    broker.on_close(hosted.close)
     return hosted
 
 
@@ -85,8 +84,4 @@ def serve_metrics(broker: Broker, host: str = "localhost", port: int = 15692) ->
 
         return app(broker)
 
-    hosted = HostedApp(
-        make, broker.host.failed, host, port, "http/prometheus", listed=broker.listeners
-    )
-    broker.on_close(hosted.close)
-    return hosted
+    return HostedApp(make, broker.model.failed, host, port, "http/prometheus", broker=broker)

@@ -168,7 +168,7 @@ class Endpoint:
         except Refused as refused:
             response = _refusal(refused)
         except Exception as error:  # noqa: BLE001 -- it is told
-            self.node.broker.host.failed(f"answering {request.method} {self.resource.path}", error)
+            self.node.broker.model.failed(f"answering {request.method} {self.resource.path}", error)
             reason = "an error of the broker, see its log"
             response = _refusal(Refused(500, "internal_error", reason))
         if request.method == "HEAD":

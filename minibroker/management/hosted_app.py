@@ -24,6 +24,8 @@ if TYPE_CHECKING:
     import uvicorn
     from starlette.types import ASGIApp
 
+    from ..broker.broker import Broker
+
 BEAT = 5.0
 """Seconds between two calls of `beat`."""
 CLOSE_TIMEOUT = 1
@@ -50,7 +52,7 @@ class HostedApp:
         port: int = 0,
         protocol: str = "http",
         beat: Callable[[], None] | None = None,
-        listed: list[Listener] | None = None,
+        broker: Broker | None = None,
     ) -> None:
         """Returns when it listens.
 
@@ -61,7 +63,7 @@ class HostedApp:
             port: 0 takes a free one.
             protocol: what administrators are told that is spoken.
             beat: called every few seconds.
-            listed: the listeners of a broker, among which it is while it listens.
+            broker: whose listener it is, and with which it closes.
 
         Raises OSError when it cannot listen there, ImportError that says what to install.
         """
@@ -73,8 +75,9 @@ class HostedApp:
         self.urls = [url_of(each, tls=False, protocol="http") for each in self._sockets]
         """All addresses that it listens on."""
         self.listeners = [Listener.of(each, protocol) for each in self._sockets]
-        self._listed = [] if listed is None else listed
-        self._listed += self.listeners
+        self._broker = broker
+        if broker is not None:
+            broker.listeners += self.listeners
         self._server: uvicorn.Server | None = None
         self.closing = False
         """Whether it is closed, or about to be."""
@@ -82,6 +85,8 @@ class HostedApp:
         self._thread = threading.Thread(target=self._run, name="minibroker-http", daemon=True)
         self._thread.start()
         on_fork(self)
+        if broker is not None:
+            broker.on_close(self.close)
 
     @property
     def url(self) -> str:
@@ -100,10 +105,12 @@ class HostedApp:
         except Exception as error:  # noqa: BLE001 -- it is told
             self._failed(f"answering on {self.url}", error)
         finally:
-            for listener in self.listeners:
-                self._listed.remove(listener)
             for each in (*self._sockets, self._waker, self._woken):
                 each.close()
+            if self._broker is not None:
+                for listener in self.listeners:
+                    self._broker.listeners.remove(listener)
+                self._broker.forget(self.close)
 
     def _serve(self) -> None:
         import uvicorn  # noqa: PLC0415 -- an optional dependency

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, TypeAlias, TypeVar
 
 from ..common.turns import in_turns
-from ..model.host import Guard
+from ..model.guard import Guard
 from .refusals import Refused, bad_request
 from .request import ApiRequest
 from .to_json import LEFT_OUT, Fields, Row, row_of
@@ -98,7 +98,7 @@ def _sorted(request: ApiRequest, found: Sequence[T], fields: Fields[T] | None) -
     first, *inner = request.query.get("sort", "").split(".")
     if not first:
         return found
-    values: list[Any] = of_each(request.broker.host.guard, found, _field(fields, first))
+    values: list[Any] = of_each(request.broker.model.guard, found, _field(fields, first))
     if inner or set(map(type, values)) != {int}:  # numbers alone need no ranks
         values = [_rank(value, inner) for value in values]
     reverse = request.asks_for("sort_reverse")
@@ -119,7 +119,7 @@ def _rows(request: ApiRequest, found: Sequence[Any], fields: Fields[Any] | None)
     columns = _columns(request.query.get("columns", ""))
     if fields is not None:
         wanted = {name: fields[name] for name in columns or fields if name in fields}
-        found = of_each(request.broker.host.guard, found, partial(row_of, wanted))
+        found = of_each(request.broker.model.guard, found, partial(row_of, wanted))
     return [_chosen(row, columns) for row in found] if columns else list(found)
 
 

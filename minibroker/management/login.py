@@ -75,7 +75,7 @@ def credentials(header: str | None) -> tuple[str, bytes]:
 def log_in(broker: Broker, name: str, password: bytes, from_here: bool) -> Login:
     """The user with this name and password; some have to be on this machine. Raises Refused."""
     users = broker.users
-    with broker.host.guard:
+    with broker.model.guard:
         is_right = users.verify(name, password)
         may_come = from_here or name not in users.loopback
         users.attempts["http", is_right and may_come] += 1

@@ -105,7 +105,7 @@ class History:
     def look(self) -> None:
         """Take the numbers down, unless that was done a moment ago."""
         now = _now()
-        with self._broker.host.guard:
+        with self._broker.model.guard:
             if not self._looks or now - self._looks[-1][0] >= INTERVAL * 0.9:
                 vhosts = self._broker.vhosts.values()
                 counts = add_up(map(vhost_counts, vhosts))

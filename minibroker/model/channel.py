@@ -274,7 +274,7 @@ class Channel:
             )
             if server_named:
                 prefix = parse_name_prefix(declaration, self.vhost.profile)
-                declaration.name = (prefix or GENERATED) + self.vhost.host.unique()
+                declaration.name = (prefix or GENERATED) + self.vhost.broker.unique()
             queue = self.vhost.declarations.declare_queue(declaration, self.connection, passive)
             self.last_queue = declaration.name
             if queue is None:
@@ -404,7 +404,7 @@ class Channel:
             PublisherBlocked: over the memory limit for the whole timeout; nothing was published.
         """
         if not self.acquire(False):
-            self.vhost.host.wait_for_guard(self.guard)
+            self.vhost.broker.wait_for_guard(self.guard)
         try:
             if self.closed:
                 self.ensure_open()
@@ -558,7 +558,7 @@ class Channel:
         done, if a full queue refused one of the messages (RabbitMQ's `rabbit_channel`).
         """
         commit = self.begin_commit()
-        commits = self.vhost.host.commits
+        commits = self.vhost.broker.commits
         self.connection.finish(lambda: not commit.done and commits.go_on())
         with self.guard:
             while not commit.done:  # where nobody can wait
@@ -577,7 +577,7 @@ class Channel:
         with self.guard:
             self.ensure_open()
             commit = Commit(self, self.begin_transaction(), answers)
-            self.vhost.host.commits.add(commit)
+            self.vhost.broker.commits.add(commit)
             return commit
 
     def tx_rollback(self) -> None:
@@ -668,9 +668,9 @@ class Channel:
                     raise PreconditionFailed("reply consumer cannot acknowledge")
                 if self.reply is not None:
                     raise PreconditionFailed("reply consumer already set")
-                reply = ReplyQueue(self.vhost.host.unique(), self.vhost)
+                reply = ReplyQueue(self.vhost.broker.unique(), self.vhost)
             source = reply or self._readable(queue)
-            tag = tag or f"amq.ctag-{self.vhost.host.unique()}"
+            tag = tag or f"amq.ctag-{self.vhost.broker.unique()}"
             # RabbitMQ does not look at the arguments of a direct reply.
             given = None if reply else arguments
             vhost = self.vhost
@@ -740,7 +740,7 @@ class Channel:
         Prefetch does not apply. Raises as `consume` does.
         """
         if not self.acquire(False):
-            self.vhost.host.wait_for_guard(self.guard)
+            self.vhost.broker.wait_for_guard(self.guard)
         try:
             source = self.source
             if source is None or source.name != queue or source.deleted:
@@ -820,7 +820,7 @@ class Channel:
             self.finish()
             return
         if not self.acquire(False):
-            self.vhost.host.wait_for_guard(self.guard)
+            self.vhost.broker.wait_for_guard(self.guard)
         try:
             if self.transaction is not None:
                 self._settle(tag, False, "ack")
@@ -1140,7 +1140,7 @@ class Channel:
 
         Closing twice does nothing (`channel.close`).
         """
-        if self.vhost.host.elsewhere:
+        if self.vhost.broker.elsewhere:
             self.closed = True
             return
         with self.guard:
@@ -1161,7 +1161,7 @@ class Channel:
         self.choose_path()
         self.timeouts.stop()
         self.vhost.gone.update(answers(self))
-        self.vhost.host.churn.channel_closed += 1
+        self.vhost.broker.churn.channel_closed += 1
         left: list[BaseQueue] = []
         for consumer in list(self.consumers.values()):
             del self.consumers[consumer.tag]

@@ -113,7 +113,7 @@ class Commit(Work):
         part = published[self._at : self._at + most]
         self._at += len(part)
         self._make_room([message for message, _ in part])
-        with self.channel.vhost.host.publish_batch:
+        with self.channel.vhost.broker.publish_batch:
             if not self.channel.publish_all(self._transaction, part):
                 self.error = PreconditionFailed("partial tx completion")
         return self._at < len(published)
@@ -157,7 +157,7 @@ class Commit(Work):
         """The log has it, or could not be written: then it is undecided whether it will."""
         error = self.error if ok else InternalError("the log cannot be written")
         if error is not None and not isinstance(error, AMQPError):
-            self.channel.vhost.host.failed("the commit of a transaction", error)
+            self.channel.vhost.broker.failed("the commit of a transaction", error)
             error = InternalError("an error of the broker, see its log")
         if not self.channel.closed:
             event: Any = Committed(self.channel, error)  # nobody else gets one

@@ -16,7 +16,7 @@ from ..errors import AMQPError, ConnectionForced
 from ..events import Blocked, Cancelled, ChannelClosed, Confirmed, Returned, Unblocked
 from .access import UNRESTRICTED, Access
 from .channel import Channel
-from .host import Guard
+from .guard import Guard
 from .limits import check_channel_limits
 from .queues import BaseQueue, Consumer, Entry
 
@@ -49,9 +49,8 @@ class Connection:
         self.access = access
         self.name = ""
         """What it is called where it is told of."""
-        host = vhost.host
-        host.churn.connection_created += 1
-        self.number = next(host.numbers)
+        vhost.broker.churn.connection_created += 1
+        self.number = next(vhost.broker.numbers)
         self.address = f"in process {self.number}"
         """What administrators call it: both ends of its socket, if it has one."""
         self.since = vhost.now()
@@ -105,11 +104,11 @@ class Connection:
         with self.vhost.guard:
             if self.closed:
                 raise ConnectionForced("the connection is closed")
-            check_channel_limits(self.vhost.host, self.user)
+            check_channel_limits(self.vhost.broker, self.user)
             self.opened += 1
             channel = self.channel_type(self, self.opened if number is None else number)
             self.channels.append(channel)
-            self.vhost.host.churn.channel_created += 1
+            self.vhost.broker.churn.channel_created += 1
             return channel
 
     def send(self, event: Event) -> None:
@@ -123,7 +122,7 @@ class Connection:
         try:
             self._wake_owner()
         except Exception as error:  # noqa: BLE001 -- it is told
-            self.vhost.host.failed(f"waking the client of {self.name or 'a connection'}", error)
+            self.vhost.broker.failed(f"waking the client of {self.name or 'a connection'}", error)
 
     def _wake_owner(self) -> None:
         """A server is woken once: it sets `wakes` again when it has emptied the outbox."""
@@ -183,7 +182,7 @@ class Connection:
         All consumers leave before anything goes back: a message that went through each channel in
         turn would come back more often than it was delivered.
         """
-        if self.vhost.host.elsewhere:
+        if self.vhost.broker.elsewhere:
             self.closed = True
             return
         with self.vhost.guard:
@@ -199,7 +198,7 @@ class Connection:
             for queue in list(self.exclusive.values()):
                 self.vhost.remove_queue(queue)
             self.vhost.connections.discard(self)
-            self.vhost.host.churn.connection_closed += 1
+            self.vhost.broker.churn.connection_closed += 1
             if self.wakes:
                 self.wake()
         self._take_out(lambda consumer: not consumer.no_ack)  # others need not wait for that
@@ -211,7 +210,7 @@ class Connection:
         """
 
     def leave_to_parent(self, guard: Guard) -> None:
-        """In a forked child: see `Host.leave_to_parent`."""
+        """In a forked child: see `BrokerModel.leave_to_parent`."""
         deque.clear(self.outbox)
         for channel in self.channels:
             channel.guard = guard

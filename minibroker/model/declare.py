@@ -177,7 +177,7 @@ class Declarations:
             _not_reserved("queue", name)  # whether there is one or not, as RabbitMQ does
         connection.access.check("configure", "queue", name)
         current = self.vhost.queues.get(name)
-        self.vhost.host.churn.queue_declared += 1
+        self.vhost.broker.churn.queue_declared += 1
         if current is None:
             return self._make_queue(declaration, connection)
         if current.owner is not (connection if declaration.exclusive else None):

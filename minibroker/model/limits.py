@@ -15,7 +15,7 @@ from .parameters import USER_LIMITS
 from .profile import noted
 
 if TYPE_CHECKING:
-    from .host import Host
+    from .broker_model import BrokerModel
     from .vhost import VHost
 
 LARGEST = (1 << 63) - 1
@@ -44,10 +44,10 @@ def check_limit(what: str, limit: object) -> None:
 
 def check_queue_limits(vhost: VHost, name: str) -> None:
     """Refuse to make one more queue. Raises PreconditionFailed. O(virtual hosts)."""
-    everywhere = sum(len(each.queues) for each in vhost.host.vhosts.values())
+    everywhere = sum(len(each.queues) for each in vhost.broker.vhosts.values())
     for limit, count, where in (
         (vhost.limits.queues, len(vhost.queues), f"vhost '{vhost.name}'"),
-        (vhost.host.limits.queues, everywhere, "cluster"),
+        (vhost.broker.limits.queues, everywhere, "cluster"),
     ):
         if _reached(limit, count):
             raise PreconditionFailed(
@@ -57,10 +57,10 @@ def check_queue_limits(vhost: VHost, name: str) -> None:
 
 def check_exchange_limits(vhost: VHost, name: str) -> None:
     """Refuse to make one more exchange. Raises PreconditionFailed. O(virtual hosts)."""
-    everywhere = sum(len(each.exchanges) for each in vhost.host.vhosts.values())
+    everywhere = sum(len(each.exchanges) for each in vhost.broker.vhosts.values())
     for limit, count in (
         (vhost.limits.exchanges, len(vhost.exchanges)),
-        (vhost.host.limits.exchanges, everywhere),
+        (vhost.broker.limits.exchanges, everywhere),
     ):
         if _reached(limit, count):
             raise PreconditionFailed(
@@ -74,8 +74,8 @@ def check_connection_limits(vhost: VHost, user: str, own: int | None) -> None:
 
     Raises NotAllowed. O(virtual hosts), with a limit for the user O(connections).
     """
-    vhosts = vhost.host.vhosts.values()
-    limit = vhost.host.limits.connections
+    vhosts = vhost.broker.vhosts.values()
+    limit = vhost.broker.limits.connections
     if _reached(limit, sum(len(each.connections) for each in vhosts)):
         raise NotAllowed(f"connection refused: node connection limit ({limit}) is reached")
     limit = vhost.limits.connections
@@ -92,12 +92,12 @@ def check_connection_limits(vhost: VHost, user: str, own: int | None) -> None:
         )
 
 
-def check_channel_limits(host: Host, user: str) -> None:
+def check_channel_limits(broker: BrokerModel, user: str) -> None:
     """Refuse to open one more channel of a user. Raises NotAllowed. With a limit O(channels)."""
-    limit = host.parameters.get((None, USER_LIMITS, user), {}).get("max-channels")
+    limit = broker.parameters.get((None, USER_LIMITS, user), {}).get("max-channels")
     if limit is None:
         return
-    connections = [each for vhost in host.vhosts.values() for each in vhost.connections]
+    connections = [each for vhost in broker.vhosts.values() for each in vhost.connections]
     if _reached(limit, sum(len(each.channels) for each in connections if each.user == user)):
         raise NotAllowed(
             f"number of channels opened for user '{user}' has reached the maximum allowed user "

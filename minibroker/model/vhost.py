@@ -23,7 +23,6 @@ from .direct_reply import ReplyQueue
 from .exchanges import Binding, DefaultExchange, Destination, Exchange, ExchangeDeclaration, create
 from .exchanges.exchange import alternate_in
 from .exchanges.sources import Sources
-from .host import Host
 from .limits import Limits
 from .message import Message
 from .parameters import METADATA, QUEUE_EXPIRY
@@ -37,6 +36,7 @@ if TYPE_CHECKING:
     from ..server.mqtt.clients import VHostClients
     from ..storage.journal.journal import Journal
     from ..storage.journal.places import QueuePlace
+    from .broker_model import BrokerModel
 
 PREDECLARED = {
     "amq.direct": "direct",
@@ -59,20 +59,20 @@ class Follower(Protocol):
 class VHost:
     """The entities of one virtual host."""
 
-    def __init__(self, name: str, host: Host) -> None:
+    def __init__(self, name: str, broker: BrokerModel) -> None:
         self.name = name
-        self.host = host
-        self.guard = host.guard
-        self.profile = host.profile
-        self.timers = host.timers
-        self.now = host.now
-        self.wall = host.now if host.wall is None else host.wall
+        self.broker = broker
+        self.guard = broker.guard
+        self.profile = broker.profile
+        self.timers = broker.timers
+        self.now = broker.now
+        self.wall = broker.now if broker.wall is None else broker.wall
         """What the wall clock says, in milliseconds since the epoch."""
-        self.most = host.most
+        self.most = broker.most
         """Entries that are looked at in one go: then others are served first."""
-        self.gate = host.gate
-        self.watcher = host.watcher
-        self.ledger = both(host.alarm, host.watcher)
+        self.gate = broker.gate
+        self.watcher = broker.watcher
+        self.ledger = both(broker.alarm, broker.watcher)
         """Who counts the entries of all queues."""
         self.journal: Journal | None = None  # not while the predeclared exchanges are made
         self.limits = Limits()
@@ -88,9 +88,9 @@ class VHost:
         """What its clients of MQTT share, once there was one."""
         self.gone: Counter[str] = Counter()
         """What the queues, exchanges and channels did that are not there any more."""
-        self.deaths = host.deaths
+        self.deaths = broker.deaths
         self.unsettled = SettlementBacklog(self)
-        self.router = Router(self.exchanges, host.profile.replies_leave_at_once)
+        self.router = Router(self.exchanges, broker.profile.replies_leave_at_once)
         self.dead_letters = DeadLetters(self)
         self.declarations = Declarations(self)
         self._sources = Sources(self.exchanges)
@@ -99,12 +99,12 @@ class VHost:
         for exchange, kind in PREDECLARED.items():
             internal = exchange == "amq.rabbitmq.trace"
             self.add_exchange(ExchangeDeclaration(exchange, kind, durable=True, internal=internal))
-        self.journal = host.journal
+        self.journal = broker.journal
 
     @property
     def metadata(self) -> Mapping[str, Any]:
         """What an administrator said of it: `description`, `tags`, `default_queue_type`."""
-        found: Mapping[str, Any] = self.host.parameters.get((self.name, *METADATA), {})
+        found: Mapping[str, Any] = self.broker.parameters.get((self.name, *METADATA), {})
         return found
 
     def handed_out(self) -> Iterator[Entry]:
@@ -113,7 +113,7 @@ class VHost:
             for channel in connection.channels:
                 yield from channel.handed_out()
         yield from self.unsettled.entries()
-        for commit in self.host.commits.begun:
+        for commit in self.broker.commits.begun:
             yield from (entry for entry in commit.handed_out() if entry.queue.vhost is self)
 
     # -- exchanges and bindings
@@ -197,7 +197,7 @@ class VHost:
         if self.journal is not None and declaration.lasting:
             place = self.journal.new_place(declaration)
         queue = self.install_queue(declaration, settings, owner, place)
-        self.host.churn.queue_created += 1
+        self.broker.churn.queue_created += 1
         if self.journal is not None and place is not None:
             self.journal.queue_added(queue)
         return queue
@@ -210,7 +210,7 @@ class VHost:
         place: QueuePlace[Any] | None,
     ) -> BaseQueue:
         """Make a queue that the journal knows of, or need not know of."""
-        expires = self.host.parameters.get((self.name, QUEUE_EXPIRY, declaration.name))
+        expires = self.broker.parameters.get((self.name, QUEUE_EXPIRY, declaration.name))
         if expires is not None:
             settings = replace(settings, expires=expires)
         merged = self.policies.queue_settings(declaration.name, settings)
@@ -234,11 +234,11 @@ class VHost:
             queue.owner.exclusive.pop(queue.name, None)
         self._unbind_everywhere(queue)
         self.gone.update(queue_counts((queue,)))
-        self.host.churn.queue_deleted += 1
+        self.broker.churn.queue_deleted += 1
         consumers = queue.delete()
         if self.journal is not None and queue.place is not None:
             self.journal.queue_removed(queue)
-        if (self.name, QUEUE_EXPIRY, queue.name) in self.host.parameters:
+        if (self.name, QUEUE_EXPIRY, queue.name) in self.broker.parameters:
             self._keep_expiry(queue, None)
         for consumer in consumers:
             channel = consumer.channel
@@ -257,9 +257,9 @@ class VHost:
     def _keep_expiry(self, queue: BaseQueue, milliseconds: int | None) -> None:
         key = self.name, QUEUE_EXPIRY, queue.name
         if milliseconds is None:
-            del self.host.parameters[key]
+            del self.broker.parameters[key]
         else:
-            self.host.parameters[key] = milliseconds
+            self.broker.parameters[key] = milliseconds
         if self.journal is not None:
             self.journal.parameter_set(*key, milliseconds)
 
@@ -305,8 +305,8 @@ class VHost:
             assert queue.unacked == held[queue], f"{queue!r}: {queue.unacked} unacked"
         for connection in self.connections:
             connection._check()
-        if self.host.alarm is not None:
-            self.host.alarm._check()
+        if self.broker.alarm is not None:
+            self.broker.alarm._check()
         self._sources._check()
 
 

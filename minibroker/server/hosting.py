@@ -220,8 +220,9 @@ class HostedServer:
 
     def _run(self, broker: Broker, address: Address, settings: ServerSettings | None) -> None:
         try:
-            run_to_end(self._loop, self._main(broker, address, settings), broker.host.failed)
+            run_to_end(self._loop, self._main(broker, address, settings), broker.model.failed)
         finally:
+            broker.forget(self.close)
             if not self._started.done():
                 self._started.set_exception(RuntimeError("the loop of the server has failed"))
 

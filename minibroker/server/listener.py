@@ -151,7 +151,7 @@ class Server:
         timeout = self.settings.handshake_timeout if tls is not None else None
         server: Acceptor | asyncio.Server
         try:
-            failed = self.broker.host.failed
+            failed = self.broker.model.failed
             server = Acceptor(made, connect, self._shortage, tls, timeout, failed)
         except NotImplementedError:  # pragma: no cover -- Windows
             server = await self.loop.create_server(
@@ -197,12 +197,12 @@ class Server:
 
     def _turn(self) -> None:
         dirty, self._dirty = self._dirty, []
-        host = self.broker.host
-        if host.journal is not None and host.journal.confirms:
+        model = self.broker.model
+        if model.journal is not None and model.journal.confirms:
             try:
-                host.journal.committer.hasten()
+                model.journal.committer.hasten()
             except Exception as error:  # noqa: BLE001 -- it is told: the connections are served
-                host.failed("having the log written", error)
+                model.failed("having the log written", error)
         for connection in dirty:
             connection.marked = False
         for connection in dirty:
@@ -210,7 +210,7 @@ class Server:
                 connection.flush()
             except Exception as error:  # noqa: BLE001 -- it is told
                 what = f"an error of the broker: writing to {connection.name}"
-                host.failed(what, error)
+                model.failed(what, error)
                 connection.transport.abort()
         if self._pacer is not None:
             self._pacer.end_turn()
@@ -232,6 +232,7 @@ class Server:
         for server in self._servers:
             server.close()
         self._remove_paths()
+        self.broker.forget(self.close_soon)
         for listener in self._listeners:
             self.broker.listeners.remove(listener)
         error = ConnectionForced(f"broker forced connection closure with reason '{reason}'")
@@ -239,7 +240,7 @@ class Server:
             try:
                 each.protocol.fail(error)
             except Exception as wrong:  # noqa: BLE001 -- it is told, and so are the others
-                self.broker.host.failed(f"closing the connection of {each.name}", wrong)
+                self.broker.model.failed(f"closing the connection of {each.name}", wrong)
                 each.transport.abort()
             self.mark(each)
         if self.connections:
@@ -362,7 +363,7 @@ class _Socket(asyncio.BufferedProtocol):
             take(taken)
         except Exception as error:  # noqa: BLE001 -- it is told
             what = f"an error of the broker: serving {self.name}"
-            self.server.broker.host.failed(what, error)
+            self.server.broker.model.failed(what, error)
             self.protocol.fail(InternalError("an error of the broker, see its log"))
 
     def _begin(self, first: bytes) -> bytes:
@@ -397,7 +398,7 @@ class _Socket(asyncio.BufferedProtocol):
                 self._read_rest()
             self.protocol.lost()
         except Exception as error:  # noqa: BLE001 -- it is told
-            self.server.broker.host.failed(f"ending the connection of {self.name}", error)
+            self.server.broker.model.failed(f"ending the connection of {self.name}", error)
         finally:
             self.server.gone(self)
 

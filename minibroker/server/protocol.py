@@ -89,9 +89,9 @@ class ServerConnection(ABC):
         self.settings = settings
         self.peer = peer
         self.outlet = outlet
-        host = broker.host
-        self.guard, self.gate, self.now = host.guard, host.gate, host.now
-        self.publish_batch = host.publish_batch
+        shared = broker.model
+        self.guard, self.gate, self.now = shared.guard, shared.gate, shared.now
+        self.publish_batch = shared.publish_batch
         self.state: State = GREETING
         self.user = ""
         self.client_properties: Table = {}
@@ -118,9 +118,9 @@ class ServerConnection(ABC):
         """Whether the socket is to be closed at once."""
         self.discarding = False
         """Whether what still comes is read and passed over, until the client closes the socket."""
-        self._deadline = host.timers.new(lambda _: self.abort(self._late))
+        self._deadline = shared.timers.new(lambda _: self.abort(self._late))
         self._late = ""
-        self.heartbeats = Heartbeats(host.timers, self._beat, self._silent)
+        self.heartbeats = Heartbeats(shared.timers, self._beat, self._silent)
         self.told_blocked = False
         self.held: bytes | None = None
         """What came from a publish on that has to wait at the gate, or is not read for now."""
@@ -128,7 +128,7 @@ class ServerConnection(ABC):
         """Whether it waits at the gate."""
         self._quiet = 0
         """Until when the client is not told to wait."""
-        self._later = host.timers.new(self._tell_later)
+        self._later = shared.timers.new(self._tell_later)
         self.begin()
         self.wait_for(settings.handshake_timeout, "the handshake took too long")
 
@@ -225,7 +225,7 @@ class ServerConnection(ABC):
             raise
 
     def attach(self, vhost: str, client_id: str | None = None) -> None:
-        """Connect to a virtual host. Raises NotAllowed."""
+        """Connect to a virtual shared. Raises NotAllowed."""
         self.model = model = self.broker.attach(vhost, self.user, client_id, self)
         model.room = self.room()
         said = self.client_properties

@@ -242,7 +242,7 @@ def _wait_for_tasks(
 
 
 def _unacked(broker: TestBroker, waiting: WaitingTasks) -> list[str]:
-    with broker.host.guard:
+    with broker.model.guard:
         return [
             f"task {entry.message.headers['task']!r} is unacked"
             for vhost in broker.vhosts.values()

@@ -128,14 +128,14 @@ class TestBroker(Broker, Questions):
 
     def _prepare(self) -> None:
         self.recorder = Recorder(self.clock.now, self._lock)
-        self.host.watcher = RecordingWatcher(self.recorder)
+        self.model.watcher = RecordingWatcher(self.recorder)
         self.life = threading.RLock()
         """Held by whoever kills it, or starts it again."""
         self.kept_ports: list[socket.socket] = []
         """What keeps the ports of its servers while it is killed."""
-        self.faults = Faults(self, self.host)
+        self.faults = Faults(self, self.model)
         """What goes wrong on purpose, and what has gone wrong so far."""
-        self.host.users = RefusingUsers(self.faults.refuses)
+        self.model.users = RefusingUsers(self.faults.refuses)
 
     # -- connections
 
@@ -335,8 +335,9 @@ class TestBroker(Broker, Questions):
     def reset(self) -> None:
         """Close all connections, delete everything, and forget what happened.
 
-        What is predeclared is there afterwards, in the virtual host "/" alone. Users stay. A broker
-        that was killed is started again. Tells of faults that never happened, as `close` does.
+        What is predeclared is there afterwards, in the virtual host "/" alone. Users stay, and its
+        policies. A broker that was killed is started again. Tells of faults that never happened, as
+        `close` does.
         """
         if self.killed:
             self.restart()

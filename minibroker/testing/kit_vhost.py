@@ -49,7 +49,7 @@ class Questions(Assertions):
         socket when the test asks.
         """
         self._broker.settler.catch_up()
-        with self._broker.host.guard:
+        with self._broker.model.guard:
             yield self._broker.vhosts[self._vhost_name]
 
     def _all_published(self) -> list[PublishedMessage]:
@@ -176,7 +176,7 @@ class Questions(Assertions):
         self.settle(timeout)
         self._purge()  # what they have published meanwhile
         broker.faults.forget()
-        with broker.host.guard:
+        with broker.model.guard:
             broker.recorder.forget(self._vhost_name)
         broker.report_unused(unused)
 
@@ -236,7 +236,7 @@ class Questions(Assertions):
         """
         asked = {"message_id": message_id, **properties}
         found = self._published_as(description(ANYTHING, ANYTHING, ANYTHING, None, asked))
-        with self._broker.host.guard:
+        with self._broker.model.guard:
             return journeys(self._broker.recorder, self._vhost_name, found, asked)
 
 
@@ -263,7 +263,7 @@ class TestVHost(Questions):
         self.faults.clear()
         with suppress(KeyError):
             self.broker.delete_vhost(self.name)
-            with self.broker.host.guard:
+            with self.broker.model.guard:
                 self.broker.recorder.forget(self.name)
 
     def __enter__(self) -> Self:

@@ -25,7 +25,7 @@ __all__ = ["accounted", "described", "message_values"]
 
 def described(broker: Broker) -> dict[str, Any]:
     """Everything durable, with the messages that a restart keeps, in the order they go out."""
-    found: dict[str, Any] = {"limits": _limits(broker.host.limits), "users": _users(broker)}
+    found: dict[str, Any] = {"limits": _limits(broker.model.limits), "users": _users(broker)}
     for name, vhost in broker.vhosts.items():
         found[f"vhost {name}"] = {
             "limits": _limits(vhost.limits),

@@ -101,8 +101,8 @@ def test_who_was_told_to_go_on_hears_nothing_more_for_as_long_as_rabbitmq_does_n
 ) -> None:
     broker = make_broker()
     connection = broker.connect()
-    gate = broker.host.gate
-    with broker.host.guard:
+    gate = broker.model.gate
+    with broker.model.guard:
         for _ in range(1000):
             gate.shut(MEMORY, lambda: "")
             gate.open(MEMORY)

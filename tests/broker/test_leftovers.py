@@ -1,5 +1,7 @@
 """What comes and goes leaves nothing behind, however long broker, connection and channel live."""
 
+import asyncio
+
 import pytest
 
 from minibroker import Properties
@@ -102,6 +104,18 @@ def a_virtual_host_with_a_user(broker, channel, name):
     broker.connect(name, name).channel().declare_queue("q", durable=True)
     broker.delete_vhost(name)
     broker.delete_user(name)
+
+
+def a_server(broker, channel, name):
+    broker.listen(management=0).close()
+
+
+def a_server_in_the_loop_of_a_program(broker, channel, name):
+    async def serve():
+        async with broker.serve():
+            pass
+
+    asyncio.run(serve())
 
 
 CYCLES = [each for name, each in globals().items() if name.startswith(("a_", "an_"))]

@@ -127,7 +127,7 @@ def test_a_client_that_cannot_be_woken_does_not_disturb_who_publishes(told: Told
         consumer.watch(fail)
         for _ in range(3):
             channel.publish("", "q", b"m")
-        broker.host.gate.shut("memory", lambda: "")
+        broker.model.gate.shut("memory", lambda: "")
         assert len(consumer.outbox) == 4
         assert len(connection.outbox) == 1
         consumer.close()

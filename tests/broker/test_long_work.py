@@ -216,7 +216,7 @@ def test_a_log_has_all_of_a_transaction_or_nothing(world: Restarts, after: int) 
     world.broker.sync()
     channel.begin_commit(answers=True)
     for _ in range(after):
-        world.broker.host.commits.go_on()
+        world.broker.model.commits.go_on()
     if after % 4:
         other = world.channel()
         other.declare_queue("other", durable=True)
@@ -229,7 +229,7 @@ def test_a_log_has_all_of_a_transaction_or_nothing(world: Restarts, after: int) 
 def test_a_commit_on_a_socket_is_answered_when_the_log_has_it(world: Restarts) -> None:
     channel = transaction(served(in_pieces(world.broker)))
     channel.begin_commit(answers=True)
-    while world.broker.host.commits.go_on():
+    while world.broker.model.commits.go_on():
         pass
     assert not channel.connection.outbox
     world.broker.sync()

@@ -57,5 +57,5 @@ def test_who_wants_to_know_is_called_once_when_the_broker_closes(broker: Broker)
     assert called == [False]
 
 
-def test_the_host_is_what_all_virtual_hosts_share(broker: Broker) -> None:
-    assert broker.host is broker.vhosts["/"].host
+def test_the_model_is_what_all_virtual_hosts_share(broker: Broker) -> None:
+    assert broker.model is broker.vhosts["/"].broker

@@ -219,7 +219,7 @@ def test_closing_a_channel_disturbs_no_thread_that_drains_the_connection(
 
 def publishers_waiting(broker: Broker) -> bool:
     """Whether a thread waits for memory."""
-    return bool(broker.host.gate._waiting._waiters)  # type: ignore[attr-defined]  # of the Condition
+    return bool(broker.model.gate._waiting._waiters)  # type: ignore[attr-defined]  # of the Condition
 
 
 @pytest.fixture

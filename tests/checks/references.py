@@ -198,8 +198,8 @@ def _table(heads: str, rows: Iterable[Iterable[str]]) -> str:
 
 
 INTERNAL = {
-    "minibroker.broker.broker.Broker": "attach directory forked host keep_guest listeners "
-    "new_socket next_deadline refresh rehearsal run_due since where",
+    "minibroker.broker.broker.Broker": "attach directory forget forked keep_guest listeners "
+    "model new_socket next_deadline refresh rehearsal run_due since where",
     "minibroker.broker.contents.Contents": "peek_held",
     "minibroker.broker.local.LocalConnection": "address channel_type congest congested ended_by "
     "error exclusive finish impersonates is_local keeper leave_to_parent listed opened relieve "

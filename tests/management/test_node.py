@@ -71,12 +71,12 @@ def test_a_broker_that_works_is_well(ask, path):
 
 
 def test_an_alarm_and_a_missing_listener_are_failures(ask, broker):
-    with broker.host.guard:
-        broker.host.gate.shut("memory", lambda: "full")
+    with broker.model.guard:
+        broker.model.gate.shut("memory", lambda: "full")
     answer = ask("GET", "/health/checks/alarms")
     assert (answer.status, answer.json["status"]) == (503, "failed")
-    with broker.host.guard:
-        broker.host.gate.open("memory")
+    with broker.model.guard:
+        broker.model.gate.open("memory")
     port = int(ask.url.rpartition(":")[2])
     assert ask("GET", f"/health/checks/port-listener/{port}").status == 200
     assert ask("GET", "/health/checks/port-listener/1").json["missing"] == 1

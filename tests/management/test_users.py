@@ -110,7 +110,7 @@ def test_what_is_said_by_the_api_outlives_the_broker(tmp_path):
         assert [ask.get(path) for path in paths] == before
         assert ask.get("/vhosts/v")["metadata"]["default_queue_type"] == "quorum"
         assert ask.get("/cluster-name") == {"name": "c"}
-        assert {key[0] for key in broker.host.parameters} == {None, "v"}
+        assert {key[0] for key in broker.model.parameters} == {None, "v"}
 
 
 def test_permissions_are_listed_on_a_broker_without_the_default_virtual_host(ask):

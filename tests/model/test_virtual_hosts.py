@@ -8,15 +8,16 @@ import pytest
 
 from minibroker import Broker, Properties
 from minibroker.errors import ConnectionForced, NotAllowed
+from minibroker.model.broker_model import BrokerModel
 from minibroker.model.connection import Connection
-from minibroker.model.host import Host, NoGuard
+from minibroker.model.guard import NoGuard
 from minibroker.model.vhost import VHost
 
 
 def test_the_model_runs_without_a_lock_and_with_a_number_as_time() -> None:
     time = [1000]
     names = count(1)
-    host = Host(lambda: time[0], lambda: str(next(names)))
+    host = BrokerModel(lambda: time[0], lambda: str(next(names)))
     connection = Connection(VHost("/", host))
     channel = connection.channel()
     queue = channel.declare_queue(arguments={"x-message-ttl": 50}).queue
@@ -38,7 +39,7 @@ def test_no_guard_lets_everybody_in() -> None:
 
 
 def test_two_hosts_share_nothing() -> None:
-    one, two = (Host(lambda: 0, str) for _ in range(2))
+    one, two = (BrokerModel(lambda: 0, str) for _ in range(2))
     assert one.timers is not two.timers
     assert one.vhosts is not two.vhosts
     assert one.limits is not two.limits

@@ -217,7 +217,7 @@ class RemoteChannel(MemoryChannel):
         While anything is unacked, `give_back` is to follow: some systems keep the order of returns.
         """
         remote = self.remote
-        if remote.vhost.host.elsewhere:
+        if remote.vhost.broker.elsewhere:
             return []
         remote.return_together(True)
         try:

@@ -22,9 +22,10 @@ from typing import Any, NamedTuple, TypeVar
 
 from minibroker.errors import AMQPError, ConnectionForced, PreconditionFailed
 from minibroker.events import Confirmed
+from minibroker.model.broker_model import BrokerModel
 from minibroker.model.channel import Channel
 from minibroker.model.connection import Connection
-from minibroker.model.host import Guard, Host, ParentsGuard
+from minibroker.model.guard import Guard, ParentsGuard
 from minibroker.model.message import Message
 from minibroker.model.queues import Entry
 
@@ -99,8 +100,8 @@ class RemoteConnection(Connection):
         lock = threading.RLock()
         self.lock: Guard = lock
         # Not the broker's `SystemClock`, which skips a suspension: other clients read these times.
-        host = Host(wall_clock, partial(secrets.token_urlsafe, 16), lock, PROFILE)
-        super().__init__(RemoteVHost(vhost, host, self))
+        model = BrokerModel(wall_clock, partial(secrets.token_urlsafe, 16), lock, PROFILE)
+        super().__init__(RemoteVHost(vhost, model, self))
         self.vhost.connections.add(self)
         self.renewer = LeaseRenewer(self)
         self.held: dict[int, RemoteEntry] = {}
@@ -598,7 +599,7 @@ class RemoteConnection(Connection):
         It raises nothing: if the system is lost, messages come back when their leases end. Called
         by a signal handler that interrupts `wait` or `ask`, it closes when that returns.
         """
-        if self.vhost.host.elsewhere:
+        if self.vhost.broker.elsewhere:
             return
         if error is None and threading.get_ident() in self._in_step:
             if self._phase is Phase.OPEN:
@@ -648,8 +649,8 @@ class RemoteConnection(Connection):
         )
         guard = ParentsGuard(text)
         self.lock = guard
-        self.vhost.host.vhosts[self.vhost.name] = self.vhost
-        self.vhost.host.leave_to_parent(guard)
+        self.vhost.broker.vhosts[self.vhost.name] = self.vhost
+        self.vhost.broker.leave_to_parent(guard)
         self.error = ConnectionForced(text)
         self.closed = True
         for channel in self.channels:

@@ -19,10 +19,10 @@ from minibroker.model.arguments import (
     check_equivalent_queue,
     parse_queue,
 )
+from minibroker.model.broker_model import BrokerModel
 from minibroker.model.connection import Connection
 from minibroker.model.exchanges import DelayedExchange, Destination, Exchange, ExchangeDeclaration
 from minibroker.model.exchanges.delayed import X_DELAY, milliseconds_in, released
-from minibroker.model.host import Host
 from minibroker.model.message import Message
 from minibroker.model.profile import PROFILES
 from minibroker.model.queues import BaseQueue
@@ -73,7 +73,7 @@ class RemoteDelayedExchange(DelayedExchange):
 class RemoteVHost(VHost):
     """The entities of one virtual host, in a system. The lock is held around every call."""
 
-    def __init__(self, name: str, host: Host, connection: RemoteConnection) -> None:
+    def __init__(self, name: str, model: BrokerModel, connection: RemoteConnection) -> None:
         self.connection = connection
         self.driver = connection.driver
         self.owner = secrets.token_hex(8)
@@ -90,7 +90,7 @@ class RemoteVHost(VHost):
         """Whether changes come from the system, so that it need not be told."""
         self.delay = 0
         """For how many milliseconds the message that is being routed is to be held."""
-        super().__init__(name, host)
+        super().__init__(name, model)
         self.reading = False
 
     # -- reading

@@ -148,13 +148,13 @@ class MemoryConnection:
 
         None, and no call, when it does, or waiting for that is no use: `publish` says why.
         """
-        host = self.inner.vhost.host
+        model = self.inner.vhost.broker
         try:
-            with host.guard:
-                if not host.gate.holds:
+            with model.guard:
+                if not model.gate.holds:
                     return None
-                host.gate.when_open(callback)
-                return host.gate.detail
+                model.gate.when_open(callback)
+                return model.gate.detail
         except MiniBrokerError as error:
             raise self.failed(error, "basic.publish") from error
 
@@ -166,9 +166,9 @@ class MemoryConnection:
     @property
     def blocked(self) -> str | None:
         """Why the broker takes no messages at present."""
-        host = self.inner.vhost.host
-        with host.guard:
-            return host.gate.detail if host.gate.on else None
+        model = self.inner.vhost.broker
+        with model.guard:
+            return model.gate.detail if model.gate.on else None
 
     def dispatch_one(self) -> bool:
         """Deal with one delivery or event; False when there is none."""
@@ -313,7 +313,7 @@ class MemoryChannel(ReleasedMethods):
             if not inner.confirms:
                 return self._publish(exchange, routing_key, body, properties, mandatory, timeout)
             if not inner.acquire(False):
-                inner.vhost.host.wait_for_guard(inner.guard)
+                inner.vhost.broker.wait_for_guard(inner.guard)
             try:  # see `answered`
                 number = self._publish(exchange, routing_key, body, properties, mandatory, timeout)
                 self.confirms.published(number)

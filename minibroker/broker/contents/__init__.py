@@ -10,10 +10,10 @@ from functools import partial
 
 from ...common.turns import in_turns
 from ...errors import NotFound, NotImplementedByBroker
+from ...model.broker_model import BrokerModel
 from ...model.declare import check_name
 from ...model.exchanges import DelayedExchange
 from ...model.gate import DISK
-from ...model.host import Host
 from ...model.queues import BaseQueue, Stream
 from ...model.vhost import VHost
 from .move import Move, Moved
@@ -36,13 +36,13 @@ class Contents:
     """
 
     def __init__(
-        self, host: Host, ensure_open: Callable[[], None], relieve: Callable[[], None]
+        self, model: BrokerModel, ensure_open: Callable[[], None], relieve: Callable[[], None]
     ) -> None:
         """`ensure_open` raises for a broker that is closed.
 
         `relieve` is called between two turns: it writes what waits for the log.
         """
-        self._host = host
+        self._model = model
         self._ensure_open = ensure_open
         self._relieve = relieve
 
@@ -227,10 +227,7 @@ class Contents:
 
     def _vhost(self, name: str) -> VHost:
         self._ensure_open()
-        try:
-            return self._host.vhosts[name]
-        except KeyError:
-            raise KeyError(f"no vhost {name!r}") from None
+        return self._model.vhost(name)
 
 
 def _queue(host: VHost, name: str) -> BaseQueue:

@@ -114,7 +114,7 @@ class Move:
             return
         if not self.stays and not queue.withdraw(entry):
             return  # it was given up, to make room for one that went before
-        watcher = self.vhost.host.watcher
+        watcher = self.vhost.broker.watcher
         if watcher is not None:
             sent, to = (message, ()) if planned is None else (planned.message, planned.queues)
             watcher.moved(entry, sent, to, self.stays)

@@ -43,7 +43,7 @@ def export_definitions(
         "product_name": broker.profile.product,
         "product_version": version,
     }
-    with broker.host.guard:
+    with broker.model.guard:
         if vhost is not None and vhost not in broker.vhosts:
             raise KeyError(f"no vhost {vhost!r}")
         vhosts = list(broker.vhosts.values()) if vhost is None else [broker.vhosts[vhost]]

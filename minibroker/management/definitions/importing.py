@@ -80,13 +80,13 @@ def _bring_in(
     broker: Broker, vhost: str | None, definitions: Mapping[str, Any], guest_stays: bool
 ) -> list[str]:
     """Bring in what was tried, in turns with others; what was left out."""
-    importing, commits = _Importer(broker, vhost, tried=True), broker.host.commits
+    importing, commits = _Importer(broker, vhost, tried=True), broker.model.commits
     work = Work(importing.steps(definitions))
-    with broker.host.guard:
+    with broker.model.guard:
         if guest_stays:
             broker.keep_guest()
         commits.add(work)
-    in_turns(broker.host.guard, lambda: not work.done and commits.go_on())
+    in_turns(broker.model.guard, lambda: not work.done and commits.go_on())
     if work.error is not None:
         raise work.error
     return importing.left_out

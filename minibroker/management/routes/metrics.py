@@ -184,7 +184,7 @@ class Metrics:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._broker = node.broker
-        self._guard = node.broker.host.guard
+        self._guard = node.broker.model.guard
         self._last: Counter[tuple[str, str]] = Counter()
         """The last value of each counter of `aggregated`, by name and labels."""
         self._gone: Counter[tuple[str, str]] = Counter()
@@ -255,7 +255,7 @@ class Metrics:
                 yield Sample(f"{name}_total", row[name], {"protocol": row["protocol"]})
         yield from _by_protocol(vhosts, channels_of(broker.connections()), counts)
         yield from _deaths(broker)
-        yield from _sizes(broker.host.sizes)
+        yield from _sizes(broker.model.sizes)
 
     def _groups(
         self, vhosts: list[VHost], queues: list[BaseQueue], families: Collection[str] | None = None
@@ -312,11 +312,11 @@ def _deaths(broker: Broker) -> Iterator[Sample]:
         for reason in reasons:
             for strategy in strategies:
                 labels = {"queue_type": f"rabbit_{kind}_queue", "dead_letter_strategy": strategy}
-                count = broker.host.deaths[kind, reason, STRATEGIES[strategy]]
+                count = broker.model.deaths[kind, reason, STRATEGIES[strategy]]
                 yield Sample(f"global_messages_dead_lettered_{reason}_total", count, labels)
     # A letter is in its queues at once: each of them is confirmed.
     reasons, _ = DEATHS["quorum"]
-    confirmed = sum(broker.host.deaths["quorum", reason, "at-least-once"] for reason in reasons)
+    confirmed = sum(broker.model.deaths["quorum", reason, "at-least-once"] for reason in reasons)
     labels = {"queue_type": "rabbit_quorum_queue", "dead_letter_strategy": "at_least_once"}
     yield Sample("global_messages_dead_lettered_confirmed_total", confirmed, labels)
 

@@ -37,7 +37,7 @@ class MQTTWebSocket:
     """Carries the bytes between a WebSocket and its `MQTTConnection`, whose `Outlet` it is."""
 
     def __init__(self, broker: Broker, socket: WebSocket) -> None:
-        self._host = broker.host
+        self._model = broker.model
         self._socket = socket
         self._loop = asyncio.get_running_loop()
         client, own = socket.client, socket.scope.get("server")
@@ -68,7 +68,7 @@ class MQTTWebSocket:
                 each.cancel()
             for ended in await asyncio.gather(*tasks, return_exceptions=True):
                 if isinstance(ended, Exception):
-                    self._host.failed(f"serving {self._name}", ended)
+                    self._model.failed(f"serving {self._name}", ended)
             self._connection.lost()
 
     async def _read(self) -> None:
@@ -91,7 +91,7 @@ class MQTTWebSocket:
         try:
             self._connection.receive(data)
         except Exception as error:  # noqa: BLE001 -- it is told
-            self._host.failed(f"an error of the broker: serving {self._name}", error)
+            self._model.failed(f"an error of the broker: serving {self._name}", error)
             self._connection.fail(InternalError("an error of the broker, see its log"))
 
     async def _write(self) -> None:
@@ -113,7 +113,7 @@ class MQTTWebSocket:
 
     def _take(self) -> bytes:
         """What is to be written."""
-        journal = self._host.journal
+        journal = self._model.journal
         if journal is not None and journal.confirms:
             journal.committer.hasten()
         data = b"".join(self._connection.take())

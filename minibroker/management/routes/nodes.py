@@ -41,16 +41,16 @@ MEMORY_PARTS = (
 def node_row(node: Node) -> Row:
     """How the node is shown."""
     broker, max_files = node.broker, _max_open_files()
-    alarm, alarms = broker.host.alarm, broker.host.gate.words or ""
+    alarm, alarms = broker.model.alarm, broker.model.gate.words or ""
     numbers = {
         "mem_used": _memory_used(),
         "disk_free": shutil.disk_usage(broker.directory or Path.cwd()).free,
         "fd_used": _open_files(),
         "sockets_used": sum(each.served is not None for each in broker.connections()),
         "proc_used": threading.active_count(),
-        **asdict(broker.host.churn),
+        **asdict(broker.model.churn),
     }
-    with broker.host.guard:
+    with broker.model.guard:
         with_rates = node.rates.of("node", numbers)
     return {
         "name": node.name,

@@ -41,10 +41,10 @@ def _overview(request: ApiRequest) -> object:
         "enable_queue_totals": False,
         "statistics_db_event_queue": 0,
     }
-    with request.broker.host.guard:
+    with request.broker.model.guard:
         identity, counts = ("overview", len(vhosts)), add_up(map(vhost_counts, vhosts))
         row["message_stats"] = node.message_stats(identity, counts, none={})
-        row["churn_rates"] = node.rates.of("churn", asdict(request.broker.host.churn))
+        row["churn_rates"] = node.rates.of("churn", asdict(request.broker.model.churn))
         row["queue_totals"] = node.rates.of(identity, message_totals(vhosts))
         row["object_totals"] = object_totals(vhosts)
     if not request.login.has("monitoring"):
@@ -55,7 +55,7 @@ def _overview(request: ApiRequest) -> object:
     ]
     row |= {"node": node.name, "listeners": listeners, "contexts": node.contexts()}
     row = detailed(request, row)
-    with request.broker.host.guard:
+    with request.broker.model.guard:
         node.history.add_samples(row, request.query)
     return row
 
@@ -104,8 +104,8 @@ def _effective_config(request: ApiRequest) -> Response:
             settings[key] = each.port
     settings["max_message_size"] = broker.profile.max_message_size
     settings["consumer_timeout"] = broker.profile.consumer_timeout
-    if broker.host.alarm is not None:
-        settings["vm_memory_high_watermark.absolute"] = broker.host.alarm.limit
+    if broker.model.alarm is not None:
+        settings["vm_memory_high_watermark.absolute"] = broker.model.alarm.limit
     loopback = {f"loopback_users.{name}": "true" for name in sorted(broker.users.loopback)}
     settings |= loopback or {"loopback_users": "none"}
     text = "".join(f"{key} = {value}\n" for key, value in settings.items())
@@ -114,7 +114,7 @@ def _effective_config(request: ApiRequest) -> Response:
 
 def _reset(request: ApiRequest) -> None:
     """Forget earlier looks, from which rates and samples are made."""
-    with request.broker.host.guard:
+    with request.broker.model.guard:
         request.node.rates.clear()
         request.node.history.clear()
 

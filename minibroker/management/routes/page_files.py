@@ -67,7 +67,7 @@ def _file(path: str, content: bytes, kind: str) -> Route:
 
 def is_open(broker: Broker) -> bool:
     """Whether everybody knows how to log in, and nobody can do it from another machine."""
-    with broker.host.guard:
+    with broker.model.guard:
         return broker.users.verify("guest", b"guest") and all(
             each.port == 0 or each.address in {"127.0.0.1", "::1"} for each in broker.listeners
         )

@@ -178,7 +178,7 @@ class QuorumQueue(Queue):
         For the log it is a new one, as what is written there does not change.
         """
         assert isinstance(entry, QuorumEntry)
-        watcher, alarm, place = self.vhost.watcher, self.vhost.host.alarm, self.place
+        watcher, alarm, place = self.vhost.watcher, self.vhost.broker.alarm, self.place
         if watcher is not None:
             watcher.annotated(entry, message)
         self.seq += 1

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Sequence
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, ClassVar
 
@@ -28,6 +29,30 @@ if TYPE_CHECKING:
     from ...storage.journal.places import QueuePlace
     from ..connection import Connection
     from ..vhost import VHost
+
+
+@dataclass(slots=True, eq=False)
+class PublishBatch:
+    """A context around messages that are published together: a stream keeps them as one chunk.
+
+    It nests.
+    """
+
+    _count: int = 0
+    _depth: int = 0
+
+    @property
+    def turn(self) -> int:
+        """The number of the current batch; 0 outside of any, where each message is by itself."""
+        return self._count if self._depth else 0
+
+    def __enter__(self) -> None:
+        if not self._depth:
+            self._count += 1
+        self._depth += 1
+
+    def __exit__(self, *_: object) -> None:
+        self._depth -= 1
 
 
 class Stream(BaseQueue):
@@ -93,7 +118,7 @@ class Stream(BaseQueue):
         if self.retained is not None:
             self.retained.entered(entry)
         self.offsets.append(entry)
-        turn = self.vhost.host.publish_batch.turn
+        turn = self.vhost.broker.publish_batch.turn
         if not turn or turn != self.turn:
             self.chunk, self.turn = entry.seq, turn
         self.size += len(message.body)

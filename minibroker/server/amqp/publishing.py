@@ -113,7 +113,7 @@ class FramedChannel(ServerChannel):
         check_size(content.size, self.model.max_message_size)
         method, properties = content.method, content.properties
         assert properties is not None
-        count_size(self.model.vhost.host.sizes, content.size)
+        count_size(self.model.vhost.broker.sizes, content.size)
         self.model.publish(
             method.exchange,
             method.routing_key,
@@ -201,7 +201,7 @@ class Publisher:
     def _alike(self, kind: _Kind, channel: FramedChannel, data: bytes, at: int, most: int) -> int:
         """Publish as long as messages are of a kind."""
         gate, publish = channel.connection.gate, channel.model.publish
-        sizes = channel.model.vhost.host.sizes
+        sizes = channel.model.vhost.broker.sizes
         exchange, routing_key, mandatory = kind.target
         properties, read, size = kind.properties, kind.read, kind.size
         end = len(data)
@@ -256,6 +256,6 @@ class Publisher:
             self._kind = _Kind(target, properties, begin, middle)
         self._last = key, encoded
         body = data[header_stop + 8 : last] if length else b""
-        count_size(channel.model.vhost.host.sizes, length)
+        count_size(channel.model.vhost.broker.sizes, length)
         channel.model.publish(target[0], target[1], body, properties, target[2])
         return last + 1

@@ -149,7 +149,7 @@ class PublisherLink(IncomingLink):
         most = session.model.max_message_size
         if len(body) > most:
             raise too_large(len(body), most)
-        count_size(session.model.vhost.host.sizes, len(body))
+        count_size(session.model.vhost.broker.sizes, len(body))
         try:
             tag = session.model.publish(exchange, key, body, properties, mandatory=not settled)
         except (AccessRefused, NotFound) as error:

@@ -123,7 +123,7 @@ class MQTTConnection(ServerConnection):
         if not said.client_id:
             if not said.clean and said.version < MQTT5:
                 raise MQTTError(Reason.CLIENT_ID_NOT_VALID, "a session that lasts needs a name")
-            said.client_id = self.broker.host.unique()
+            said.client_id = self.broker.model.unique()
         client_id = said.client_id
         if len(QUEUES[0].format(client_id).encode()) > LONGEST_NAME:
             raise MQTTError(Reason.CLIENT_ID_NOT_VALID, "the client identifier is too long")

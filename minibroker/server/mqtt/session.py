@@ -229,7 +229,7 @@ class Session:
                 self._confirming = self._model.channel(2)
                 self._confirming.confirm_select()
             channel = self._confirming
-        count_size(self._vhost.host.sizes, len(message.body))
+        count_size(self._vhost.broker.sizes, len(message.body))
         tag = channel.publish(EXCHANGE, key, message.body, values, self._is_5 and message.qos > 0)
         if message.retain:
             tag = self._retained.keep(channel, message.topic, message.body, values)

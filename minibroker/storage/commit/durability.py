@@ -16,7 +16,7 @@ from typing import Any
 
 from ...common.userfiles import expanded
 from ...errors import InternalError, LogError
-from ...model.host import Host
+from ...model.broker_model import BrokerModel
 from ..journal import checkpoint as checkpoints
 from ..journal.facts import Fact
 from ..journal.log_clock import LogClock
@@ -38,10 +38,10 @@ class Durability:
         self,
         data: str | bytes | os.PathLike[str] | FileSystem,
         options: DurabilityOptions,
-        host: Host,
+        model: BrokerModel,
         lock: threading.RLock,
     ) -> None:
-        """Open the directory and fill the model of `host` with what is there.
+        """Open the directory and fill `model` with what is there.
 
         Raises LogLocked, LogDamaged, LogVersionUnknown and OSError; the directory is free then.
         """
@@ -56,7 +56,7 @@ class Durability:
             sizes = Sizes.suiting(room_of(files), options.segment_size)
             storage = open_storage(files, secrets.token_bytes(16), sizes.segment)
             on_failure.callback(storage.log.close)
-            self.clock = LogClock(storage, host)
+            self.clock = LogClock(storage, model)
             reserve = Reserve(files, sizes.reserve)
             self.committer = Committer(storage, self.clock, lock, reserve, options)
             restore(storage.state, self.committer.journal)
@@ -74,16 +74,16 @@ class Durability:
         What comes of it is committed meanwhile where it is much, so that it need not be held.
         After a Ctrl-C nothing more is written, and the directory is free.
         """
-        host = self.clock.host
-        now = host.now()
+        model = self.clock.model
+        now = model.now()
         due = True
         with ExitStack() as on_failure:
             on_failure.callback(self._let_go)
             while due:
                 try:
-                    due = host.timers.run_next(now)
+                    due = model.timers.run_next(now)
                 except Exception as error:  # noqa: BLE001 -- it is told, and runs again
-                    host.failed("what fell due while the log was closed is tried again: it", error)
+                    model.failed("what fell due while the log was closed is tried again: it", error)
                 self.committer.keep_up()
             on_failure.pop_all()
 
@@ -219,7 +219,7 @@ def _close_all() -> None:
         except (LogError, OSError):
             pass
         except Exception as error:  # noqa: BLE001 -- it is told, and the others are closed, too
-            each.clock.host.failed("closing a log at the end of the program", error)
+            each.clock.model.failed("closing a log at the end of the program", error)
 
 
 _finalizers: list[Any] = []

@@ -133,9 +133,9 @@ class Upkeep:
         def captured() -> None:
             try:
                 facts.append([fact(NEXT_PLACE, self.writer.journal.next_place)])
-                if is_timed(self.writer.host):
+                if is_timed(self.writer.model):
                     facts.append([self.writer.journal.clock.fact()])
-                facts.append(capture(self.writer.host))
+                facts.append(capture(self.writer.model))
             except Exception as error:
                 if raised_by_signal_handler(error):
                     raise
@@ -250,7 +250,7 @@ class Upkeep:
         if self.writer.failed:
             return False
         with self.writer.lock:
-            positions = needed(self.writer.host, self.writer.journal, old[0].base, old[-1].end)
+            positions = needed(self.writer.model, self.writer.journal, old[0].base, old[-1].end)
         self._rewrite = Rewrite(self.log, old, list(positions))
         self._steps = iter(self._rewrite)
         return True

@@ -72,8 +72,8 @@ class LogWriter:
         """`now` gives seconds."""
         self.journal = journal
         self.log = journal.log
-        self.host = journal.clock.host
-        self.gate = self.host.gate
+        self.model = journal.clock.model
+        self.gate = self.model.gate
         self.lock = lock
         self.policy = policy
         self.reserve = reserve
@@ -157,7 +157,7 @@ class LogWriter:
         batch: Batch | None = None
         try:
             while (found := self._take(sync, captured)) is None:
-                in_turns(self.lock, self.host.commits.go_on)
+                in_turns(self.lock, self.model.commits.go_on)
             sync, batch = found
             if batch is not None:
                 self._append(batch)
@@ -188,7 +188,7 @@ class LogWriter:
         None: a transaction is carried out in part, and a batch has all of it or nothing.
         """
         with self.lock:
-            if self.host.commits.begun:
+            if self.model.commits.begun:
                 return None
             # What is asked for from here on is for the next one: this batch may not have it.
             sync, self.sync_asked = sync or self.sync_asked, False

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from threading import RLock
 
 from ...errors import LogDamaged
-from ...model.host import Host
+from ...model.broker_model import BrokerModel
 from ..commit.committer import Committer
 from ..commit.options import DurabilityOptions
 from ..journal import checkpoint
@@ -108,7 +108,7 @@ def _why_refused(files: FileSystem) -> Problem | None:
     try:
         storage = open_storage(files, bytes(16), to_write=False)
         with closing(storage.log):
-            clock = LogClock(storage, Host(lambda: 0, str))
+            clock = LogClock(storage, BrokerModel(lambda: 0, str))
             committer = Committer(storage, clock, RLock(), Reserve(files, 0), DurabilityOptions())
             restore(storage.state, committer.journal)
     except LogDamaged as error:

@@ -13,8 +13,8 @@ from functools import partial
 from itertools import chain
 from typing import TypeAlias
 
+from ...model.broker_model import BrokerModel
 from ...model.exchanges import DelayedExchange, Exchange
-from ...model.host import Host
 from ...model.message import Message
 from ...model.queues import BaseQueue, Entry, Queue, QuorumQueue, Stream
 from ...model.queues.paged import Page, Piece
@@ -31,23 +31,23 @@ Records: TypeAlias = Callable[[list[Entry]], Iterator[Fact]]
 """Makes the records of a queue, given its unacked entries."""
 
 
-def capture(host: Host) -> Iterator[Fact]:
+def capture(model: BrokerModel) -> Iterator[Fact]:
     """Everything that has to outlive the process.
 
     To be called just when a batch was taken: it is what the log amounts to with that batch.
     """
-    found: list[Fact] = [facts.limits_set(None, host.limits)]
-    found += [facts.fact(kinds.VHOST_ADDED, name) for name in host.vhosts]
-    for user in host.users.by_name.values():
+    found: list[Fact] = [facts.limits_set(None, model.limits)]
+    found += [facts.fact(kinds.VHOST_ADDED, name) for name in model.vhosts]
+    for user in model.users.by_name.values():
         found.append(facts.user_added(user))
         if user.password is not None:
             found.append(facts.fact(kinds.PASSWORD_SET, user.name, user.password))
         for where in {**user.permissions, **user.topics}:
             permissions, topics = user.permissions.get(where), user.topics.get(where, ())
             found.append(facts.permissions_set(user.name, where, permissions, topics))
-    for key, value in host.parameters.items():
+    for key, value in model.parameters.items():
         found.append(facts.fact(kinds.PARAMETER_SET, *key, value))
-    return chain(found, *[_vhost(vhost) for vhost in host.vhosts.values()])
+    return chain(found, *[_vhost(vhost) for vhost in model.vhosts.values()])
 
 
 def _vhost(vhost: VHost) -> Iterator[Fact]:
@@ -179,14 +179,14 @@ def _levels(queue: BaseQueue, pieces: Iterable[tuple[int, Piece]]) -> Iterator[F
 # -- what is needed of the log
 
 
-def needed(host: Host, journal: Journal, base: int, end: int) -> Iterator[int]:
+def needed(model: BrokerModel, journal: Journal, base: int, end: int) -> Iterator[int]:
     """The positions from `base` up to `end` of records that somebody needs, in order.
 
     Also of those that were settled since the last commit: after a crash they would be there again.
     """
     messages = list(journal.dropped)
     pieces: list[Piece] = list(journal.dropped_pages)
-    for vhost in host.vhosts.values():
+    for vhost in model.vhosts.values():
         for exchange in vhost.exchanges.values():
             if isinstance(exchange, DelayedExchange):
                 messages += [message for _, _, message in exchange.all_held()]

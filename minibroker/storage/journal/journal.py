@@ -95,7 +95,7 @@ class Journal:
         self.reader = MessageReader(log)
         self.committer = committer
         self.clock = clock
-        self.alarm = clock.host.alarm
+        self.alarm = clock.model.alarm
         """Who counts what is in memory."""
         self.next_place = next_place
         self.items: list[Item] = []

@@ -13,8 +13,8 @@ from dataclasses import astuple, dataclass, field
 from operator import attrgetter
 from typing import Any, Self
 
+from ...model.broker_model import BrokerModel
 from ...model.exchanges import DelayedExchange
-from ...model.host import Host
 from ...model.queues.entry import MarkedEntry
 from . import facts, kinds
 from .facts import Fact
@@ -185,11 +185,11 @@ class LogTime:
 class LogClock:
     """The clock of one broker's log. Called under the broker's lock."""
 
-    def __init__(self, storage: OpenedLog, host: Host) -> None:
-        """Lets `host` go by the log's time. Nothing of the log may be in the model yet."""
-        self.host = host
-        clock = host.now
-        self._wall = clock if host.wall is None else host.wall
+    def __init__(self, storage: OpenedLog, model: BrokerModel) -> None:
+        """Lets `model` go by the log's time. Nothing of the log may be in it yet."""
+        self.model = model
+        clock = model.now
+        self._wall = clock if model.wall is None else model.wall
         log, said = storage.log, self._wall()
         begin = log.segments[0].base if log.segments else log.end
         self.times = LogTime.of(storage.state.times, said, log.end)
@@ -197,12 +197,12 @@ class LogClock:
         self.ahead = ahead if abs(ahead) > SLIGHT else 0
         """Milliseconds that the log's time is ahead of the broker's clock."""
         if self.ahead:
-            host.now = lambda: clock() + ahead
-        self._timer = host.timers.new(self._look)
+            model.now = lambda: clock() + ahead
+        self._timer = model.timers.new(self._look)
         self._watch()
 
     def _both(self) -> tuple[int, int]:
-        return self.host.now(), self._wall()
+        return self.model.now(), self._wall()
 
     def when(self, position: int, time: int) -> int | None:
         """The time that a record at a position tells, as it counts now; None: there is none."""
@@ -219,25 +219,25 @@ class LogClock:
     @property
     def has_news(self) -> bool:
         """Whether the log has to be told the time, though nothing happened."""
-        return is_timed(self.host) and self.times.went_on(*self._both())
+        return is_timed(self.model) and self.times.went_on(*self._both())
 
     def _watch(self) -> None:
         """Look again soon, while the wall clock may still get the right time."""
-        if self.host.wall is not None and self.times.doubts:
-            self._timer.set(self.host.now() + LOOK)
+        if self.model.wall is not None and self.times.doubts:
+            self._timer.set(self.model.now() + LOOK)
 
     def _look(self, now: int) -> None:
         step = self.times.look(now, self._wall())
         if step is not None:
-            _bring_forward(self.host, step)
-            assert self.host.journal is not None
-            self.host.journal.append(self.fact())
+            _bring_forward(self.model, step)
+            assert self.model.journal is not None
+            self.model.journal.append(self.fact())
         self._watch()
 
 
-def is_timed(host: Host) -> bool:
+def is_timed(model: BrokerModel) -> bool:
     """Whether anything expires, is due or has an age, so that the log has to know the time."""
-    for vhost in host.vhosts.values():
+    for vhost in model.vhosts.values():
         for exchange in vhost.exchanges.values():
             if isinstance(exchange, DelayedExchange) and exchange.held:
                 return True
@@ -249,12 +249,12 @@ def is_timed(host: Host) -> bool:
     return False
 
 
-def _bring_forward(host: Host, step: Step) -> None:
+def _bring_forward(model: BrokerModel, step: Step) -> None:
     """Let everything that a step is about, and is held as objects, be due as much earlier.
 
     What is not held gets the right time when it is loaded.
     """
-    for vhost in host.vhosts.values():
+    for vhost in model.vhosts.values():
         for exchange in vhost.exchanges.values():
             if isinstance(exchange, DelayedExchange):
                 exchange.bring_forward(step.position, step.earlier)

@@ -14,8 +14,8 @@ from typing import Any
 from ...errors import LogDamaged
 from ...model.access import Permissions, TopicPermissions
 from ...model.arguments import QueueDeclaration, restored_queue
+from ...model.broker_model import BrokerModel
 from ...model.exchanges import DelayedExchange, ExchangeDeclaration
-from ...model.host import Host
 from ...model.message import Message
 from ...model.policy import Policy
 from ...model.queues import Entry, Queue, QuorumQueue, Stream
@@ -145,40 +145,40 @@ def restore(state: State, journal: Journal) -> None:
 
 
 def _restore(state: State, journal: Journal) -> None:
-    host = journal.clock.host
+    model = journal.clock.model
     for name in state.vhosts:
-        host.vhosts[name] = VHost(name, host)
-    _restore_settings(state, host)
+        model.add_vhost(name)
+    _restore_settings(state, model)
     for (vhost, _), values in state.exchanges.items():
-        _restore_exchange(state, host.vhosts[vhost], values, journal)
+        _restore_exchange(state, model.vhosts[vhost], values, journal)
     lost: list[tuple[QuorumQueue, list[Entry]]] = []
     for queue in state.queues.values():
         place = journal.place(queue.kind, queue.place)
-        made = _install_queue(host.vhosts[queue.vhost], queue, place)
+        made = _install_queue(model.vhosts[queue.vhost], queue, place)
         if isinstance(made, Stream):
             _fill_stream(made, state.places[queue.place], journal.log)
         elif entries := _QueueFiller(made, state.places[queue.place], place).fill():
             assert isinstance(made, QuorumQueue)
             lost.append((made, entries))
     for vhost, source, to_queue, destination, key, arguments in state.bindings:
-        where = host.vhosts[vhost]
+        where = model.vhosts[vhost]
         ends = where.queues if to_queue else where.exchanges
         table, _ = decode_table(arguments)
         where.bind(where.exchanges[source], ends[destination], key, table)
-    host.journal = journal
-    for each in host.vhosts.values():
+    model.journal = journal
+    for each in model.vhosts.values():
         each.journal = journal
     for quorum, entries in lost:
         quorum.requeue(entries, "lost")
 
 
-def _restore_settings(state: State, host: Host) -> None:
-    users = host.users
+def _restore_settings(state: State, model: BrokerModel) -> None:
+    users = model.users
     for vhost, queues, exchanges, connections in state.limits.values():
-        limits = host.limits if vhost is None else host.vhosts[vhost].limits
+        limits = model.limits if vhost is None else model.vhosts[vhost].limits
         limits.queues, limits.exchanges, limits.connections = queues, exchanges, connections
     for vhost, component, name, value in state.parameters.values():
-        host.parameters[vhost, component, name] = value
+        model.parameters[vhost, component, name] = value
     for name, tags, connections in state.users.values():
         users.add(name, tags, connections)
     for name, hashed in state.passwords.values():
@@ -191,8 +191,8 @@ def _restore_settings(state: State, host: Host) -> None:
     for vhost, name, operator, pattern, definition, priority, apply_to in state.policies.values():
         table, _ = decode_table(definition)
         policy = Policy(name, pattern, table, priority, apply_to)
-        host.vhosts[vhost].policies.set(policy, operator)
-    for each in host.vhosts.values():
+        model.vhosts[vhost].policies.set(policy, operator)
+    for each in model.vhosts.values():
         list(each.apply_policies())  # to the predeclared exchanges: there is nothing else yet
 
 

@@ -32,7 +32,7 @@ def _queues(target: Target, request: Request) -> object:
 
 
 def _queue(target: Target, request: Request) -> object:
-    with target.broker.host.guard:
+    with target.broker.model.guard:
         queue = target.queue(request.vhost, request.name)
         consumers = [views.of_consumer(each) for each in queue.consumers.all]
         return {**views.of_queue(queue), "consumer_details": consumers}
@@ -40,7 +40,7 @@ def _queue(target: Target, request: Request) -> object:
 
 def _messages(target: Target, request: Request) -> object:
     limit = request.count("limit", DEFAULT_LIMIT)
-    with target.broker.host.guard:
+    with target.broker.model.guard:
         where, name = target.at(request.vhost), target.queue(request.vhost, request.name).name
         ready, unacked = where.messages(name), where.unacked(name)
         return {
@@ -52,7 +52,7 @@ def _messages(target: Target, request: Request) -> object:
 
 
 def _purge(target: Target, request: Request) -> object:
-    with target.broker.host.guard:
+    with target.broker.model.guard:
         return {"purged": target.queue(request.vhost, request.name).purge()}
 
 
@@ -70,7 +70,7 @@ def _bindings(target: Target, request: Request) -> object:
 
 def _connections(target: Target, request: Request) -> object:
     names = [request.vhost] if request.has("vhost") else list(target.broker.vhosts)
-    with target.broker.host.guard:
+    with target.broker.model.guard:
         found = [each for name in names for each in target.vhost(name).connections]
         found.sort(key=number_of)
         listed = [{"number": number_of(each), **views.of_connection(each)} for each in found]
@@ -78,7 +78,7 @@ def _connections(target: Target, request: Request) -> object:
 
 
 def _close_connection(target: Target, request: Request) -> object:
-    with target.broker.host.guard:
+    with target.broker.model.guard:
         gone = target.connection(request.name)
     target.broker.close_connection(gone.address, "closed by the test")
     return {"closed": gone.name}

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from ...clock import Duration, parse_duration
 from ...events import Confirmed
+from ...model.broker_model import BrokerModel
 from ...model.gate import DISK, MEMORY
-from ...model.host import Host
 from ...model.naming import name_of_channel
 from ...model.timers import Timer
 from ..texts import shown_time
@@ -16,17 +16,17 @@ class LateConfirms:
     it.
     """
 
-    def __init__(self, host: Host) -> None:
-        self._host = host
+    def __init__(self, model: BrokerModel) -> None:
+        self._model = model
         self._held: dict[Timer, Confirmed] = {}
         """Each by its timer, which is not set for one that waits for `release`."""
 
     def hold(self, event: Confirmed, delay: int | None) -> None:
         """Tell a confirm after so many milliseconds of the broker's clock; None: at `release`."""
-        timer: Timer = self._host.timers.new(lambda _: self._tell(timer))
+        timer: Timer = self._model.timers.new(lambda _: self._tell(timer))
         self._held[timer] = event
         if delay is not None:
-            timer.set(self._host.now() + delay)
+            timer.set(self._model.now() + delay)
 
     def release(self) -> None:
         """Tell all of them, in the order of their publishes."""
@@ -41,7 +41,7 @@ class LateConfirms:
 
     def reasons(self) -> list[str]:
         """Which are held for a channel that is open, each in a sentence."""
-        with self._host.guard:
+        with self._model.guard:
             held = self._held.items()
             return [_shown(event, timer) for timer, event in held if not event.channel.closed]
 
@@ -56,15 +56,15 @@ def _shown(event: Confirmed, timer: Timer) -> str:
 class Block:
     """A reason to wait at the gate of a broker. Called under its lock."""
 
-    def __init__(self, host: Host) -> None:
-        self._host = host
-        self._end = host.timers.new(lambda _: self.end())
+    def __init__(self, model: BrokerModel) -> None:
+        self._model = model
+        self._end = model.timers.new(lambda _: self.end())
         self.on = False
 
     @property
     def reason(self) -> str:
         """One that the broker itself does not have: it would open the gate."""
-        return MEMORY if self._host.alarm is None else DISK
+        return MEMORY if self._model.alarm is None else DISK
 
     def begin(self, duration: Duration | None) -> None:
         """Shut the gate for so long, by the broker's clock, also if it was to open before; None:
@@ -73,13 +73,13 @@ class Block:
         milliseconds = None if duration is None else parse_duration(duration)
         self._end.clear()
         if milliseconds is not None:
-            self._end.set(self._host.now() + milliseconds)
+            self._end.set(self._model.now() + milliseconds)
         self.on = True
-        self._host.gate.shut(self.reason, lambda: "a fault of the test blocks publishers")
+        self._model.gate.shut(self.reason, lambda: "a fault of the test blocks publishers")
 
     def end(self) -> None:
         """Open the gate, if it was shut here."""
         self._end.clear()
         if self.on:
             self.on = False
-            self._host.gate.open(self.reason)
+            self._model.gate.open(self.reason)

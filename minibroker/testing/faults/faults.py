@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 
 from ...clock import Duration
 from ...common.advice import line_of_caller
+from ...model.broker_model import BrokerModel
 from ...model.connection import Connection
-from ...model.host import Host
 from ...model.message import Message
 from ...model.naming import name_of_connection
 from ...model.queues import BaseQueue
@@ -73,14 +73,14 @@ class Faults:
     and its filters say what of it counts; see `Filters`.
     """
 
-    def __init__(self, broker: TestBroker, host: Host) -> None:
+    def __init__(self, broker: TestBroker, model: BrokerModel) -> None:
         self.broker = broker
-        self.host = host
-        self.guard = host.guard
+        self.model = model
+        self.guard = model.guard
         self.at: dict[Kind, list[Fault]] = {kind: [] for kind in KINDS}
         """Those that may still happen."""
         self.clients = ClientSockets()
-        self.late_confirms = LateConfirms(host)
+        self.late_confirms = LateConfirms(model)
         self.copies: set[tuple[BaseQueue, Message]] = set()
         """Messages that are there because they were to be delivered twice."""
         self.caller: int | None = None
@@ -91,7 +91,7 @@ class Faults:
         self.awaited: dict[Fault | Refusal, None] = {}
         """Those that were asked for, and have not happened."""
         self._refusals: list[Refusal] = []
-        self._block = Block(host)
+        self._block = Block(model)
 
     # -- when
 
@@ -288,7 +288,7 @@ class Faults:
             return f"{awaited} changed nothing: it needs {needs[0]}"
         if trigger.chance < 1 and trigger.seen:
             return ""  # it had its chances
-        return f"{awaited} never happened: {why_unused(trigger, self.host.vhosts)}"
+        return f"{awaited} never happened: {why_unused(trigger, self.model.vhosts)}"
 
     def forget(self) -> None:
         """Empty `happened`."""
@@ -298,7 +298,7 @@ class Faults:
 
     def note(self, what: str, text: str) -> None:
         """Add to `happened`. Called under the broker's lock."""
-        self._happened.append(FaultRecord(self.host.now(), what, text))
+        self._happened.append(FaultRecord(self.model.now(), what, text))
         self.count += 1
 
     def __str__(self) -> str:
@@ -396,7 +396,7 @@ class ChosenConnections:
                 self._faults.clients.freeze(each)
 
     def _connections(self, text: str) -> list[Connection]:
-        there = list(self._faults.broker._connections())
+        there = list(self._faults.broker.model.connections())
         found = [each for each in there if is_of(self._wanted, each)]
         if not found:
             names = ", ".join(sorted(map(name_of_connection, there))) or "none"

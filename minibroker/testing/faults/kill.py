@@ -8,7 +8,6 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from ...common.unix_sockets import AF_UNIX
-from ...model.vhost import VHost
 from ...server import HostedServer, Server
 from ...storage.commit import DurabilityOptions
 from ..snapshots import after_restart, apply, take
@@ -27,7 +26,7 @@ ANSWER = 5.0
 
 def check_kill(broker: TestBroker, keep: bool) -> None:
     """Raise ValueError for what cannot be forgotten."""
-    if broker.host.journal is not None and not keep:
+    if broker.model.journal is not None and not keep:
         raise ValueError(
             "kill(keep=False) with a log (data=...): close the broker, and make another one on an "
             "empty directory"
@@ -52,15 +51,15 @@ def die(broker: TestBroker, keep: bool) -> None:
 
     With a log, what is not durable is there until `kill` or `restart` does the rest.
     """
-    with broker.host.guard:
+    with broker.model.guard:
         if broker.killed:
             return
-        logged = broker.host.journal is not None
+        logged = broker.model.journal is not None
         snapshot = None
         if not logged:
             snapshot = after_restart(take(broker)) if keep else take(broker).emptied()
         broker.faults.clients.down = True
-        for connection in list(broker._connections()):
+        for connection in list(broker.model.connections()):
             cut(connection, KILLED)
         broker.faults.died(keep)
         if snapshot is not None:
@@ -83,7 +82,7 @@ def restart(broker: TestBroker) -> None:
     except OSError:
         die(broker, keep=True)
         raise
-    with broker.host.guard:
+    with broker.model.guard:
         broker.faults.note("restart", "restarted the broker")
 
 
@@ -98,12 +97,12 @@ def _reopen(broker: TestBroker) -> None:
     assert broker._durability is not None
     assert broker.data is not None
     broker._durability.close()
-    host = broker.host
-    with host.guard, set_back(broker, broker.recorder, KILLED):
-        host.journal = None
+    model = broker.model
+    with model.guard, set_back(broker, broker.recorder, KILLED):
+        model.journal = None
         for name in list(broker.vhosts):
             broker.delete_vhost(name)
-        broker.vhosts["/"] = VHost("/", host)
+        model.add_vhost("/")
         broker._open(broker.data, OPTIONS)
         broker.log_is_open = False
 

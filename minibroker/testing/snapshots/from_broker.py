@@ -43,18 +43,18 @@ def take(broker: Broker, kept: Callable[[Message], Message] = lambda message: me
 
     `kept` gives the object that the snapshot has for a message.
     """
-    host = broker.host
-    with host.guard:
-        builder = _SnapshotBuilder(host.now(), kept)
-        vhosts = [builder.vhost(vhost) for vhost in host.vhosts.values()]
+    model = broker.model
+    with model.guard:
+        builder = _SnapshotBuilder(model.now(), kept)
+        vhosts = [builder.vhost(vhost) for vhost in model.vhosts.values()]
         return Snapshot(
             broker.profile,
             builder.now,
-            replace(host.limits),
-            dict(host.parameters),
+            replace(model.limits),
+            dict(model.parameters),
             {name: user.copy() for name, user in broker.users.by_name.items()},
             vhosts,
-            [builder.due[timer] for timer in host.timers if timer in builder.due],
+            [builder.due[timer] for timer in model.timers if timer in builder.due],
             builder.left,
             builder.returned,
         )

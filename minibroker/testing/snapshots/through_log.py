@@ -40,9 +40,9 @@ def after_restart(snapshot: Snapshot) -> Snapshot:
     with opened(None) as broker:
         apply(broker, snapshot)
         at_rest = take(broker, for_the_log)
-    with opened(files) as broker, broker.host.guard:
+    with opened(files) as broker, broker.model.guard:
         broker.delete_vhost("/")  # a record: without one, closing would write no checkpoint
-        fill(broker.host, at_rest, {})
+        fill(broker.model, at_rest, {})
         for vhost in broker.vhosts.values():
             _write_messages(vhost, originals)
     by_position = {copy.position: message for copy, message in originals.items()}

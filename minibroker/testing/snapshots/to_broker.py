@@ -8,8 +8,8 @@ from typing import cast
 
 from ...broker.broker import Broker
 from ...errors import ConnectionForced
+from ...model.broker_model import BrokerModel
 from ...model.exchanges import Binding, DelayedExchange, Destination, Exchange
-from ...model.host import Host
 from ...model.queues import BaseQueue, Entry, Queue, QuorumQueue, Stream
 from ...model.queues.entry import MarkedEntry
 from ...model.queues.offsets import StreamEntry
@@ -32,32 +32,32 @@ def apply(broker: Broker, snapshot: Snapshot) -> None:
     for one with a log, which nobody could bring to agree with it; ConnectionForced for one that is
     closed.
     """
-    with broker.host.guard:
+    with broker.model.guard:
         if broker.closed:
             raise ConnectionForced("the broker is closed")
         _check_fit(broker, snapshot)
-        fill(broker.host, snapshot, _clear(broker))
+        fill(broker.model, snapshot, _clear(broker))
 
 
-def fill(host: Host, snapshot: Snapshot, unused: dict[str, VHost]) -> None:
+def fill(model: BrokerModel, snapshot: Snapshot, unused: dict[str, VHost]) -> None:
     """Put a snapshot into a broker without virtual hosts, under its lock.
 
     A log is not told of the messages. `unused` are virtual hosts that are as good as new, and need
     not be made again.
     """
-    host.limits = replace(snapshot.limits)
-    host.parameters = dict(snapshot.parameters)
-    host.users.by_name = {name: user.copy() for name, user in snapshot.users.items()}
-    builder = _BrokerBuilder(host)
+    model.limits = replace(snapshot.limits)
+    model.parameters = dict(snapshot.parameters)
+    model.users.by_name = {name: user.copy() for name, user in snapshot.users.items()}
+    builder = _BrokerBuilder(model)
     for image in snapshot.vhosts:
-        builder.add_vhost(unused.get(image.name) or VHost(image.name, host), image)
+        builder.add_vhost(unused.get(image.name) or VHost(image.name, model), image)
     for deadline in snapshot.deadlines:
         builder.set_deadline(deadline)
     builder.lose_connections(snapshot)
 
 
 def _check_fit(broker: Broker, snapshot: Snapshot) -> None:
-    if broker.host.journal is not None:
+    if broker.model.journal is not None:
         raise ValueError(
             "a broker with a log (data=...) cannot be set back to a snapshot: "
             "give it to one without, or open a copy of the log that Broker.snapshot made"
@@ -75,7 +75,7 @@ def _clear(broker: Broker) -> dict[str, VHost]:
     for vhost in broker.vhosts.values():
         for connection in list(vhost.connections):
             connection.close(gone)
-    vhosts = broker.host.vhosts
+    vhosts = broker.model.vhosts
     unused = {name: vhosts.pop(name) for name in list(vhosts) if _is_new(vhosts[name])}
     for name in list(vhosts):
         broker.delete_vhost(name)
@@ -94,16 +94,16 @@ def _is_new(vhost: VHost) -> bool:
 class _BrokerBuilder:
     """One broker that becomes what a snapshot is."""
 
-    def __init__(self, host: Host) -> None:
-        self.host = host
-        self.now = host.now()
+    def __init__(self, model: BrokerModel) -> None:
+        self.model = model
+        self.now = model.now()
         self.made: dict[QueueImage | ExchangeImage, Destination] = {}
 
     # -- virtual hosts
 
     def add_vhost(self, vhost: VHost, image: VHostImage) -> None:
         """Give a new virtual host everything but deadlines."""
-        self.host.vhosts[image.name] = vhost
+        self.model.vhosts[image.name] = vhost
         vhost.limits = replace(image.limits)
         exchanges = {each: self._add_exchange(vhost, each) for each in image.exchanges}
         for queue in image.queues:
@@ -127,7 +127,7 @@ class _BrokerBuilder:
             yield Binding(source, self.made[destination], key, arguments)
 
     def _add_queue(self, vhost: VHost, image: QueueImage) -> None:
-        journal, declaration = self.host.journal, image.declaration
+        journal, declaration = self.model.journal, image.declaration
         place = journal.new_place(declaration) if journal and declaration.lasting else None
         queue = vhost.install_queue(declaration, image.settings, None, place)
         if isinstance(queue, Stream):
@@ -178,7 +178,7 @@ class _BrokerBuilder:
 
     def _count(self, entries: Sequence[Entry]) -> None:
         """The entries are held in memory. Who watches a test is not told: nobody published."""
-        alarm = self.host.alarm
+        alarm = self.model.alarm
         if alarm is not None:
             for entry in entries:
                 alarm.entered(entry)

@@ -27,7 +27,7 @@ def keep_beating(server: Server, every: float = EVERY) -> None:
     But not before a connection is open: aiormq takes nothing else for an answer. Called in the loop
     of the server.
     """
-    with server.broker.host.guard:
+    with server.broker.model.guard:
         for each in server.connections:
             if each.protocol.heartbeats._half and each.protocol.model is not None:
                 each.protocol._beat()

@@ -201,13 +201,13 @@ def set_back(broker: Broker, recorder: Recorder, why: str) -> Iterator[None]:
 
     What became of a message while a broker is emptied and filled is nobody's doing but the test's.
     """
-    with broker.host.guard:
+    with broker.model.guard:
         vhosts = broker.vhosts.values()
         unacked = _places(recorder, (entry for vhost in vhosts for entry in vhost.handed_out()))
         ready = _places(recorder, _ready(broker))
     with recorder.aside():
         yield
-    with broker.host.guard:
+    with broker.model.guard:
         after = _places(recorder, _ready(broker))
         for trail, queue in {**unacked, **ready}:
             if (trail, queue) not in after:

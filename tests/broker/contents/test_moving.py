@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from minibroker.model.channel import Channel
-    from minibroker.model.host import Guard
+    from minibroker.model.guard import Guard
     from minibroker.wire.fields import Table
 
 

@@ -85,7 +85,7 @@ def test_names_in_memory_are_shared_with_other_connections() -> None:
 def test_a_broker_that_is_short_holds_up_who_publishes_and_not_the_loop(
     real_broker: Broker,
 ) -> None:
-    gate, guard = real_broker.host.gate, real_broker.host.guard
+    gate, guard = real_broker.model.gate, real_broker.model.guard
 
     async def main() -> None:
         async with asyncio.timeout(100), aio.connect(real_broker) as connection:
@@ -109,7 +109,7 @@ def test_a_broker_that_is_short_holds_up_who_publishes_and_not_the_loop(
 
 
 def test_who_is_held_up_hears_that_the_connection_was_closed(real_broker: Broker) -> None:
-    gate, guard = real_broker.host.gate, real_broker.host.guard
+    gate, guard = real_broker.model.gate, real_broker.model.guard
 
     async def main() -> None:
         async with asyncio.timeout(100), aio.connect(real_broker) as connection:
@@ -129,7 +129,7 @@ def test_who_is_held_up_hears_that_the_connection_was_closed(real_broker: Broker
 
 
 def test_who_publishes_hears_at_once_where_waiting_is_no_use(real_broker: Broker) -> None:
-    gate, guard = real_broker.host.gate, real_broker.host.guard
+    gate, guard = real_broker.model.gate, real_broker.model.guard
 
     async def main() -> None:
         async with asyncio.timeout(100), aio.connect(real_broker) as connection:

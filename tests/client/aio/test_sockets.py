@@ -68,7 +68,7 @@ def test_who_publishes_while_the_broker_is_short_waits_or_gives_up(
         async with aio.connect(proxy.url(scheme)) as connection:
             channel = await connection.channel()
             await channel.declare_queue("q")
-            gate, guard = real_broker.host.gate, real_broker.host.guard
+            gate, guard = real_broker.model.gate, real_broker.model.guard
             with guard:
                 gate.shut(MEMORY, lambda: "")
             first = asyncio.ensure_future(channel.publish("", "q", b"1"))
@@ -139,7 +139,7 @@ def test_who_is_held_up_hears_that_the_connection_was_closed(
     monkeypatch.setattr(sockets, "PATIENCE", 0.1)
 
     async def test() -> None:
-        gate, guard = real_broker.host.gate, real_broker.host.guard
+        gate, guard = real_broker.model.gate, real_broker.model.guard
         for close_it in (True, False):
             connection = await aio.connect(proxy.url(scheme))
             channel = await connection.channel()

@@ -205,7 +205,7 @@ def test_a_name_over_255_bytes_and_what_amqp_cannot_carry_are_refused_here(
 def test_a_broker_that_takes_no_messages_blocks_and_lets_go(
     pair: Pair, channel: ProtocolChannel, broker: Broker
 ) -> None:
-    gate, guard = broker.host.gate, broker.host.guard
+    gate, guard = broker.model.gate, broker.model.guard
     with guard:
         gate.shut(MEMORY, lambda: "")
     pair.publish(channel, b"1")
@@ -226,7 +226,7 @@ def test_blocking_is_told(connect: Callable[..., Pair], broker: Broker) -> None:
     pair = connect(options=options).open()
     channel = pair.channel()
     channel.call(QueueDeclare("q"))
-    gate, guard = broker.host.gate, broker.host.guard
+    gate, guard = broker.model.gate, broker.model.guard
     with guard:
         gate.shut(MEMORY, lambda: "")
     pair.publish(channel, b"1")

@@ -196,7 +196,7 @@ def test_who_publishes_while_the_broker_is_short_waits_or_gives_up(
         producer = connection.Producer()
         channel = connection.default_channel
         channel.declare_queue("q")
-        gate, guard = real_broker.host.gate, real_broker.host.guard
+        gate, guard = real_broker.model.gate, real_broker.model.guard
         with guard:
             gate.shut(MEMORY, lambda: "")
         producer.publish("goes into the socket", routing_key="q")

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker.model.arguments import QueueDeclaration, QueueSettings
+from minibroker.model.broker_model import BrokerModel
 from minibroker.model.dead_letter import death_table, is_cycle
-from minibroker.model.host import Host
 from minibroker.model.message import Death, MarkedMessage, Message
 from minibroker.model.profile import PROFILES, get_profile
 from minibroker.model.queues import Queue
@@ -34,7 +34,7 @@ class Place:
     """The part of a virtual host that dead-letters."""
 
     def __init__(self, profile: str = "rabbitmq-4.2") -> None:
-        self.vhost = VHost("/", Host(lambda: NOW, str, profile=get_profile(profile)))
+        self.vhost = VHost("/", BrokerModel(lambda: NOW, str, profile=get_profile(profile)))
         self.letters = self.vhost.dead_letters
 
     def queue(self, name: str, to: str | None = None, *, kept: int | None = None) -> Queue:

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from minibroker.model.broker_model import BrokerModel
 from minibroker.model.exchanges import (
     Binding,
     Destination,
@@ -13,7 +14,6 @@ from minibroker.model.exchanges import (
     ExchangeDeclaration,
     create,
 )
-from minibroker.model.host import Host
 from minibroker.model.message import Message
 from minibroker.model.profile import get_profile
 from minibroker.model.vhost import VHost
@@ -34,7 +34,7 @@ def released() -> list[Message]:
 @pytest.fixture
 def vhost(released: list[Message]) -> VHost:
     """Where the exchanges are; the time stands at 1,000 until a test replaces `now`."""
-    vhost = VHost("/", Host(lambda: 1_000, str, profile=get_profile("rabbitmq-4.2")))
+    vhost = VHost("/", BrokerModel(lambda: 1_000, str, profile=get_profile("rabbitmq-4.2")))
     vhost.release = lambda _exchange, _held, message: released.append(message)
     return vhost
 

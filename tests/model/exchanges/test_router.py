@@ -9,6 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from minibroker.model.arguments import QueueDeclaration, QueueSettings
+from minibroker.model.broker_model import BrokerModel
 from minibroker.model.exchanges import (
     Binding,
     DefaultExchange,
@@ -18,7 +19,6 @@ from minibroker.model.exchanges import (
     ExchangeDeclaration,
     create,
 )
-from minibroker.model.host import Host
 from minibroker.model.message import MarkedMessage, Message
 from minibroker.model.queues import BaseQueue, Queue
 from minibroker.model.routing import HELD, MEMO_KEYS, Router
@@ -30,7 +30,7 @@ class Place:
     """The part of a virtual host that routes."""
 
     def __init__(self) -> None:
-        self.vhost = VHost("/", Host(lambda: 0, str))
+        self.vhost = VHost("/", BrokerModel(lambda: 0, str))
         self.released: list[tuple[BaseQueue, ...]] = []
         self.exchanges: dict[str, Exchange] = {}
         self.router = Router(self.exchanges)

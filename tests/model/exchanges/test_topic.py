@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from minibroker import PROFILES, Broker, Properties
 from minibroker.errors import PreconditionFailed
+from minibroker.model.broker_model import BrokerModel
 from minibroker.model.exchanges import Binding, ExchangeDeclaration, FanoutExchange, TopicExchange
-from minibroker.model.host import Host
 from minibroker.model.message import Message
 from minibroker.model.profile import get_profile
 from minibroker.model.vhost import VHost
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from minibroker.model.channel import Channel
     from minibroker.model.exchanges import Exchange
 
-VHOST = VHost("/", Host(lambda: 0, str))
+VHOST = VHost("/", BrokerModel(lambda: 0, str))
 
 
 @pytest.fixture

@@ -31,7 +31,7 @@ def short(make_broker: Callable[..., Broker]) -> Broker:
     channel = broker.connect().channel()
     channel.declare_queue("q", durable=True)
     channel.publish("", "q", bytes(2 * LIMIT))
-    assert broker.host.gate.on
+    assert broker.model.gate.on
     return broker
 
 
@@ -43,19 +43,19 @@ def ready(broker: Broker) -> int:
 def relieve(broker: Broker) -> None:
     """The broker has room again."""
     broker.connect().channel().purge_queue("q")
-    assert not broker.host.gate.on
+    assert not broker.model.gate.on
 
 
 def shut(broker: Broker, reason: str) -> None:
     """The broker is short of something."""
-    with broker.host.guard:
-        broker.host.gate.shut(reason, lambda: "")
+    with broker.model.guard:
+        broker.model.gate.shut(reason, lambda: "")
 
 
 def opened(broker: Broker, reason: str) -> None:
     """It is not any more."""
-    with broker.host.guard:
-        broker.host.gate.open(reason)
+    with broker.model.guard:
+        broker.model.gate.open(reason)
 
 
 @pytest.mark.semantics(16)
@@ -139,8 +139,8 @@ def test_where_waiting_is_no_use_a_publish_ends_its_channel_and_consumers_go_on(
     assert client.publish(1, b"m", key="q") == []
     shut(broker, DISK)
     assert client.publish(1, b"held", key="q") == [Said(0, spec.ConnectionBlocked("low on disk"))]
-    with broker.host.guard:
-        broker.host.gate.shut(DISK, lambda: "the log has ended", lasting=True)
+    with broker.model.guard:
+        broker.model.gate.shut(DISK, lambda: "the log has ended", lasting=True)
     unblocked, closed = client.said()
     assert unblocked == UNBLOCKED
     reason = "PRECONDITION_FAILED - low on disk: the log has ended"

@@ -72,7 +72,7 @@ def test_an_expiry_that_changed_holds_after_a_restart(
     assert "mqtt-subscription-deviceqos1" in broker.vhosts["/"].queues
     clock.advance("1s")
     assert "mqtt-subscription-deviceqos1" not in broker.vhosts["/"].queues
-    assert not broker.host.parameters
+    assert not broker.model.parameters
     broker.close()
     assert not make_broker(data=tmp_path).host.parameters
 

@@ -151,7 +151,7 @@ def test_heartbeats_go_both_ways(broker: Broker, clock: ManualClock) -> None:
 def test_who_publishes_over_the_limit_is_told_and_held_and_goes_on_later(
     native: NativeClient, broker: Broker
 ) -> None:
-    gate, guard = broker.host.gate, broker.host.guard
+    gate, guard = broker.model.gate, broker.model.guard
     with guard:
         gate.shut(DISK, lambda: "")
     assert native.publish(1, b"1", b"2") == [[METHOD, 0, spec.ConnectionBlocked("low on disk")]]
@@ -166,7 +166,7 @@ def test_who_publishes_over_the_limit_is_told_and_held_and_goes_on_later(
 def test_where_waiting_is_no_use_a_publish_ends_its_channel(
     native: NativeClient, broker: Broker
 ) -> None:
-    gate, guard = broker.host.gate, broker.host.guard
+    gate, guard = broker.model.gate, broker.model.guard
     with guard:
         gate.shut(DISK, lambda: "")
     assert native.publish(1, b"1") == [[METHOD, 0, spec.ConnectionBlocked("low on disk")]]

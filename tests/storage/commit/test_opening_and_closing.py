@@ -275,7 +275,7 @@ def test_the_directory_may_be_named_in_bytes_as_for_open(
 def test_publishers_wait_while_a_fork_waits_for_the_disk(
     world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    gate, log = world.broker.host.gate, world.committer.log
+    gate, log = world.broker.model.gate, world.committer.log
     waited: list[bool] = []
     sync = log.sync
     monkeypatch.setattr(log, "sync", lambda: (waited.append(gate.on), sync()))

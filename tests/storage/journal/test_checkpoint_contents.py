@@ -24,7 +24,7 @@ def captured(world: Restarts) -> State:
     """The state that a checkpoint of now amounts to."""
     world.broker.sync()
     state = State()
-    for kind, payload in capture(world.broker.host):
+    for kind, payload in capture(world.broker.model):
         apply(state, kind, payload)
     return state
 
@@ -55,7 +55,7 @@ def taken(channel: Channel) -> int:
 
 def positions(world: Restarts) -> list[int]:
     log = world.committer.log
-    return list(needed(world.broker.host, world.committer.journal, 0, log.end))
+    return list(needed(world.broker.model, world.committer.journal, 0, log.end))
 
 
 # -- what there is
@@ -114,7 +114,7 @@ def test_pages_with_gaps_are_in_it_and_many_pages_take_several_records(
         channel.publish("", "q", b"fleeting", Properties(delivery_mode=1))
     for _ in range(2):
         world.broker.sync()
-    told = capture(world.broker.host)
+    told = capture(world.broker.model)
     assert sum(kind == kinds.PAGES for kind, _ in told) > 2
     before = described(world.broker)
     world.restart()
@@ -265,7 +265,7 @@ def test_only_what_lies_in_the_part_that_is_asked_for_is_told_in_order(
     world.broker.sync()
     every = positions(world)
     assert every == sorted(every)
-    host, journal = world.broker.host, world.committer.journal
+    host, journal = world.broker.model, world.committer.journal
     base, end = every[300], every[1700]
     assert list(needed(host, journal, base, end)) == every[300:1700]
     assert list(needed(host, journal, end, end)) == []
@@ -277,7 +277,7 @@ def test_what_is_needed_is_what_was_needed_when_it_was_asked_for(world: Restarts
     world.broker.sync()
     tag = taken(channel)
     before = positions(world)
-    later = needed(world.broker.host, world.committer.journal, 0, world.committer.log.end)
+    later = needed(world.broker.model, world.committer.journal, 0, world.committer.log.end)
     channel.ack(tag)
     channel.purge_queue("q")
     publish(channel, 5)

@@ -164,7 +164,7 @@ def test_what_cannot_be_published_says_why(
 
 
 def test_a_publisher_that_would_have_to_wait_is_told(ask: Caller, broker: TestBroker) -> None:
-    broker.host.gate.shut("disk", lambda: "an example")
+    broker.model.gate.shut("disk", lambda: "an example")
     assert "an example" in ask.refused("POST", "/publish", 409, routing_key="q", body="x")
 
 

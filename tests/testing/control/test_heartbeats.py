@@ -76,7 +76,7 @@ def test_who_is_held_at_the_gate_stays_excused(target: Target) -> None:
     port = urlsplit(target.server.url).port
     assert port is not None
     with Wanting(port) as held:
-        target.broker.host.gate.shut("disk", lambda: "an example")
+        target.broker.model.gate.shut("disk", lambda: "an example")
         held.send(1, spec.BasicPublish("", "q"))
         held.socket.sendall(HEADER_AND_BODY)
         target.barrier()

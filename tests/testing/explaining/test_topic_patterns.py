@@ -6,15 +6,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from minibroker.model.broker_model import BrokerModel
 from minibroker.model.exchanges import Binding, ExchangeDeclaration, TopicExchange
 from minibroker.model.explaining.topic_patterns import mismatch, wildcards, wildcards_text
-from minibroker.model.host import Host
 from minibroker.model.message import Message
 from minibroker.model.vhost import VHost
 from minibroker.wire.properties import PLAIN
 
 keys = st.lists(st.sampled_from(["a", "b", ""]), max_size=6).map(".".join)
-VHOST = VHost("/", Host(lambda: 0, str))
+VHOST = VHost("/", BrokerModel(lambda: 0, str))
 patterns = st.lists(st.sampled_from(["a", "b", "*", "#", ""]), max_size=6).map(".".join)
 
 

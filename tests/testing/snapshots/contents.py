@@ -23,7 +23,7 @@ def contents(broker: Broker) -> dict[str, Any]:
     """What is there, durable or not. Times are relative to the broker's own clock."""
     now = broker.clock.now()
     found: dict[str, Any] = {
-        "limits": repr(broker.host.limits),
+        "limits": repr(broker.model.limits),
         "users": list(map(repr, broker.users.by_name.values())),
         "deadlines": [timer.when - now for timer in broker.timers if timer.when is not None],
     }

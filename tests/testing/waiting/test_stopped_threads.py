@@ -113,7 +113,7 @@ def test_who_holds_the_brokers_lock_waits_for_its_server_no_longer_than_told(mon
     monkeypatch.setattr("minibroker.testing.faults.kill.ANSWER", 0.01)
     with TestBroker() as broker:
         server = broker.server
-        with broker.host.guard:
+        with broker.model.guard:
             server.tell(lambda _: broker.published())  # it needs the lock
             began = time.monotonic()
             with pytest.raises(AssertionError, match="does not answer"):
