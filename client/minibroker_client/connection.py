@@ -834,6 +834,7 @@ class Connection:
             retries += 1
             intervals = intervals or policy.intervals()
             wait = max(0.0, min(next(intervals), end - self.monotonic()))
+            assert failed is not None
             self._tell(failed, policy, wait)
 
     def _tell(self, error: BaseException, policy: RetryPolicy, wait: float) -> None:

@@ -96,7 +96,7 @@ def make(
         middleware=[Middleware(_with_raw_path), Middleware(GZipMiddleware)],
         exception_handlers={
             404: lambda *_: _refusal(not_found()),
-            Refused: lambda _, refused: _refusal(refused),
+            Refused: lambda _, refused: _refusal(cast("Refused", refused)),
         },
     )
     app.router.redirect_slashes = False

@@ -39,7 +39,7 @@ class AMQPConnection(MethodConnection):
         """Set up reading and writing, with the least `frame_max` until the client has chosen."""
         super().begin()
         least = self.broker.profile.frame_min
-        self.deliveries = Deliveries(least)
+        self.deliveries = Deliveries(least)  # pyright: ignore[reportIncompatibleVariableOverride]  # its own kind
         self.properties = PropertiesMemo(decoded)
         self.publisher = Publisher(self.properties)
         self.reader = FrameReader(self._frame, self._hot, least)

@@ -52,7 +52,7 @@ class NativeConnection(MethodConnection):
     def begin(self) -> None:
         """Set up reading and writing, with the least `frame_max` until the client has chosen."""
         super().begin()
-        self.deliveries = NativeDeliveries(FRAME_MIN)
+        self.deliveries = NativeDeliveries(FRAME_MIN)  # pyright: ignore[reportIncompatibleVariableOverride]  # its own kind
         self.capabilities = CAPABILITIES
         self.frame_max = self.settings.native_frame_max
         self.reader = Reader(FRAME_MIN)

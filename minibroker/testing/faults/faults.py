@@ -421,7 +421,9 @@ class RefusingUsers(Users):
 
 def _only_one(*numbers: int | None) -> tuple[Kind, int]:
     """The one kind that has a number, and that; they are in the order of `KINDS`."""
-    asked = {kind: each for kind, each in zip(KINDS, numbers, strict=True) if each is not None}
+    asked: dict[Kind, int] = {
+        kind: each for kind, each in zip(KINDS, numbers, strict=True) if each is not None
+    }
     if len(asked) != 1:
         named = " and ".join(asked) or "nothing"
         raise ValueError(f"after({named}): name one of {', '.join(KINDS)}, with a number")
