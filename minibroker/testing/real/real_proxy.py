@@ -152,25 +152,27 @@ class ClientReader(asyncio.StreamReader):
         self._reader = reader
         self._response = "\0".join(("", *login)).encode()
         self._declaring = declaring
-        self._reads = 0
+        self._next: Callable[[int], Awaitable[bytes]] = self._greeting
         self._vhost = ""
         self._stream: Stream | None = Stream(from_client=True, keep_bodies=False)
         self._stream.limit(0)
 
     async def read(self, n: int = -1) -> bytes:
         """The next bytes for the broker: the greeting, the login, and then all as it comes."""
-        self._reads += 1
         try:
-            if self._reads == 1:
-                data = await self._reader.readexactly(len(PROTOCOL_HEADER))
-            else:
-                data = await (self._login() if self._reads == 2 else self._reader.read(n))
+            data = await self._next(n)
         except asyncio.IncompleteReadError:
             return b""
         await self._look(data)
         return data
 
-    async def _login(self) -> bytes:
+    async def _greeting(self, _: int) -> bytes:
+        data = await self._reader.readexactly(len(PROTOCOL_HEADER))
+        self._next = self._login if data.startswith(b"AMQP") else self._reader.read
+        return data
+
+    async def _login(self, _: int) -> bytes:
+        self._next = self._reader.read
         head = await self._reader.readexactly(7)  # of a frame: its type, channel and size
         size = int.from_bytes(head[3:], "big")
         if head[0] != METHOD or not 4 <= size <= LONGEST:
