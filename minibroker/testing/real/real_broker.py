@@ -28,7 +28,7 @@ from .server import RealServer
 from .skips import RealClock, skip
 
 FIELDS = frozenset({
-    "clock", "closed", "contents", "data", "directory", "excuses", "faults", "host", "hosted",
+    "clock", "closed", "contents", "data", "directory", "excuses", "faults", "hosted", "model",
     "kept_ports", "life", "listeners", "plugins", "profile", "recorder", "settler", "since",
     "strict", "timers", "users", "vhosts", "where",
 })  # fmt: skip

@@ -229,13 +229,13 @@ def test_what_is_confirmed_behind_a_refused_one_is_not_published_again(
 def test_a_target_that_takes_no_messages_is_waited_for(
     near: Side, far: Side, link: MakeLink
 ) -> None:
-    with far.where.host.guard:
-        far.where.host.gate.shut(MEMORY, lambda: "")
+    with far.where.model.guard:
+        far.where.model.gate.shut(MEMORY, lambda: "")
     near.publish(b"1")
     with running(link()) as forwarder:
         until(lambda: "memory" in str(forwarder.health().last_error))
-        with far.where.host.guard:
-            far.where.host.gate.open(MEMORY)
+        with far.where.model.guard:
+            far.where.model.gate.open(MEMORY)
         until(lambda: forwarder.health().forwarded == 1)
     assert far.bodies() == [b"1"]
 

@@ -178,14 +178,14 @@ def test_a_target_that_takes_no_messages_is_blocked_and_nothing_is_published(
 ) -> None:
     target = TargetEnd(link(), lambda _: None)
     target.open()
-    with far.where.host.guard:
-        far.where.host.gate.shut(MEMORY, lambda: "")
+    with far.where.model.guard:
+        far.where.model.gate.shut(MEMORY, lambda: "")
     made = outgoing()
     with pytest.raises(TargetBusy, match="memory"):
         target.publish(made)
     assert (made.number, target.unconfirmed, far.count()) == (0, 0, 0)
-    with far.where.host.guard:
-        far.where.host.gate.open(MEMORY)
+    with far.where.model.guard:
+        far.where.model.gate.open(MEMORY)
     target.publish(made)
     target.close()
     assert far.count() == 1

@@ -195,20 +195,20 @@ def test_a_broker_that_takes_no_messages_holds_up_nobody_and_gets_them_in_order(
         producer.publish(b"0", routing_key="q")
         connection.wait_for_confirms(timeout=SECONDS)
         with durable._lock:
-            durable.host.gate.shut(MEMORY, lambda: "for the test")
+            durable.model.gate.shut(MEMORY, lambda: "for the test")
         connection.default_channel.declare_queue("q", passive=True)  # it knows by now
         for number in range(1, 5):
             producer.publish(b"%d" % number, routing_key="q")
         with pytest.raises(TimeoutError, match="4 messages"):
             connection.wait_for_confirms(timeout=0.01)
         with durable._lock:
-            durable.host.gate.open(MEMORY)
+            durable.model.gate.open(MEMORY)
         connection.wait_for_confirms(timeout=SECONDS)
     assert [body for _, body in arrived(durable)] == [b"0", b"1", b"2", b"3", b"4"]
 
 
 def test_a_broker_whose_log_has_ended_is_asked_again_after_a_while(durable: Broker) -> None:
-    gate, slept = durable.host.gate, list[float]()
+    gate, slept = durable.model.gate, list[float]()
 
     def sleep(seconds: float) -> None:
         slept.append(seconds)

@@ -74,7 +74,7 @@ def test_an_expiry_that_changed_holds_after_a_restart(
     assert "mqtt-subscription-deviceqos1" not in broker.vhosts["/"].queues
     assert not broker.model.parameters
     broker.close()
-    assert not make_broker(data=tmp_path).host.parameters
+    assert not make_broker(data=tmp_path).model.parameters
 
 
 def test_a_session_that_is_not_to_last_any_more_ends_with_the_broker(

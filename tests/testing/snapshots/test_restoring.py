@@ -173,11 +173,11 @@ def test_the_memory_limit_of_a_fork_counts_what_it_was_given(
     made.connect().channel().purge_queue("q")
     assert made.memory_used == 10 + 4 * 400
     full = fork(memory_limit=1000, blocked_timeout=0)
-    assert full.host.alarm is not None
-    assert full.host.alarm.on
+    assert full.model.alarm is not None
+    assert full.model.alarm.on
     apply(full, take(Broker(clock=ManualClock())))
     assert full.memory_used == 0
-    assert not full.host.alarm.on
+    assert not full.model.alarm.on
 
 
 def test_a_system_clock_wakes_for_what_falls_due_in_a_fork(
