@@ -11,6 +11,9 @@ PYTEST := $(PY) -m pytest -q
 CODE := minibroker client examples tests bench .ci
 FORMATTED := $(CODE) docs/examples
 
+# Many containers set this. Each process that a test starts would then compile the broker anew.
+unexport PYTHONDONTWRITEBYTECODE
+
 .DEFAULT_GOAL := help
 .PHONY: help run test integration test-all differential check lint types imports rules wheel-test oldest-test bench bench-smoke coverage references semantics names format clean
 
