@@ -17,7 +17,7 @@ from ...model.broker_model import BrokerModel
 from ...model.exchanges import DelayedExchange, Exchange
 from ...model.message import Message
 from ...model.queues import BaseQueue, Entry, Queue, QuorumQueue, Stream
-from ...model.queues.paged import Page, Piece
+from ...model.queues.paged import Page, Piece, first_number
 from ...model.queues.quorum import QuorumEntry
 from ...model.vhost import VHost
 from . import facts, kinds
@@ -127,32 +127,29 @@ def _entries(
     retries: list[list[object]],
     unacked: list[Entry],
 ) -> Iterator[Fact]:
+    """What came back to a quorum queue has another number than its record: it needs a row."""
     rows: list[list[object]] = []
+    pieces: list[tuple[int, Piece]] = []
     delivered = [entry.seq for entry in unacked]
-    pieces: list[tuple[int, Piece]] = [
-        (queue.ready.level_of(queue.original(entry).properties.priority), entry)
-        for entry in unacked
-        if not _came_back(entry)
-    ]
+    for entry in sorted(unacked, key=first_number):
+        if isinstance(entry, QuorumEntry):  # if it came back unseen, its counts do not tell
+            rows.append([0, *row(entry, None, False)])
+        else:
+            pieces.append((queue.ready.level_of(entry.message.properties.priority), entry))
     for priority, came_back, piece in ready:
-        if isinstance(piece, QuorumEntry) and piece.acquired:
+        if isinstance(piece, QuorumEntry) and (came_back or piece.acquired):
             rows.append([0, *row(piece, None, not came_back)])
             continue
         if not isinstance(piece, Page) and piece.redelivered:
             delivered.append(piece.seq)
         pieces.append((priority, piece))
     rows += retries
-    rows += [[0, *row(entry, None, False)] for entry in unacked if _came_back(entry)]
     number = number_of(queue)
     yield facts.queue_added(queue, number)
     yield facts.place(number, last_seq, expiring, rows=rows)
     yield from _levels(queue, pieces)
     if delivered:
         yield facts.delivered(number, sorted(delivered))
-
-
-def _came_back(piece: Piece) -> bool:
-    return isinstance(piece, QuorumEntry) and piece.acquired > 0
 
 
 def _levels(queue: BaseQueue, pieces: Iterable[tuple[int, Piece]]) -> Iterator[Fact]:

@@ -213,8 +213,9 @@ class QueuePlace(Place, Generic[QueueT]):
         when = self.journal.clock.when
         try:
             read = self.journal.reader.read(page.positions, number)
-            for (message, seq, time), position in zip(read, page.positions, strict=True):
-                entries.append(revive(message, seq, when(position, time)))
+            # The numbers of the page count: see `restore._out_of_order`.
+            for (message, _, time), seq in zip(read, page.seqs, strict=True):
+                entries.append(revive(message, seq, when(message.position, time)))
         except (LogDamaged, OSError, ValueError) as error:
             what = f"{self.queue!r} cannot be read from the log: {explained(error)}"
             raise InternalError(what) from error

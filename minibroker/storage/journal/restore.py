@@ -9,6 +9,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from itertools import pairwise
 from typing import Any
 
 from ...errors import LogDamaged
@@ -101,6 +102,15 @@ def remaining(
         start = stop
     found.pages.sort(key=first_number)
     return found
+
+
+def _out_of_order(level: Level) -> list[int]:
+    """The numbers of entries whose messages lie before that of the entry in front of them.
+
+    Earlier versions wrote what came back unseen to a quorum queue that way, with its new number.
+    """
+    neighbours = zip(level.seqs[1:], pairwise(level.positions), strict=True)
+    return [seq for seq, (before, position) in neighbours if position < before]
 
 
 def _rows(page: Page, gone: set[int], log: Log) -> Iterator[tuple[int, int, int]]:
@@ -262,7 +272,8 @@ class _QueueFiller:
         ]
         for priority, several in self._by_level().items():
             level = merged(several, state.settled, log)
-            left = remaining(level, state.settled, state.delivered, tail, log)
+            breaks = tail + _out_of_order(level) if self.queue.kind == "quorum" else tail
+            left = remaining(level, state.settled, state.delivered, breaks, log)
             left.account(log)
             self.levels[priority] = list(left.pages)
             for seq, position, _ in left.out:

@@ -9,6 +9,7 @@ import pytest
 
 from minibroker import ManualClock
 from minibroker.model.queues import Entry
+from minibroker.storage.inspection.check import check
 
 from ...broker.restarts import PERSISTENT, Restarts, persistent
 
@@ -87,6 +88,42 @@ def test_what_came_back_to_a_quorum_queue_goes_out_before_what_never_left(
     channel.ack(tags[2])
     restart()
     assert world.drained("q") == ["b", "a", "d"]
+
+
+@pytest.mark.parametrize("taken_again", [False, True])
+def test_what_came_back_unseen_to_a_quorum_queue_is_kept_first_and_settled_for_good(
+    world: Restarts, restart: End, taken_again: bool
+) -> None:
+    channel = declared(world, queue_type="quorum")
+    for body in "abc":
+        publish(channel, body)
+        world.checkpoint()  # each in a segment of its own
+    channel.put_back([taken(channel).tag])
+    if taken_again:
+        taken(channel)
+    world.checkpoint()
+    assert check(world.files).problems == []
+    restart()
+    assert world.drained("q") == ["a", "b", "c"]
+    restart()
+    assert world.drained("q") == []
+
+
+def test_what_came_back_unseen_is_not_lost_where_a_checkpoint_has_no_row_for_it(
+    world: Restarts, restart: End
+) -> None:
+    channel = declared(world, queue_type="quorum")
+    for body in "abc":
+        publish(channel, body)
+        world.checkpoint()
+    channel.put_back([taken(channel).tag])
+    ready = world.broker.vhosts["/"].queues["q"].ready
+    ready.append(ready.take())  # so it is written as earlier versions did
+    world.checkpoint()
+    restart()
+    assert world.drained("q") == ["b", "c", "a"]
+    restart()
+    assert world.drained("q") == []
 
 
 @pytest.mark.semantics(71, 125)
