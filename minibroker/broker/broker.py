@@ -809,10 +809,12 @@ class Broker:
         if self.model.elsewhere:
             self.closed = True
             return
+        self._stop_deliveries()
         self._call_back()
         with self._lock:
             if self.closed:
                 return
+            self._stop_deliveries()  # to who came meanwhile
             for connection in list(self.model.connections()):
                 self._attempt(f"closing {connection.name or 'a connection'}", connection.close)
             self.closed = True
@@ -820,6 +822,11 @@ class Broker:
         self._stop_clock()
         if self._durability is not None:
             self._durability.close()
+
+    def _stop_deliveries(self) -> None:
+        with self._lock:
+            for connection in self.model.connections():
+                connection.stop_deliveries()
 
     def _call_back(self) -> None:
         with suppress(IndexError):  # none is left, whoever else takes some meanwhile

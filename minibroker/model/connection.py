@@ -78,6 +78,7 @@ class Connection:
         number; whoever owns the connection gives it again with `relieve`."""
         self.congested = False
         """Whether consumers are paused because there is no room."""
+        self._ending = False
 
     def congest(self) -> None:
         """Pause the consumers of this connection, because its outbox is full."""
@@ -90,10 +91,19 @@ class Connection:
     def relieve(self, room: int) -> None:
         """Resume the consumers: the outbox was emptied, and has room for so many bytes."""
         self.room = room
-        if self.congested:
+        if self.congested and not self._ending:
             self.congested = False
             for channel in list(self.channels):
                 channel.resume()
+
+    def stop_deliveries(self) -> None:
+        """Pause the consumers for good, before several connections are closed. Under the lock.
+
+        Else each gets what those before it give back: a quorum queue would count every time, and
+        what needs no ack would be lost.
+        """
+        self._ending = True
+        self.congest()
 
     def ended_by(self) -> AMQPError:
         """Why the broker closed the connection."""

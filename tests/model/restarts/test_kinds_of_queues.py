@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -328,3 +329,34 @@ def test_what_a_deleted_delayed_exchange_held_is_gone(
     restart()
     clock.advance("2s")
     assert world.drained("q") == []
+
+
+# -- closing
+
+
+@pytest.mark.parametrize("served", [False, True])
+def test_closing_a_broker_counts_one_delivery_however_many_consumers_wait(
+    world: Restarts, served: bool
+) -> None:
+    channel = declared(world, queue_type="quorum", delivery_limit=2)
+    for _ in range(30):
+        connection = world.broker.connect()
+        connection.channel().consume("q")
+        if served:  # as a server ends its clients
+            world.broker.on_close(connection.close)
+            world.broker.on_close(partial(connection.relieve, 1000))
+    publish(channel, *["a"] * 30)
+    world.restart()
+    channel = world.channel()
+    assert (world.count("q"), world.count("dead")) == (30, 0)
+    assert {taken(channel).deliveries for _ in range(30)} == {1}
+
+
+def test_closing_a_broker_gives_nothing_to_a_consumer_that_does_not_ack(world: Restarts) -> None:
+    channel = declared(world)
+    publish(channel, "a")
+    taken(channel)
+    world.channel().consume("q", no_ack=True)
+    world.broker.on_close(channel.connection.close)
+    world.restart()
+    assert world.drained("q") == ["a"]
