@@ -707,8 +707,8 @@ class Broker:
         fact = facts.fact(kinds.PARAMETER_SET, vhost, component, name, value)
         if value is None:
             self.model.parameters.pop((vhost, component, name), None)
-        else:
-            self.model.parameters[vhost, component, name] = value
+        else:  # as it is read from a log: a copy, or the error that opening would meet
+            self.model.parameters[vhost, component, name] = facts.values_of(*fact)[-1]
         self._keep(fact)
 
     # -- whether it takes messages

@@ -266,3 +266,16 @@ def test_a_deleted_virtual_host_stays_deleted(
         assert world.broker.users.get("u").permissions == {}
     world.broker.delete_vhost("/")
     assert list(restart().vhosts) == []
+
+
+def test_a_parameter_is_kept_as_it_was_given(world: Restarts) -> None:
+    value = {"hosts": ["a"]}
+    world.broker.set_parameter("shovel", "s", value)
+    value["hosts"].append("b")
+    assert world.restart().parameters() == {("shovel", "s"): {"hosts": ["a"]}}
+
+
+def test_a_parameter_that_could_not_be_read_again_is_refused(world: Restarts) -> None:
+    with pytest.raises(TypeError):
+        world.broker.set_parameter("shovel", "s", {("host", 5672): "up"})
+    assert world.restart().parameters() == {}
