@@ -399,6 +399,7 @@ class Broker:
         Raises KeyError that names it if there is none, PreconditionFailed for a protected one.
         """
         with self._lock:
+            self._ensure_open()
             host = self.model.vhost(name)
             if host.metadata.get(PROTECTED):
                 raise PreconditionFailed(f"vhost '{name}' is protected from deletion")
@@ -415,6 +416,7 @@ class Broker:
 
         in_turns(self._lock, remove_next)
         with self._lock:
+            self._ensure_open()
             if self.vhosts.get(name) is host:  # unless another thread was as quick
                 self.model.remove_vhost(host, gone)  # with what came meanwhile
                 self._keep(facts.fact(kinds.VHOST_REMOVED, name))
@@ -436,6 +438,7 @@ class Broker:
         check_limit("exchanges", exchanges)
         check_limit("connections", connections)
         with self._lock:
+            self._ensure_open()
             limits = self.model.limits if vhost is None else self.model.vhost(vhost).limits
             limits.queues, limits.exchanges, limits.connections = queues, exchanges, connections
             self._keep(facts.limits_set(vhost, limits))
@@ -565,6 +568,7 @@ class Broker:
         allowed = [_copied(each) for each in topics]
         fact = facts.permissions_set(user, vhost, permissions, allowed)
         with self._lock:
+            self._ensure_open()
             self.model.vhost(vhost)
             account = self.users.get(user)
             account.permissions[vhost] = permissions
@@ -648,6 +652,7 @@ class Broker:
         policy = Policy(name, pattern, copy_table(definition), priority, apply_to)
         fact = facts.policy_set(vhost, policy, operator)
         with self._lock:
+            self._ensure_open()
             host = self.model.vhost(vhost)
             policy.check(host.profile, operator)
             host.policies.set(policy, operator)
@@ -661,6 +666,7 @@ class Broker:
     def delete_policy(self, name: str, *, vhost: str = "/", operator: bool = False) -> bool:
         """Remove a policy; False if there is none of that name."""
         with self._lock:
+            self._ensure_open()
             host = self.model.vhost(vhost)
             found = host.policies.delete(name, operator)
             if found:

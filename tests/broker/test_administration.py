@@ -64,10 +64,24 @@ def test_a_policy_applies_at_once_until_it_is_deleted(broker: Broker) -> None:
     assert channel.declare_queue("q", passive=True).message_count == 2
 
 
-def test_a_closed_broker_gets_no_virtual_host_any_more(broker: Broker) -> None:
+@pytest.mark.parametrize(
+    "call",
+    [
+        ("add_vhost", "late"),
+        ("delete_vhost", "/"),
+        ("set_limits", "/"),
+        ("set_permissions", "ada"),
+        ("set_policy", "late", ".*", {"max-length": 1}),
+        ("delete_policy", "early"),
+    ],
+    ids=lambda call: call[0],
+)
+def test_a_closed_broker_refuses_what_it_could_not_keep(broker, call):
+    broker.add_user("ada")
+    broker.set_policy("early", ".*", {"max-length": 2})
     broker.close()
     with pytest.raises(ConnectionForced, match="the broker is closed"):
-        broker.add_vhost("late")
+        getattr(broker, call[0])(*call[1:])
 
 
 def test_a_user_logs_in_with_the_password_it_was_given_last(broker: Broker) -> None:
