@@ -218,6 +218,7 @@ class Contents:
         def step() -> bool:
             if DISK in (host.gate.words or ""):  # else all of it would be held in memory
                 host.gate.wait(None, lambda: queue.deleted)
+            self._ensure_open()  # else it would tell of moves that no log has
             return move.step()
 
         in_turns(host.guard, step, self._relieve)

@@ -105,14 +105,15 @@ class Move:
         return bool(numbers)
 
     def _send(self, sight: SeenEntry) -> None:
-        entry, queue = sight.entry, self.queue
-        message = queue.original(entry)
+        queue = self.queue
+        message = queue.original(sight.entry)
         planned = None if self.target is None else self.target(message)
         if isinstance(planned, str):
             if planned != NOT_MEANT:
                 self._stay(planned)
             return
-        if not self.stays and not queue.withdraw(entry):
+        entry = sight.entry if self.stays else queue.withdraw(sight.entry)
+        if entry is None:
             return  # it was given up, to make room for one that went before
         watcher = self.vhost.broker.watcher
         if watcher is not None:

@@ -162,12 +162,12 @@ class BaseQueue(ABC):
         """Remove what is ready, without dead-lettering it; how many entries that was."""
         return 0
 
-    def withdraw(self, entry: Entry) -> bool:
-        """Take out an entry that never left, wherever it is; False if it is not there any more.
+    def withdraw(self, entry: Entry) -> Entry | None:
+        """Take out an entry that never left, wherever it is; None if it is not there any more.
 
-        Whoever takes it settles it.
+        Whoever takes it settles what is returned: its page may have been loaded since it was seen.
         """
-        return False
+        return None
 
     def page_out(self, written: int) -> bool:
         """Hold only the head of the backlog; all before the position `written` can be read.

@@ -309,16 +309,17 @@ class Queue(BaseQueue):
                 self.ready_bytes -= len(entry.message.body)
         return entry
 
-    def withdraw(self, entry: Entry) -> bool:
-        """Take out a ready entry; False if it is not there any more."""
-        if not self.ready.remove(entry):
-            return False
+    def withdraw(self, entry: Entry) -> Entry | None:
+        """Take out a ready entry; None if it is not there any more."""
+        found = self.ready.remove(entry)
+        if found is None:
+            return None
         self.discarded += 1
         self.emptied = ASKED
         if self.weighs:
             self.ready_bytes -= len(entry.message.body)
         self._arm()
-        return True
+        return found
 
     def purge(self) -> int:
         """Remove what is ready, without dead-lettering it; how many entries that was."""

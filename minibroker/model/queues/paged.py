@@ -248,10 +248,11 @@ class PagedFifo(Fifo):
         """Which piece has a number, if any has; the one behind it otherwise."""
         return bisect_left(self.behind, number, key=_last_number)
 
-    def remove(self, entry: Entry) -> bool:
-        """Take out an entry, wherever it is. One of a page counts as held in memory from now on."""
-        if super().remove(entry):
-            return True
+    def remove(self, entry: Entry) -> Entry | None:
+        """As `Fifo.remove`. One of a page counts as held in memory from now on."""
+        found = super().remove(entry)
+        if found is not None:
+            return found
         at = self._piece_with(entry.seq)
         if at == len(self.behind):
             return remove_from(self.tail, entry.seq)
@@ -259,17 +260,17 @@ class PagedFifo(Fifo):
         left = None
         if isinstance(piece, Page):
             if entry.seq not in piece.seqs:
-                return False
+                return None
             self.place.unparked([entry])
             left = piece.without(entry)
         elif piece.seq != entry.seq:
-            return False
+            return None
         if left is None:
             del self.behind[at]
         else:
             self.behind[at] = left
         self.paged -= 1
-        return True
+        return entry if isinstance(piece, Page) else piece
 
     def clear(self) -> list[Entry]:
         """Remove all. Returns those that were held; the place is told of the pages."""

@@ -227,14 +227,14 @@ class QuorumQueue(Queue):
             if entry.seq <= self.before and timer.when is not None:
                 timer.set(timer.when - milliseconds)
 
-    def withdraw(self, entry: Entry) -> bool:
-        """Take out an entry that is ready or waits for its retry; False if it is neither."""
+    def withdraw(self, entry: Entry) -> Entry | None:
+        """Take out an entry that is ready or waits for its retry; None if it is neither."""
         timer = self.delayed.pop(entry, None) if isinstance(entry, QuorumEntry) else None
         if timer is None:
             return super().withdraw(entry)
         self.discarded += 1
         timer.clear()
-        return True
+        return entry
 
     def purge(self) -> int:
         """Remove what is ready or waits for its retry."""

@@ -126,17 +126,18 @@ class Fifo:
     def _new_from(self, number: int) -> Iterator[Piece]:
         yield from entries_from(self.fresh, number)
 
-    def remove(self, entry: Entry) -> bool:
-        """Take out an entry, wherever it is; False if it is not there."""
+    def remove(self, entry: Entry) -> Entry | None:
+        """Take out and return what has the number of an entry, wherever it is; None: nothing."""
         number, numbers = entry.seq, self.numbers
-        if self.returned.pop(number, None) is None:
+        found = self.returned.pop(number, None)
+        if found is None:
             return remove_from(self.fresh, number)
         if numbers[0] == number:
             heappop(numbers)
         else:
             numbers.sort()
             del numbers[bisect_left(numbers, number)]
-        return True
+        return found
 
     def adopt(self, priority: int, pieces: list[Piece]) -> None:
         """Take over what was there before, oldest first, of one such priority; for an empty one.
@@ -265,19 +266,16 @@ class Levels:
             for rank, pieces_from in level.runs():
                 yield Run(2 * key + rank, pieces_from)
 
-    def remove(self, entry: Entry) -> bool:
-        """Take out an entry, wherever it is; False if it is not there."""
-        if self.returned is not None and self.returned.remove(entry):
-            self.size -= 1
-            return True
-        key = -self.level_of(entry.message.properties.priority)
-        level: Fifo | None = self.levels.get(key)
-        if level is None or not level.remove(entry):
-            return False
-        if not level:
-            del self.levels[key]
-        self.size -= 1
-        return True
+    def remove(self, entry: Entry) -> Entry | None:
+        """As `Fifo.remove`. A log of another profile may have put it into any level."""
+        for priority, level in self._all():
+            found = level.remove(entry)
+            if found is not None:
+                if not level and level is not self.returned:
+                    del self.levels[-priority]
+                self.size -= 1
+                return found
+        return None
 
     def adopt(self, priority: int, pieces: list[Piece]) -> None:
         """Take over what was there before a restart on one level."""
@@ -370,10 +368,11 @@ def _in_order(heap: list[int]) -> Iterator[int]:
             heappush(next_ones, (heap[below], below))
 
 
-def remove_from(entries: deque[Entry], number: int) -> bool:
-    """Take out the entry of a number; False if there is none."""
+def remove_from(entries: deque[Entry], number: int) -> Entry | None:
+    """Take out and return the entry of a number; None if there is none."""
     at = _place_of(entries, number)
     if at >= len(entries) or entries[at].seq != number:
-        return False
+        return None
+    found = entries[at]
     del entries[at]
-    return True
+    return found

@@ -9,7 +9,7 @@ import pytest
 
 from faulty import FaultyFiles, PowerCut
 from minibroker import Broker, ManualClock, Properties
-from minibroker.errors import NotFound, NotImplementedByBroker
+from minibroker.errors import ConnectionForced, NotFound, NotImplementedByBroker
 from minibroker.model.queues import Entry
 from minibroker.model.queues.paged import PAGE
 from minibroker.wire.amqp import encode_properties
@@ -402,3 +402,39 @@ def test_an_exchange_that_takes_turns_takes_one_for_each_message(broker, channel
     fill(channel, "from", 4)
     broker.contents.move("from", exchange="amq.fanout" if behind else "turns")
     assert (bodies(broker, "a"), bodies(broker, "b")) == (["0", "2"], ["1", "3"])
+
+
+def test_a_backlog_that_expires_is_moved_under_a_memory_limit(clock: ManualClock) -> None:
+    world = Restarts(clock, memory_limit=1 << 30, segment_size=1 << 20)
+    channel = world.channel()
+    channel.declare_queue("from", durable=True, arguments={"x-message-ttl": 60_000})
+    channel.declare_queue("to", durable=True)
+    fill(channel, "from", 2 * PAGE)
+    world.restart()
+    world.channel().get("from", no_ack=True)  # so that one step goes across the end of a page
+    assert world.broker.contents.move("from", "to").count == 2 * PAGE - 1
+    assert world.drained("to") == [str(number) for number in range(1, 2 * PAGE)]
+    assert world.broker.memory_used == 0
+    world.close()
+
+
+def test_a_move_says_that_its_broker_was_closed_meanwhile(world: Restarts) -> None:
+    channel, broker = world.channel(), world.broker
+    for name in ("from", "to"):
+        channel.declare_queue(name, durable=True)
+    fill(channel, "from", 100)
+    broker.contents._relieve = world.close
+    with pytest.raises(ConnectionForced, match="the broker is closed"):
+        broker.contents.move("from", "to")
+    assert world.count("from") + world.count("to") == 100
+
+
+def test_all_of_a_quorum_queue_moves_that_another_profile_has_written(clock: ManualClock) -> None:
+    world = Restarts(clock, profile="rabbitmq-4.2")
+    channel = world.channel()
+    channel.declare_queue("from", durable=True, arguments={"x-queue-type": "quorum"})
+    channel.declare_queue("to", durable=True)
+    fill(channel, "from", 3)
+    world.options["profile"] = "rabbitmq-4.3"
+    assert world.restart().contents.move("from", "to").count == 3
+    world.close()
