@@ -243,7 +243,12 @@ class BridgeLink:
         return self.burst if self.burst is not None else max(1.0, self.rate / 10)
 
     def goes_back(self, other: BridgeLink) -> bool:
-        """Whether another link leads from this one's target to its source."""
+        """Whether another link leads from this one's target to its source, which is another place.
+
+        Within one broker a link passes messages on to the next.
+        """
+        if places_of(self.source_connection()) & places_of(self.target_connection()):
+            return False
         ways = (
             (self.source_connection(), other.target_connection()),
             (self.target_connection(), other.source_connection()),

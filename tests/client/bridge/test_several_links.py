@@ -50,3 +50,14 @@ def test_a_bridge_starts_once_and_tells_when_it_has_ended(near: Side, link: Make
         assert not bridge.join(0)
     assert bridge.stop(0)
     assert [each.state for each in bridge.health().values()] == ["stopped", "stopped"]
+
+
+def test_links_within_one_broker_pass_messages_on_to_each_other(near: Side, link: MakeLink) -> None:
+    for queue in ("next", "last"):
+        near.raw.call(QueueDeclare(queue, durable=True))
+    near.publish(b"1")
+    first = link(target=near.where, routing_key="next")
+    second = link(name="on", target=near.where, queue="next", routing_key="last")
+    with Bridge(first, second) as bridge:
+        until(lambda: bridge.health()["on"].forwarded or bridge.health()["on"].looped)
+    assert near.bodies("last") == [b"1"]
