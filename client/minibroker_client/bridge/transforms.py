@@ -25,6 +25,8 @@ _ID = "mbb-"
 """How a message id begins that a link has made."""
 _KEPT = tuple(name for name in FIELDS if name not in {"headers", "user_id"})
 """Not `user_id`: the target checks it against its own login, which is the bridge's."""
+_COUNTS = frozenset({"x-acquired-count", "x-delivery-count"})
+"""Headers that a queue changes each time that it delivers a message again."""
 DEAD_LETTERED = "dead_lettered"
 DROPPED, EXPIRED, FILTERED, LOOPED = "dropped", "expired", "filtered", "looped"
 """Why a message is not forwarded; `Health` counts by these names."""
@@ -162,10 +164,11 @@ class Transforms:
         A queue in this process has a number for each entry, `seq`, which outlives a restart. Where
         there is none, equal messages get equal ids.
         """
+        headers = [each for each in (properties.headers or {}).items() if each[0] not in _COUNTS]
         parts = (
             self._name, self._queue, getattr(delivery, "seq", None), message.exchange,
             message.routing_key, str(properties.timestamp), properties.correlation_id,
-            properties.type, sorted((properties.headers or {}).items(), key=str),
+            properties.type, sorted(headers, key=str),
         )  # fmt: skip
         digest = blake2b(repr(parts).encode("utf-8", "surrogatepass"), digest_size=16)
         digest.update(body)

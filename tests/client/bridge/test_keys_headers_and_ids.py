@@ -137,6 +137,11 @@ def test_equal_messages_of_a_queue_that_numbers_them_get_different_ids() -> None
     assert outgoing(seq=7).values["message_id"] != outgoing(seq=8).values["message_id"]
 
 
+def test_how_often_a_message_was_delivered_does_not_change_its_id() -> None:
+    again = outgoing(headers={"a": 1, "x-delivery-count": 1, "x-acquired-count": 2})
+    assert again.values["message_id"] == outgoing(headers={"a": 1}).values["message_id"]
+
+
 def test_without_a_number_it_is_the_contents_that_count() -> None:
     ids = {
         outgoing().values["message_id"],
