@@ -41,6 +41,8 @@ SILENCE = 4.0
 """Seconds after which a target without heartbeats is asked whether it is there."""
 SILENT = re.compile(r"time[sd]?[ -]?out|did not answer|nothing came", re.IGNORECASE)
 """How the errors of all kinds of systems say that there was no answer."""
+MOST_AHEAD = 0xFFFF
+"""The highest prefetch count that AMQP can say."""
 ATTEMPTED = -1
 """The number of a publish that failed before it had one."""
 
@@ -51,20 +53,25 @@ class Receipts:
     def __init__(self, in_order: bool = False) -> None:
         self.in_order = in_order
         """Whether the source can only be told of a delivery with all that came before."""
-        self._low = 0
-        """All up to this tag are settled."""
-        self._beyond: set[int] = set()
-        """Those that are besides."""
+        self._highest = 0
+        """The highest tag that is settled."""
+        self._gaps: set[int] = set()
+        """Those below it that are not."""
         self._to_ack: list[int] = []
 
     @property
     def settled(self) -> int:
         """How many are."""
-        return self._low + len(self._beyond)
+        return self._highest - len(self._gaps)
 
     def add(self, tag: int, ack: bool = True) -> None:
         """A delivery is settled; without `ack` the source knows that."""
-        self._beyond.add(tag)
+        if tag > self._highest:
+            if tag > self._highest + 1:
+                self._gaps.update(range(self._highest + 1, tag))
+            self._highest = tag
+        else:
+            self._gaps.discard(tag)
         if ack:
             self._to_ack.append(tag)
 
@@ -72,19 +79,15 @@ class Receipts:
         """What is to be acked: all up to a tag (0: nothing), and single ones behind it."""
         if not self._to_ack:
             return 0, []
-        beyond, low = self._beyond, self._low
-        while low + 1 in beyond:
-            low += 1
-            beyond.remove(low)
-        self._low = low
-        up_to = max((tag for tag in self._to_ack if tag <= low), default=0)
-        single = [tag for tag in self._to_ack if tag > low]
+        gap = min(self._gaps, default=self._highest + 1)
+        up_to = max((tag for tag in self._to_ack if tag < gap), default=0)
+        single = [tag for tag in self._to_ack if tag > gap]
         self._to_ack = single if self.in_order else []
         return up_to, [] if self.in_order else single
 
     def outstanding(self, highest: int) -> list[int]:
         """The tags that are not settled, up to the highest that there is."""
-        return [tag for tag in range(self._low + 1, highest + 1) if tag not in self._beyond]
+        return [*sorted(self._gaps), *range(self._highest + 1, highest + 1)]
 
 
 class EndFailed(Exception):
@@ -256,7 +259,7 @@ class SourceEnd(End):
 
     def _consume(self, channel: TransportChannel) -> None:
         if self.connection.capabilities.prefetch:
-            channel.call(BasicQos(prefetch_count=2 * self._link.confirm_window))
+            channel.call(BasicQos(prefetch_count=min(2 * self._link.confirm_window, MOST_AHEAD)))
         self._grant(self._link.held_bytes)
         self._consumer = channel.consume(self._link.queue, self.inbox.append)
 

@@ -228,3 +228,27 @@ def test_each_settled_delivery_is_acked_once_and_no_other(
         assert receipts.outstanding(8) == [each for each in range(1, 9) if each not in settled]
         assert in_order or unacked == set(range(1, 9)) - settled
     assert not unacked
+
+
+def test_what_is_settled_behind_a_message_that_stays_takes_no_memory() -> None:
+    receipts = Receipts()
+    sizes = []
+    for tag in range(2, 1000):
+        receipts.add(tag)
+        receipts.take()
+        sizes.append(len(repr(vars(receipts))))
+    assert sizes[-1] == sizes[200]
+    assert (receipts.settled, receipts.outstanding(1000)) == (998, [1, 1000])
+
+
+def test_a_window_may_be_larger_than_any_prefetch(near: Side, link: MakeLink) -> None:
+    near.publish(b"1")
+    with near.where.listen("127.0.0.1", 0) as server:
+        source = SourceEnd(link(source=server.url, confirm_window=50_000))
+        source.open()
+        try:
+            source.consume()
+            source.wait(100)
+        finally:
+            source.close()
+    assert [each.message.body for each in source.inbox] == [b"1"]
