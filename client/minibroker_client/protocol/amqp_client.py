@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
+from math import ceil
 from typing import Any
 
 from minibroker.errors import AMQPError as WireError
@@ -383,7 +384,7 @@ class AMQPConnection(ProtocolConnection):
         self.most = self.frame_max - FRAME_OVERHEAD
         self._frames.limit = self.frame_max
         wanted = self.address.heartbeat
-        self.heartbeat = method.heartbeat if wanted is None else round(wanted)
+        self.heartbeat = method.heartbeat if wanted is None else ceil(wanted)
         if self.heartbeat and method.heartbeat:
             self.heartbeat = min(self.heartbeat, method.heartbeat)
         self.send(0, spec.ConnectionTuneOk(self.channel_max, self.frame_max, int(self.heartbeat)))

@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -133,7 +134,7 @@ class ProtocolChannel(ReleasedMethods):
         if blocked is None:
             return
         try:
-            self.connection.shell.perform(self.connection.unblocking(), timeout)
+            self.connection.wait_until_unblocked(timeout)
         except TimeoutError:
             text = f"the broker takes no messages: {blocked}"
             raise exceptions.PublisherBlocked(text) from None
@@ -309,15 +310,21 @@ class ProtocolChannel(ReleasedMethods):
                 ok = type(method) is spec.BasicAck
                 self.confirms.answered(method.delivery_tag, method.multiple, ok)
             case spec.BasicCancel():
-                connection.inbox.append(partial(self._tell_cancelled, method.consumer_tag))
+                tag = method.consumer_tag
+                connection.inbox.append(partial(self._tell_cancelled, tag, self.consumers.get(tag)))
                 if not method.nowait:
-                    connection.send(self.number, spec.BasicCancelOk(method.consumer_tag))
+                    connection.send(self.number, spec.BasicCancelOk(tag))
             case spec.ChannelFlow():
                 connection.send(self.number, spec.ChannelFlowOk(method.active))
             case spec.ChannelClose():
                 connection.send(self.number, spec.ChannelCloseOk())
-                if not self.closed:  # else both close: the answer to ours is still to come
-                    self._closed_by_broker(_error_of(method, exceptions.ChannelException))
+                error = _error_of(method, exceptions.ChannelException)
+                if self.closed:  # both close: the answer to ours is still to come
+                    self.error = error
+                else:
+                    self._closed_by_broker(error)
+            case spec.ChannelCloseOk():
+                self._closed_from_here()
             case _:
                 _first_of(self.waiting, method).succeed(self._noted(method))
 
@@ -332,11 +339,6 @@ class ProtocolChannel(ReleasedMethods):
                 self.connection.cancelled += 1
             case spec.BasicRecoverOk():
                 self._withdraw()  # it comes again, behind the answer
-            case spec.ChannelCloseOk():
-                del self.connection.channels[self.number]
-                self._withdraw()
-                self.confirms.abandon()
-                return None
         return answer
 
     def returned(self, route: Route, code: int, text: str, body: bytes) -> None:
@@ -347,9 +349,10 @@ class ProtocolChannel(ReleasedMethods):
         else:
             self.connection.urgent.append(partial(self.listener.returned, returned))
 
-    def _tell_cancelled(self, tag: str) -> None:
-        self.unsubscribed(tag)
-        self.listener.cancelled(tag)
+    def _tell_cancelled(self, tag: str, ended: Subscription | None) -> None:
+        if self.consumers.get(tag, ended) is ended:  # else another one has the tag by now
+            self.unsubscribed(tag)
+            self.listener.cancelled(tag)
 
     # -- the end
 
@@ -365,6 +368,16 @@ class ProtocolChannel(ReleasedMethods):
     def _withdraw(self) -> None:
         """Forget what came and has to be acked: the broker has put all that back in its queue."""
         self.connection.take_back([each for each in self.consumers.values() if not each.no_ack])
+
+    def _closed_from_here(self) -> None:
+        """The broker has answered `close`, and answers nothing else that was asked."""
+        del self.connection.channels[self.number]
+        self.closed = True
+        self._withdraw()
+        for pending in self.waiting:
+            if pending.method == "channel.close":
+                pending.succeed(None)
+        self.fail_all(self._why_closed())
 
     def _closed_by_broker(self, error: Exception) -> None:
         """Who waits is told, or else who comes next."""
@@ -542,11 +555,21 @@ class ProtocolConnection:
     def unblocking(self) -> PendingAnswer:
         """What is done when the broker takes messages again."""
         pending = PendingAnswer("basic.publish")
-        if self.blocked is None:
-            pending.succeed(None)
-        else:
-            self._unblocking.append(pending)
+        with self.guard:  # or the thread that reads lets all go before this one is among them
+            if self.blocked is None:
+                pending.succeed(None)
+            else:
+                self._unblocking.append(pending)
         return pending
+
+    def wait_until_unblocked(self, timeout: float | None) -> None:
+        """Wait for that, in a shell that blocks. Who gives up is not kept, nor is its message."""
+        pending = self.unblocking()
+        try:
+            self.shell.perform(pending, timeout)
+        finally:
+            with self.guard, suppress(ValueError):
+                self._unblocking.remove(pending)
 
     def handed_out(self, size: int) -> None:
         """The application has taken so many bytes of deliveries."""

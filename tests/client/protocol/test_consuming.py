@@ -207,6 +207,19 @@ def test_the_broker_may_end_a_consumer(pair: Pair, channel: ProtocolChannel) -> 
     assert channel.consumers == {}
 
 
+def test_the_end_of_a_consumer_is_not_that_of_the_next_one_with_its_tag(
+    pair: Pair, channel: ProtocolChannel
+) -> None:
+    channel.consume("q", pair.deliveries.append, tag="mine")
+    channel.call(QueueDelete("q"))
+    channel.call(QueueDeclare("q"))
+    channel.consume("q", pair.deliveries.append, tag="mine", no_ack=True)
+    pair.drain()
+    pair.publish(channel, b"1")
+    assert pair.drain() == [b"1"]
+    assert pair.cancelled == []
+
+
 def test_tags_go_on_from_those_of_a_lost_channel(pair: Pair, channel: ProtocolChannel) -> None:
     tags = consume(pair, channel, b"1", b"2")
     again = pair.channel()

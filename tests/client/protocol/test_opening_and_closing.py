@@ -38,12 +38,12 @@ def test_the_handshake_agrees_on_limits(connect: Callable[..., Pair]) -> None:
     assert pair.client.server_properties["product"]
 
 
-@pytest.mark.parametrize(("wanted", "agreed"), [(0, 0), (5, 5), (2.5, 3)])
+@pytest.mark.parametrize(("wanted", "agreed"), [(0, 0), (5, 5), (2.5, 3), (0.5, 1)])
 def test_the_client_chooses_the_heartbeat(
     connect: Callable[..., Pair], wanted: float, agreed: int
 ) -> None:
     pair = connect(heartbeat=wanted).open()
-    assert pair.client.heartbeat in {agreed, round(wanted)}
+    assert pair.client.heartbeat == agreed
 
 
 @pytest.mark.parametrize("chunk", [1, 7])
@@ -250,3 +250,12 @@ def test_several_that_wait_are_told_who_ended_it_and_that_it_ended(
 
 def _declare(name: str) -> QueueDeclare:
     return QueueDeclare(name, passive=True)
+
+
+def test_a_channel_closes_while_the_broker_refuses_what_was_asked_before(
+    channel: ProtocolChannel,
+) -> None:
+    asked = channel.request(QueueDeclare("missing", passive=True))
+    channel.close()
+    with pytest.raises(NotFound):
+        asked.result()

@@ -220,6 +220,21 @@ def test_a_broker_that_takes_no_messages_blocks_and_lets_go(
     assert channel.call(QueueDeclare("q", passive=True)).message_count == 2
 
 
+def test_publishers_that_gave_up_while_it_is_blocked_are_not_kept(
+    pair: Pair, channel: ProtocolChannel, broker: Broker
+) -> None:
+    with broker.model.guard:
+        broker.model.gate.shut(MEMORY, lambda: "")
+    pair.publish(channel, b"1")
+    pair.talk()
+    sizes = []
+    for _ in range(3):
+        with pytest.raises(PublisherBlocked):
+            pair.publish(channel, b"2", timeout=0)
+        sizes.append(len(pair.client._unblocking))
+    assert sizes == [0, 0, 0]
+
+
 def test_blocking_is_told(connect: Callable[..., Pair], broker: Broker) -> None:
     told: list[Any] = []
     options = {"on_blocked": told.append, "on_unblocked": lambda: told.append("on")}
