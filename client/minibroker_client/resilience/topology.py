@@ -101,4 +101,4 @@ class Topology:
 def _key(method: Any) -> tuple[object, ...]:
     """What a binding is found by, also when it is undone."""
     of_queue = isinstance(method, (QueueBind, QueueUnbind))
-    return (of_queue, *method[:3], repr(method.arguments))
+    return (of_queue, *method[:3], repr(sorted(method.arguments.items())))

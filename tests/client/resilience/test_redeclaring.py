@@ -65,6 +65,13 @@ def test_what_is_unbound_is_forgotten() -> None:
     assert destinations(topology) == ["amq.gen-1"]
 
 
+def test_a_binding_is_undone_with_its_arguments_in_any_order() -> None:
+    topology = Topology()
+    topology.note(QueueBind("q", "a", arguments={"x-match": "all", "kind": 1}))
+    topology.note(QueueUnbind("q", "a", arguments={"kind": 1, "x-match": "all"}))
+    assert not topology.bindings
+
+
 def test_what_is_deleted_is_forgotten_with_its_bindings() -> None:
     topology = filled()
     topology.note(QueueDelete("q"))
