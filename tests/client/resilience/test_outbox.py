@@ -27,6 +27,7 @@ from minibroker_client.exceptions import (
     OperationalError,
 )
 from minibroker_client.resilience.buffering.spool import DECLARATIONS
+from minibroker_client.transport.memory import MemoryChannel
 
 from ...forking import FORKS, in_a_child
 
@@ -580,3 +581,23 @@ def test_an_outbox_of_a_newer_version_is_left_alone(device: Device) -> None:
         channel.ack(got.entry.tag)
     with device.starts() as connection, pytest.raises(OperationalError, match="newer version"):
         connection.connect()
+
+
+def test_an_outbox_goes_on_after_a_publish_was_interrupted(
+    device: Device, real_broker: Broker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def interrupt(*_: object) -> None:
+        raise KeyboardInterrupt
+
+    with device.starts() as connection:
+        publish = partial(connection.Producer().publish, routing_key="q", declare=[Queue("q")])
+        publish(b"1")
+        with monkeypatch.context() as patch:
+            patch.setattr(MemoryChannel, "confirmed", interrupt)
+            with pytest.raises(KeyboardInterrupt):
+                publish(b"2")
+        publish(b"3")
+        connection.wait_for_confirms(timeout=SECONDS)
+    with device.starts() as connection:
+        connection.wait_for_confirms(timeout=SECONDS)
+    assert bodies(real_broker) == [b"1", b"3"]

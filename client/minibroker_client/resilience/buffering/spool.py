@@ -162,7 +162,9 @@ class Spool:
         except PublisherBlocked as error:
             raise BufferFull(f"the outbox {self.directory} cannot be written: {error}") from error
         written = self._publishing.confirmed(number)
-        [(tag, _, _)] = self._fetch(queue)
+        *interrupted, tag = (each[0] for each in self._fetch(queue))
+        for each in interrupted:  # whoever wrote it got an exception, such as that of Ctrl-C
+            self.settle(each)
         if not written:  # it is in the queue all the same
             self.settle(tag)
             raise BufferFull(f"the outbox {self.directory} cannot be written: its disk is full")
