@@ -377,7 +377,8 @@ class TargetEnd(End):
         """Seconds that it took to answer something small."""
 
     def _open_channel(self, transport: TransportConnection) -> TransportChannel:
-        channel = transport.channel(Listener(self._returned))
+        # At once: a confirm that was read is settled even if nobody drains the connection again.
+        channel = transport.channel(Listener(self._returned, at_once=True))
         if self._exchange:
             channel.call(ExchangeDeclare(self._exchange, passive=True))
         begun = time.monotonic()

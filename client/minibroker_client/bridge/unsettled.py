@@ -118,9 +118,9 @@ class UnsettledMessages:
     def came_back(self, returned: Returned) -> None:
         """No queue took a message at the target, which confirms it nevertheless."""
         message = returned.message
-        named = message.properties.message_id, message.routing_key
-        for outgoing in self.sent:
-            is_it = outgoing.values.get("message_id"), outgoing.routing_key
+        named = message.properties.message_id, message.routing_key, message.body
+        for outgoing in tuple(self.sent):  # any thread that reads may be here
+            is_it = outgoing.values.get("message_id"), outgoing.routing_key, outgoing.body
             if outgoing.returned is None and is_it == named:
                 where = f"exchange {message.exchange!r}, routing key {message.routing_key!r}"
                 outgoing.returned = f"no queue takes a message ({returned.reply_text}; {where})"

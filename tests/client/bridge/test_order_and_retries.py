@@ -86,6 +86,14 @@ def test_of_two_with_one_id_each_comes_back_once() -> None:
     assert state.sent[1].returned is not None
 
 
+def test_of_two_with_one_id_it_is_the_one_with_that_body_which_came_back() -> None:
+    state = held(2, 0)
+    state.sent[1].values = state.sent[0].values
+    state.sent[0].body = b"routed"
+    state.came_back(returned("1"))
+    assert [each.returned is not None for each in state.sent] == [False, True]
+
+
 def test_after_a_loss_few_go_and_then_more_and_more() -> None:
     state = held(0, 20)
     state.one_by_one()

@@ -21,7 +21,7 @@ from minibroker_client.bridge.ends import (
 from minibroker_client.bridge.transforms import OutgoingMessage
 from minibroker_client.transport.base import Returned
 
-from .conftest import MakeLink, Side
+from .conftest import MakeLink, Side, until
 
 
 def outgoing(key: str = "q", **values: Any) -> OutgoingMessage:
@@ -252,3 +252,20 @@ def test_a_window_may_be_larger_than_any_prefetch(near: Side, link: MakeLink) ->
         finally:
             source.close()
     assert [each.message.body for each in source.inbox] == [b"1"]
+
+
+def test_that_a_message_came_back_is_known_as_soon_as_its_confirm_is(
+    far: Side, link: MakeLink
+) -> None:
+    returned: list[Returned] = []
+    with far.where.listen("127.0.0.1", 0) as server:
+        target = TargetEnd(link(target=server.url), returned.append)
+        target.open()
+        try:
+            lost = outgoing("nowhere")
+            target.publish(lost)
+            # It reads as the next publish does, after which the connection may be lost.
+            until(lambda: target.transport.heartbeat_check() or target.answer(lost.number))
+            assert len(returned) == 1
+        finally:
+            target.close()
