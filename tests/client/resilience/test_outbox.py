@@ -10,6 +10,7 @@ import subprocess
 import sys
 import threading
 import time
+from collections import deque
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -17,6 +18,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker import Broker, ManualClock
+from minibroker.model.message import Message
+from minibroker.wire.properties import Properties
 from minibroker_client import Connection, Exchange, Queue, pools
 from minibroker_client.common import maybe_declare
 from minibroker_client.exceptions import (
@@ -26,10 +29,13 @@ from minibroker_client.exceptions import (
     NotFound,
     OperationalError,
 )
-from minibroker_client.resilience.buffering.spool import DECLARATIONS
+from minibroker_client.resilience.buffering.buffer import _take_returned
+from minibroker_client.resilience.buffering.spool import DECLARATIONS, KeptMessage
+from minibroker_client.transport.base import Returned
 from minibroker_client.transport.memory import MemoryChannel
 
 from ...forking import FORKS, in_a_child
+from ..bridge.conftest import until
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -601,3 +607,24 @@ def test_an_outbox_goes_on_after_a_publish_was_interrupted(
     with device.starts() as connection:
         connection.wait_for_confirms(timeout=SECONDS)
     assert bodies(real_broker) == [b"1", b"3"]
+
+
+def test_a_refusal_is_forgotten_with_its_message(device: Device) -> None:
+    full = Queue("q", queue_arguments={"x-max-length": 0, "x-overflow": "reject-publish"})
+    with device.starts() as connection:
+        connection.Producer().publish(b"1", routing_key="q", declare=[full])
+        connection.Producer().publish(b"2", routing_key="nowhere", mandatory=True)
+        buffer = connection.buffer
+        until(lambda: len(buffer.refused) == 2)
+        connection.Producer().publish(b"3", routing_key="r", declare=[Queue("r")])
+        until(lambda: not buffer._expects_confirms())
+        for refused in buffer.refused:
+            buffer.discard(refused)
+        connection.wait_for_confirms(timeout=SECONDS)
+
+
+def test_of_two_with_one_id_it_is_the_one_that_came_back_which_stays() -> None:
+    values = {"message_id": "m"}
+    back = deque([Returned(Message("e", "k", Properties(**values), b"2"), 312, "NO_ROUTE")])
+    assert _take_returned(back, KeptMessage("e", "k", b"1", values, False, 0.0)) is None
+    assert _take_returned(back, KeptMessage("e", "k", b"2", values, False, 0.0)) is not None

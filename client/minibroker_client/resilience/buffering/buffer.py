@@ -107,9 +107,9 @@ class Buffer:
         self._unsent: deque[int] = deque()
         """Keys of the messages that are sent next, as soon as the broker takes messages."""
         self._refusals = Refusals()
-        self._nacked: list[KeptMessage] = []
-        """Messages whose refusal is to be raised."""
-        self._errors: deque[Exception] = deque()
+        self._nacked: dict[int, KeptMessage] = {}
+        """Messages whose refusal is to be raised, by their keys."""
+        self._errors: dict[int, Exception] = {}
         """Other errors of earlier messages that are to be raised."""
         self._returns: deque[tuple[int, Returned]] = deque()
         """Mandatory messages that came back, which the application is to be told of."""
@@ -348,6 +348,9 @@ class Buffer:
         """Forget a message: the broker or the application has it, or it is given up."""
         self.store.done(key)
         self._refusals.forget(key)
+        if self.store.lasting:  # nobody may ever wait, and it is not refused any more
+            self._nacked.pop(key, None)
+            self._errors.pop(key, None)
 
     def _is_news(self, key: int) -> bool:
         """Whether the application is told of a refusal: once, of a message that it published."""
@@ -359,9 +362,9 @@ class Buffer:
         """The broker refuses a message: with an error, or else by a nack. An outbox keeps it."""
         if self._is_news(key):
             if error is None:
-                self._nacked.append(kept)
+                self._nacked[key] = kept
             else:
-                self._errors.append(error)
+                self._errors[key] = error
         if self.store.lasting:
             reason = "the broker did not confirm it (basic.nack)" if error is None else str(error)
             closes = isinstance(error, ChannelException)
@@ -389,19 +392,24 @@ class Buffer:
             key, returned = self._returns.popleft()
             error = None if self.channel is None else self.channel.tell_returned(returned)
             if error is not None:
-                self._errors.append(error)
+                self._errors[key] = error
             elif self.channel is not None:
                 self._done(key)  # it is the application's
         if not waited and self.store.lasting:
             return
-        nacked, self._nacked = self._nacked, []
+        if self._nacked or self._errors:
+            with self._connection.lock:
+                self._raise_first()
+
+    def _raise_first(self) -> None:
+        nacked, self._nacked = list(self._nacked.values()), {}
         if nacked:
             raise MessageNacked(
                 f"the broker refused {len(nacked)} messages, the first to exchange "
                 f"{nacked[0].exchange!r} with routing key {nacked[0].routing_key!r}"
             )
         if self._errors:
-            raise self._errors.popleft()
+            raise self._errors.pop(next(iter(self._errors)))
 
     # -- what the broker refuses by closing the channel
 
@@ -660,6 +668,7 @@ def _take_returned(back: deque[Returned], kept: KeptMessage) -> Returned | None:
             message.properties.message_id == kept.values["message_id"]
             and message.exchange == kept.exchange
             and message.routing_key == kept.routing_key
+            and message.body == kept.body
         ):
             back.remove(returned)
             return returned
