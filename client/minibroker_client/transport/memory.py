@@ -192,7 +192,8 @@ class MemoryConnection:
         elif isinstance(event, Confirmed):
             channel.answered(event)
         elif isinstance(event, Cancelled):
-            channel.listener.cancelled(event.consumer_tag)
+            if event.consumer_tag not in channel.inner.consumers:  # else another has the tag by now
+                channel.listener.cancelled(event.consumer_tag)
         else:
             channel.listener.returned(Returned(event.message, event.reply_code, event.reply_text))
 

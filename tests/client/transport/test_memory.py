@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker import Broker, ManualClock
-from minibroker.wire.amqp.spec import ConfirmSelect, QueueDeclare, QueuePurge
+from minibroker.wire.amqp.spec import ConfirmSelect, QueueDeclare, QueueDelete, QueuePurge
 from minibroker_client import exceptions
 from minibroker_client.transport.base import Address, Listener
 from minibroker_client.transport.memory import MemoryChannel, MemoryConnection, brokers, transport
@@ -336,3 +336,16 @@ def test_users_of_many_threads_are_counted_rightly() -> None:
         thread.join()
     assert named.names() == []
     assert all(thing.closed == 1 for thing in made)
+
+
+def test_the_end_of_a_consumer_is_not_that_of_the_next_one_with_its_tag(broker: Broker) -> None:
+    connection = connect(broker)
+    cancelled: list[str] = []
+    channel = connection.channel(Listener(cancelled=cancelled.append))
+    channel.call(QueueDeclare("q"))
+    channel.consume("q", ignore, tag="mine")
+    channel.call(QueueDelete("q"))
+    channel.call(QueueDeclare("q"))
+    channel.consume("q", ignore, tag="mine")
+    connection.drain(0)
+    assert cancelled == []
