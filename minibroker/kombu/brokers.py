@@ -66,6 +66,7 @@ class Brokers:
         self._lock = threading.RLock()
         self._made: dict[str, Broker] = {}
         self._lent: dict[str, list[Broker]] = {}
+        """Those in `use`, the innermost first."""
         self._names = names
         self._connections: WeakSet[Connection] = WeakSet()
 
@@ -78,7 +79,7 @@ class Brokers:
         with self._lock:
             lent = self._lent.get(name)
             if lent:
-                return lent[-1]
+                return lent[0]
             found = self._made.get(name)
             if found is None or found.closed:
                 process = self._names.process_of(name)
@@ -92,7 +93,7 @@ class Brokers:
         """From now on the name means this broker; who is connected by it has to connect anew."""
         name = plain_name(name)
         with self._lock:
-            self._lent.setdefault(name, []).append(broker)
+            self._lent.setdefault(name, []).insert(0, broker)
             self._names.add(name)
             self._disconnect(name, broker)
 

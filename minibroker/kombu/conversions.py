@@ -96,7 +96,7 @@ def _time(seconds: Any) -> Any:
         return seconds
     try:
         return datetime.fromtimestamp(int(seconds), UTC)
-    except (OverflowError, ValueError):  # milliseconds, taken for seconds
+    except (OverflowError, OSError, ValueError):  # such as milliseconds, taken for seconds
         return FarTimestamp(seconds)
 
 

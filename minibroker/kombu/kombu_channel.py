@@ -7,7 +7,7 @@ call that made it: to publish to an exchange that is not there, or to ack what w
 from __future__ import annotations
 
 import logging
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -222,8 +222,9 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
     def _reopen(self) -> None:
         """Go on with another channel of the broker, as py-amqp does when its own was closed."""
         with self.inner.guard:
-            self.inner = self.inner.connection.channel(self.channel_id)
-            self._outstanding = {}  # the new one counts from 1 again
+            if not self.inner.connection.closed:
+                self.inner = self.inner.connection.channel(self.channel_id)
+                self._outstanding = {}  # the new one counts from 1 again
 
     def close(self) -> None:
         """channel.close. Closing twice does nothing."""
@@ -285,9 +286,12 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
             return
         self.call(spec.BasicCancel, self.inner.cancel, consumer_tag)
         with self.inner.guard:
-            under_way = connection.inner.take_back(self.inner, consumer_tag)
-        for entry in under_way:
-            self._delivered(entry)
+            under_way = deque(connection.inner.take_back(self.inner, consumer_tag))
+        try:
+            while under_way:
+                self._delivered(under_way.popleft())
+        finally:  # when the callback raises, `drain_events` gives it the rest
+            connection.inner.outbox.extendleft(reversed(under_way))
         self._forget(consumer_tag)
 
     def _forget(self, tag: str) -> Callable[[str], object] | None:
@@ -298,8 +302,8 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
     def _delivered(self, entry: Entry) -> None:
         """A delivery is dealt with. One that nobody wants any more goes back to its queue."""
         consumer = entry.consumer
-        if consumer is None or consumer.channel is not self.inner:
-            return  # of a channel that the broker has closed
+        if consumer is None or (consumer.channel is not self.inner and not consumer.no_ack):
+            return  # of a channel that the broker has closed: it is back in its queue
         callback = self.callbacks.get(consumer.tag)
         if callback is not None:
             callback(self._received(entry, {"consumer_tag": consumer.tag}))
@@ -310,6 +314,8 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
 
     def _cancelled(self, tag: str) -> None:
         """The broker has ended a consumer."""
+        if tag in self.inner.consumers:  # another one has the tag by now
+            return
         on_cancel = self._forget(tag)
         if on_cancel is None:
             raise exceptions.ConsumerCancelled(tag, ids_of(spec.BasicCancel))

@@ -76,6 +76,8 @@ def test_a_broker_in_use_is_behind_the_url_and_stays_open() -> None:
 def test_uses_may_be_nested_and_reset_leaves_them_alone() -> None:
     with Broker() as outer, Broker() as inner, minibroker.kombu.use(outer):
         with minibroker.kombu.use(inner):
+            with minibroker.kombu.use(outer):
+                assert minibroker.kombu.broker() is outer
             assert minibroker.kombu.broker() is inner
         minibroker.kombu.reset()
         assert minibroker.kombu.broker() is outer

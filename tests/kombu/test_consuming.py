@@ -5,12 +5,9 @@ from __future__ import annotations
 import logging
 from contextlib import suppress
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
-
-if TYPE_CHECKING:
-    from minibroker.testing import TestBroker
 
 kombu: Any = import_module("kombu")
 exceptions: Any = import_module("amqp.exceptions")
@@ -107,6 +104,30 @@ def test_what_is_under_way_at_a_cancel_still_goes_to_its_callback(channel: Any) 
     assert tag not in channel.no_ack_consumers
 
 
+def test_what_is_under_way_at_a_cancel_outlives_a_callback_that_raises(
+    connection: Any, channel: Any
+) -> None:
+    put(channel, "1", "bad", "3", "4")
+    got: list[int] = []
+    tag = channel.basic_consume("q", no_ack=True, callback=lambda each: got.append(int(each.body)))
+    with pytest.raises(ValueError, match="bad"):
+        channel.basic_cancel(tag)
+    drain(connection)
+    assert got == [1, 3, 4]
+
+
+def test_what_came_without_acks_outlives_an_error_of_its_channel(
+    connection: Any, channel: Any
+) -> None:
+    put(channel, "1", "2")
+    got: list[Any] = []
+    channel.basic_consume("q", no_ack=True, callback=got.append)
+    with pytest.raises(exceptions.NotFound):
+        channel.queue_declare("missing", passive=True)
+    drain(connection)
+    assert [message.body for message in got] == ["1", "2"]
+
+
 def test_without_a_callback_a_delivery_goes_back(
     connection: Any, channel: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -152,13 +173,14 @@ def test_an_exclusive_consumer_stays_alone(channel: Any) -> None:
         channel.basic_consume("q", callback=print)
 
 
-def test_a_delivery_of_a_channel_that_was_closed_is_nobodys(
-    connection: Any, channel: Any, behind_the_url: TestBroker
+def test_the_end_of_a_consumer_is_not_that_of_the_next_one_with_its_tag(
+    connection: Any, channel: Any
 ) -> None:
-    put(channel, "1")
+    put(channel)
     got: list[Any] = []
-    channel.basic_consume("q", callback=got.append, no_ack=True)
-    with pytest.raises(exceptions.NotFound):
-        channel.queue_declare("nothing", passive=True)  # closes it, and opens it again
+    channel.basic_consume("q", "mine", callback=got.append, on_cancel=got.append)
+    channel.queue_delete("q")
+    put(channel, "1")
+    channel.basic_consume("q", "mine", callback=got.append, no_ack=True)
     drain(connection)
-    assert got == []
+    assert [message.body for message in got] == ["1"]

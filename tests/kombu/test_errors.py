@@ -84,6 +84,16 @@ def test_a_channel_that_the_broker_closes_says_so_once(connection: Any, channel:
         assert channel.queue_declare("q").queue == "q"
 
 
+def test_a_channel_that_the_broker_closes_says_so_after_its_connection_is_closed_too(
+    connection: Any, channel: Any
+) -> None:
+    with channel.inner.guard:
+        channel.inner.end(PreconditionFailed("for a reason"))
+    channel.inner.connection.close()
+    with pytest.raises(exceptions.PreconditionFailed, match="for a reason"):
+        connection.drain_events(timeout=0)
+
+
 def test_an_ack_that_does_not_come_closes_the_channel_when_it_is_time(
     connection: Any, channel: Any, broker_clock: ManualClock
 ) -> None:

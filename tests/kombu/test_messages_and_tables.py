@@ -64,10 +64,11 @@ def test_values_arrive_as_py_amqp_has_them() -> None:
     }
 
 
-def test_a_timestamp_beyond_all_dates_stays_a_number() -> None:
-    record = record_of({"timestamp": 1_767_268_800_000})
+@pytest.mark.parametrize("number", [1_767_268_800_000, 1_767_268_800_000_000_000])
+def test_a_timestamp_beyond_all_dates_stays_a_number(number: int) -> None:
+    record = record_of({"timestamp": number})
     assert isinstance(record.timestamp, FarTimestamp)
-    assert back(record).properties == {"timestamp": 1_767_268_800_000}
+    assert back(record).properties == {"timestamp": number}
     far = Properties(headers={"when": FarTimestamp(1 << 41)})
     assert back(far).headers == {"when": 1 << 41}
 
