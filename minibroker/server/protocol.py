@@ -225,7 +225,7 @@ class ServerConnection(ABC):
             raise
 
     def attach(self, vhost: str, client_id: str | None = None) -> None:
-        """Connect to a virtual shared. Raises NotAllowed."""
+        """Connect to a virtual host. Raises NotAllowed."""
         self.model = model = self.broker.attach(vhost, self.user, client_id, self)
         model.room = self.room()
         said = self.client_properties

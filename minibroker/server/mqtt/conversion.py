@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from functools import lru_cache
 from typing import Any
 
+from ...model.arguments import MAX_EXPIRY
 from ...wire.fields import Table
 from ...wire.mqtt import PropertyValues
 from ...wire.properties import MAX_TEXT, PERSISTENT, Properties
@@ -28,7 +29,6 @@ _HIDDEN = {REPLY, CORRELATION, RETAIN, FORMAT, CLIENT, TOPIC, DUE}
 DEATH = ("x-first-death-", "x-last-death-")
 """What headers begin with that say where a message was dead-lettered, as a delayed will is."""
 _TO_KEY = str.maketrans("/+", ".*")
-_TO_TOPIC = str.maketrans(".*", "/+")
 _USUAL = Properties(delivery_mode=TRANSIENT), Properties(delivery_mode=PERSISTENT)
 """Those of nearly every message, by its QoS: shared, so that they are checked and encoded once."""
 
@@ -40,13 +40,13 @@ def key_of(topic: str) -> str:
 
 
 def topic_of(key: str) -> str:
-    """The topic of a routing key, or the filter of a binding key."""
-    return key.translate(_TO_TOPIC)
+    """The topic of a routing key; or a topic as it comes back from AMQP, with slashes for dots."""
+    return key.replace(".", "/")
 
 
-def normalized(topic: str) -> str:
-    """A topic or filter as it comes back from AMQP, where a dot and a slash are the same."""
-    return topic_of(key_of(topic))
+def filter_of(key: str) -> str:
+    """The filter of a binding key, in which only a whole word `*` is a wildcard."""
+    return "/".join("+" if word == "*" else word for word in key.split("."))
 
 
 def is_valid_filter(topic_filter: str) -> bool:
@@ -91,7 +91,7 @@ def to_amqp(qos: int, values: PropertyValues, retain: bool = False) -> Propertie
         content_type=_short_text(kind.encode()) if kind is not None and kind.isascii() else None,
         correlation_id=correlation,
         delivery_mode=PERSISTENT if qos else TRANSIENT,
-        expiration=None if expiry is None else str(1000 * expiry),
+        expiration=None if expiry is None else str(min(1000 * expiry, MAX_EXPIRY)),
         headers=headers or None,
     )
 

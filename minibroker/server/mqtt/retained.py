@@ -20,7 +20,7 @@ from ...model.queues import Entry
 from ...model.vhost import VHost
 from ...wire.amqp import encoded_once
 from ...wire.properties import Properties
-from .conversion import DUE, TOPIC, matches, normalized
+from .conversion import DUE, TOPIC, filter_of, key_of, matches, topic_of
 
 QUEUE = "mqtt-retained"
 FOREVER = 1 << 53
@@ -56,7 +56,9 @@ class RetainedMessages:
 
         Returns what `publish` would: in confirm mode it is confirmed when it is on the log.
         """
-        return enqueue(publisher, self.queue(), self.as_kept(topic, properties), body)
+        tag = enqueue(publisher, self.queue(), self.as_kept(topic, properties), body)
+        self._catch_up()  # the one before leaves the log now: this one may not be on it
+        return tag
 
     def queue(self) -> str:
         """The name of the queue, which is there from now on."""
@@ -67,7 +69,7 @@ class RetainedMessages:
 
     def as_kept(self, topic: str, properties: Properties, later: int = 0) -> Properties:
         """The properties of a message that is to lie in the queue, so many milliseconds later."""
-        headers = {**(properties.headers or {}), TOPIC: normalized(topic)}
+        headers = {**(properties.headers or {}), TOPIC: topic_of(topic)}
         if properties.expiration is not None:
             headers[DUE] = self._vhost.now() + later + int(properties.expiration)
         return properties.replace(headers=headers, expiration=None)
@@ -75,7 +77,7 @@ class RetainedMessages:
     def find(self, topic_filter: str) -> Iterator[tuple[str, Message]]:
         """The topics that a filter means, with their messages, the oldest first."""
         self._catch_up()
-        found = self._topics(normalized(topic_filter))
+        found = self._topics(filter_of(key_of(topic_filter)))
         found.sort(key=lambda topic: self._entries[topic].tag)
         now = self._vhost.now()
         for topic in found:

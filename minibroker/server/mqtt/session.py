@@ -22,7 +22,7 @@ from ...wire.fields import Table
 from ...wire.mqtt import MQTT5, Connect, Publish, Reason
 from ...wire.properties import PERSISTENT, Properties
 from ..protocol import ServerConnection
-from .conversion import CLIENT, RETAIN, key_of, matches, normalized, to_amqp, to_mqtt, topic_of
+from .conversion import CLIENT, RETAIN, filter_of, key_of, matches, to_amqp, to_mqtt, topic_of
 from .retained import RetainedMessages, enqueue, expiry_of
 
 EXCHANGE = "amq.topic"
@@ -126,10 +126,8 @@ class Session:
         self._unrouted = False
         """Whether the message that is confirmed next went to nobody."""
         self._topics: dict[str, bytes | None] = {}
-        self._held: deque[Entry] = deque()
-        """Deliveries for which the client has no room yet, as retained messages took it."""
-        self._held_retained: deque[tuple[str, Message, Subscription]] = deque()
-        """Retained messages for which it has none."""
+        self._held: deque[Entry | tuple[str, Message, Subscription]] = deque()
+        """Retained messages for which the client has no room yet, and deliveries behind them."""
 
     # -- the queues
 
@@ -149,7 +147,7 @@ class Session:
             present = True
             for binding in self._vhost.exchanges[EXCHANGE].bindings_to(queue):
                 known = Subscription.of(qos, binding.arguments)
-                self._enter(topic_of(binding.routing_key), known)
+                self._enter(filter_of(binding.routing_key), known)
             self._consume(qos)
             self._vhost.set_expiry(queue, 1000 * self.expiry or 1)  # for after a crash
         return present
@@ -172,11 +170,11 @@ class Session:
 
     def subscribe(self, topic_filter: str, wanted: Subscription) -> bool:
         """Subscribe, or change a subscription. Whether retained messages are wanted."""
-        topic_filter = normalized(topic_filter)
+        key, name = key_of(topic_filter), self._names[wanted.qos]
+        topic_filter = filter_of(key)
         known = self.subscriptions.get(topic_filter)
         if known == wanted:
             return wanted.retain_handling == 0
-        key, name = key_of(topic_filter), self._names[wanted.qos]
         if name not in self._vhost.queues:
             lasting = {"x-expires": 1000 * self.expiry} if self.expiry else {}
             arguments: Table = {"x-queue-type": "classic", **lasting}
@@ -194,7 +192,7 @@ class Session:
 
     def unsubscribe(self, topic_filter: str) -> bool:
         """End a subscription; False if there is none."""
-        topic_filter = normalized(topic_filter)
+        topic_filter = filter_of(key_of(topic_filter))
         known = self.subscriptions.get(topic_filter)
         if known is not None:
             self._unbind(key_of(topic_filter), known)
@@ -306,6 +304,8 @@ class Session:
         tags = [event.tag] if event.tag in self._awaited else []
         if event.multiple:
             tags = [tag for tag in self._awaited if tag <= event.tag]
+        elif not tags and not event.ok and event.tag + 1 in self._awaited:
+            tags = [event.tag + 1]  # its retained copy is awaited in its place
         reason = Reason.NO_MATCHING_SUBSCRIBERS if self._unrouted else Reason.SUCCESS
         if not event.ok:
             reason = Reason.IMPLEMENTATION_SPECIFIC
@@ -341,11 +341,13 @@ class Session:
         message, now = entry.message, self._vhost.now()
         matched: list[Subscription] = []
         if self._special:
-            name = topic.decode()
-            matched = [each for wanted, each in self._special.items() if matches(wanted, name)]
-        no_local = bool(matched) and all(each.no_local for each in matched)
+            name, is_own = topic.decode(), message.headers.get(CLIENT) == self.client_id
+            among = self.subscriptions if is_own else self._special
+            matched = [each for wanted, each in among.items() if matches(wanted, name)]
+            if is_own and not (matched := [each for each in matched if not each.no_local]):
+                return False
         expiry = expiry_of(message, now)
-        if expiry == 0 or (no_local and message.headers.get(CLIENT) == self.client_id):
+        if expiry == 0:
             return False
         retain = RETAIN in message.headers and any(each.as_published for each in matched)
         if entry.expires is not None and message.ttl is not None:
@@ -405,19 +407,25 @@ class Session:
 
     def send_retained(self, topic_filter: str, wanted: Subscription) -> None:
         """Send the retained messages that a subscription means."""
-        found = self._retained.find(topic_filter)
-        self._held_retained.extend((topic, message, wanted) for topic, message in found)
+        for topic, message in self._retained.find(topic_filter):
+            if wanted.qos:
+                self._held.append((topic, message, wanted))
+            else:  # at once, as the new ones that must not overtake it
+                self._send_retained(topic, message, wanted)
         self._send_held()
+
+    def _send_retained(self, topic: str, message: Message, wanted: Subscription) -> None:
+        qos, expiry = wanted.qos and int(message.persistent), expiry_of(message, self._vhost.now())
+        ids = [] if wanted.identifier is None else [wanted.identifier]
+        self._send(topic.encode(), message, qos, 0, expiry, ids, retain=True)
 
     def _send_held(self) -> None:
         while self._held and len(self._unacked) < self._window:
-            self._deliver(self._held.popleft())
-        now = self._vhost.now()
-        while self._held_retained and len(self._unacked) < self._window:
-            topic, message, wanted = self._held_retained.popleft()
-            qos = int(wanted.qos > 0 and message.persistent)
-            ids = [] if wanted.identifier is None else [wanted.identifier]
-            self._send(topic.encode(), message, qos, 0, expiry_of(message, now), ids, retain=True)
+            item = self._held.popleft()
+            if isinstance(item, Entry):
+                self._deliver(item)
+            else:
+                self._send_retained(*item)
 
 
 def _is_to_ack(entry: Entry) -> bool:

@@ -213,3 +213,56 @@ def test_a_packet_may_come_in_any_pieces(make_broker: Callable[..., Broker]) -> 
     for byte in packet * 2:
         device.server.receive(bytes((byte,)))
     assert device.bodies() == [b"x" * 300] * 2
+
+
+def test_a_retained_message_that_a_full_queue_refuses_is_said_to_be_refused(make_broker):
+    broker = make_broker()
+    channel = broker.connect().channel()
+    channel.declare_queue("q", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
+    channel.bind_queue("q", "amq.topic", "a")
+    device = Device(broker, MQTT5)
+    device.connect()
+    assert [each.codes for each in device.publish("a", retain=True)] == [b""]
+    refused = bytes((Reason.IMPLEMENTATION_SPECIFIC,))
+    assert [each.codes for each in device.publish("a", retain=True)] == [refused]
+
+
+def test_own_messages_come_for_another_subscription_that_wants_them(make_broker):
+    device = Device(make_broker(), MQTT5)
+    device.connect()
+    device.subscribe("#", options=4, subscription_id=[5])
+    device.subscribe("a")
+    said = [each for each in device.publish("a", b"own") if each.kind == mqtt.PUBLISH]
+    assert [(each.body, each.values) for each in said] == [(b"own", {})]
+
+
+@pytest.mark.parametrize("topic", ["a/2*3", "a/*"])
+def test_a_star_in_a_topic_is_a_character(make_broker, topic):
+    device = Device(make_broker())
+    device.connect()
+    device.subscribe("a/#", qos=0)
+    assert [each.topic for each in device.publish(topic, qos=0, retain=True)] == [topic]
+    assert [each.topic for each in device.subscribe(topic, qos=0)[1:]] == [topic]
+
+
+def test_the_longest_expiry_is_taken(make_broker):
+    device = Device(make_broker(), MQTT5)
+    device.connect()
+    device.subscribe("a", qos=0)
+    assert [each.body for each in device.publish("a", qos=0, message_expiry=0xFFFFFFFF)] == [b"x"]
+
+
+@pytest.mark.parametrize("qos", [0, 1])
+def test_a_new_message_does_not_overtake_the_retained_one_of_its_topic(make_broker, qos):
+    broker = make_broker()
+    reader, sender = Device(broker, MQTT5), Device(broker, MQTT5)
+    reader.connect("reader", receive_maximum=1)
+    sender.connect("sender")
+    sender.publish("first", retain=True)
+    sender.publish("state", b"old", retain=True)
+    _, first = reader.subscribe("first")
+    _, *heard = reader.subscribe("state", qos=qos)
+    sender.publish("state", b"new", retain=True)
+    heard += reader.hear() + reader.ack(first)
+    heard += reader.ack(heard[-1])
+    assert [each.body for each in heard] == [b"old", b"new"]

@@ -327,3 +327,18 @@ def test_a_session_ends_as_it_was_said_though_its_will_is_refused(
     assert broker.vhosts["/"].queues
     device.leave(Reason.DISCONNECT_WITH_WILL, session_expiry=0)
     assert not broker.vhosts["/"].queues
+
+
+@pytest.mark.parametrize("body", [b"", b"new"], ids=["cleared", "replaced"])
+def test_a_retained_message_that_is_gone_does_not_come_back_with_a_restart(
+    make_broker, tmp_path, body
+):
+    broker = make_broker(data=tmp_path)
+    device = Device(broker)
+    device.connect()
+    device.publish("a", b"old", 1, retain=True)
+    device.publish("a", body, 0, retain=True)
+    broker.close()
+    device = Device(make_broker(data=tmp_path))
+    device.connect()
+    assert b"old" not in [each.body for each in device.subscribe("a")]
