@@ -27,8 +27,6 @@ from .session import Session
 
 LARGEST_FRAME = 1 << 20
 """Bytes of a frame where the settings have no limit: a larger message comes in several."""
-TRANSFER = bytes((0, 0x53, Transfer.code))
-"""What the body of a frame with a message begins with."""
 SESSIONS = 64
 """Sessions that a connection may have at one time (RabbitMQ's `session_max_per_connection`)."""
 CAPABILITIES = ("LINK_PAIR_V1_0", "ANONYMOUS-RELAY")
@@ -75,29 +73,32 @@ class AMQP1Connection(ServerConnection):
     def consume(self, data: bytes) -> None:
         """Handle bytes, from where the last ones ended."""
         at = after = 0
-        try:
-            while self.state is not CLOSED:
-                if self.state in AWAITING_HEADER:
-                    if len(data) - at < GREETING_SIZE:
-                        break
-                    header, at = data[at : at + GREETING_SIZE], at + GREETING_SIZE
-                    self._greet(header)
-                    continue
-                found, after = self._next(data, at)
-                if found is None:
+        while self.state is not CLOSED:
+            if self.state in AWAITING_HEADER:
+                if len(data) - at < GREETING_SIZE:
                     break
-                if self.gate.holds and found.body.startswith(TRANSFER):
+                header, at = data[at : at + GREETING_SIZE], at + GREETING_SIZE
+                self._greet(header)
+                continue
+            found, after = self._next(data, at)
+            if found is None:
+                break
+            try:
+                if self.gate.holds and self._is_message(found.body):
                     self.hold(data[at:], at_gate=True)
                     return
-                at = after
                 self._frame(found)
-                if self.full:
-                    self.hold(data[at:])
-                    return
-        except AMQPError as error:
-            self.fail(error)
+            except AMQPError as error:
+                self.fail(error)
+            at = after
+            if self.full:
+                self.hold(data[at:])
+                return
         if self.state is not CLOSED and at < len(data):
             self.keep(data[at:], after - len(data))
+
+    def _is_message(self, body: bytes) -> bool:
+        return self.state is OPEN and bool(body) and isinstance(decoded(body)[0], Transfer)
 
     def _next(self, data: bytes, at: int) -> tuple[Frame | None, int]:
         """The next frame. Where none begins, the client hears so, and nothing more is read."""

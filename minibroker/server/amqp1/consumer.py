@@ -38,7 +38,7 @@ class OutgoingLink(Link):
         """Tell the client its credit, and how many messages there are for it."""
         flow = Flow(handle=self.handle, delivery_count=self._count, link_credit=self._credit)
         flow.available, flow.drain = min(available, NUMBERS - 1), drain
-        self.session.flow(flow)
+        self.session.report(flow)
 
 
 class ConsumerLink(OutgoingLink):
@@ -78,7 +78,8 @@ class ConsumerLink(OutgoingLink):
         """Ack what needs no answer. A link that is drained uses up the credit that is left."""
         if self._sent:
             sent, self._sent = self._sent, []
-            credit.settle(self.session.model, sent, "ack")
+            for piece in self.session.in_pieces(sent):
+                credit.settle(self.session.model, piece, "ack")
         if self._passed:
             self._passed = False
             credit.grant(self.consumer, self._credit)
@@ -155,6 +156,7 @@ class ConsumerLink(OutgoingLink):
         model, consumer = self.session.model, self.consumer
         credit.settle(model, self._sent, "ack")
         model.connection.withdraw(model, consumer)
-        model.cancel(consumer.tag)
+        if not model.closed:
+            model.cancel(consumer.tag)
         tags = [tag for tag, entry in model.unacked.items() if entry.consumer is consumer]
         credit.settle(model, tags, "nack", requeue=True)

@@ -71,7 +71,7 @@ def choose_filters(
     matches: dict[str, Matches] = {}
     for name, value in reversed(wanted.items()):
         kind, asked = value if isinstance(value, Described) else (name, value)
-        if not isinstance(kind, str | int):
+        if not is_stream or not isinstance(kind, str | int):
             continue
         if kind in ARGUMENTS:
             argument, fits = ARGUMENTS[kind]
@@ -80,7 +80,7 @@ def choose_filters(
                 names.add(name)
             continue
         section = EXPRESSIONS.get(kind, "")
-        if not is_stream or section in matches or SQL in matches or (section == SQL and matches):
+        if section in matches or SQL in matches or (section == SQL and matches):
             continue
         found = _sql(str(name), asked, now, log) if section == SQL else _fields(section, asked)
         if found is not None:

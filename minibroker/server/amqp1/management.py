@@ -262,7 +262,7 @@ def _bindings(channel: Channel, source: str, kind: str, destination: str) -> lis
     end = ends.get(destination)
     if exchange is None or end is None:
         return []
-    return [each for each in exchange.bindings if each.destination is end]
+    return exchange.bindings_to(end)
 
 
 def _hash(binding: Binding) -> str:

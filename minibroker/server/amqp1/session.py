@@ -191,12 +191,18 @@ class Session:
         cause, requeue = _settlement(outcome)
         if isinstance(outcome, records.Modified) and outcome.message_annotations:
             self._annotate(tags, outcome.message_annotations)
-        if cause == "ack":
-            self.model.accept(tags)
-        else:
-            credit.settle(self.model, tags, cause, requeue)
+        for piece in self.in_pieces(tags):
+            if cause == "ack":
+                self.model.accept(piece)
+            else:
+                credit.settle(self.model, piece, cause, requeue)
         if not said.settled:
             self.say(Disposition(False, first, said.last, True, said.state))
+
+    def in_pieces(self, tags: list[int]) -> list[list[int]]:
+        """Of more at once the queues would hear later, and add them to credit granted meanwhile."""
+        most = self.model.vhost.most
+        return [tags[at : at + most] for at in range(0, len(tags), most)]
 
     def _annotate(self, tags: list[int], added: dict[Any, Any]) -> None:
         if other := [name for name in added if not str(name).startswith("x-")]:
@@ -207,7 +213,7 @@ class Session:
         """The client ends a link, or answers that the server has."""
         if said.handle in self.links:
             self._remove(self.links[said.handle])
-            self.say(Detach(said.handle, closed=True))
+            self.say(Detach(said.handle, said.closed))
         else:
             self._check_left(said.handle)
             self.left.discard(said.handle)
@@ -265,11 +271,14 @@ class Session:
 
     def settle_up(self) -> None:
         """Say what became of messages, and how far links were drained."""
+        self._say_outcomes()
+        for link in tuple(self.links.values()):
+            link.settle_up()
+
+    def _say_outcomes(self) -> None:
         outcomes, self._outcomes = self._outcomes, []
         for outcome in outcomes:
             self.say(outcome)
-        for link in tuple(self.links.values()):
-            link.settle_up()
 
     # -- out
 
@@ -284,14 +293,13 @@ class Session:
         """Write into the log of the server."""
         self.connection.outlet.told(event, reason=reason, user=self.connection.user)
 
-    def flow(self, flow: Flow) -> None:
-        """Say how much may be sent, behind what was delivered before."""
-        if self._waiting:
-            self._waiting.append(flow)
-        else:
-            self._say_flow(flow)
+    def report(self, flow: Flow) -> None:
+        """Say how far a link has delivered, behind those deliveries."""
+        self._waiting.append(flow)
+        self._send_waiting()
 
-    def _say_flow(self, flow: Flow) -> None:
+    def flow(self, flow: Flow) -> None:
+        """Say how much may be sent."""
         flow.next_incoming_id, flow.incoming_window = self._coming, self._window
         flow.next_outgoing_id, flow.outgoing_window = self._going, UNLIMITED
         self.say(flow)
@@ -306,7 +314,7 @@ class Session:
         while waiting:
             first = waiting[0]
             if isinstance(first, Flow):
-                self._say_flow(first)
+                self.flow(first)
             elif not self._room:
                 return
             elif self._transfer(first):
@@ -339,7 +347,7 @@ class Session:
         self.log("link closed", record.description)
         self.left.add(link.handle)
         self._remove(link)
-        self.settle_up()
+        self._say_outcomes()
         self.say(Detach(link.handle, closed=True, error=record))
 
     def _remove(self, link: Link) -> None:

@@ -422,3 +422,47 @@ def test_who_asks_over_0_9_1_is_answered_over_1_0(client: Client, channel: Chann
     assert answer.message.body == b"answer"
     client.sender(f"{address}-gone", 2)
     assert condition(client.heard(Detach).error) == "amqp:not-found"
+
+
+def test_many_outcomes_in_one_frame_give_no_credit(broker, client, channel):
+    channel.vhost.most, many = 3, 4  # of more than that the queues would hear later
+    for _ in range(2 * many + 1):
+        channel.publish("", "q", b"1")
+    client.receiver("/queues/q", credit=0)
+    client.ask(Flow(0, 4 * many, 0, 1000, 1, 0, many))
+    broker.clock.advance(1)
+    client.look()
+    assert len(client.bodies()) == many
+    client.ask(
+        Disposition(role=True, first=0, last=many - 1, settled=True, state=Accepted()),
+        Flow(many, 4 * many, 0, 1000, 1, many, 1),
+    )
+    broker.clock.advance(1)
+    client.look()
+    assert len(client.bodies()) == 1
+    assert channel.declare_queue("q", passive=True).message_count == many
+
+
+def test_a_link_that_ends_does_not_cut_short_the_draining_of_another(client, channel):
+    channel.declare_queue("other", durable=True)
+    channel.publish("", "other", bytes(1000))
+    channel.publish("", "q", b"1")
+    client.receiver("/queues/other", 2, credit=0, max_message_size=100)
+    client.receiver("/queues/q", credit=0)
+    client.server.model.congest()  # both are served when there is room again
+    client.ask(Flow(0, 1000, 0, 1000, 2, 0, 5), Flow(0, 1000, 0, 1000, 1, 0, 5, drain=True))
+    client.look()
+    assert len(client.bodies()) == 1
+
+
+def test_a_filter_of_streams_is_left_out_for_another_queue(client, channel):
+    for handle, (kind, value) in enumerate([("filter", "a"), ("offset-spec", "first")]):
+        name = Symbol(f"rabbitmq:stream-{kind}")
+        source = Source("/queues/q", filter={name: Described(name, value)})
+        assert record_of(client.receiver(None, handle, source=source).source).filter is None
+
+
+def test_a_link_that_is_only_detached_is_answered_in_kind(client, channel):
+    client.receiver("/queues/q")
+    client.ask(Detach(1))
+    assert not client.heard(Detach).closed

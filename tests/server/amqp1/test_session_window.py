@@ -64,3 +64,10 @@ def test_a_large_message_goes_piece_by_piece_under_one_number(broker, channel):
     assert transfers(client) == [(1, 0), (1, 0)]
     client.ask(Flow(2, 10, 0, 1000))
     assert transfers(client) == [(1, 0), (1, 1)]
+
+
+def test_who_has_no_room_for_deliveries_may_still_publish(broker, channel):
+    client = with_room_for_one(broker, channel)
+    client.sender("/queues/q")
+    said = client.heard(Flow)
+    assert (said.handle, said.link_credit) == (0, 1000)

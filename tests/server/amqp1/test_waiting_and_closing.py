@@ -9,7 +9,7 @@ import pytest
 from minibroker import Broker, ManualClock
 from minibroker.errors import ConnectionForced
 from minibroker.server import ServerSettings
-from minibroker.wire.amqp1.frames import HEARTBEAT
+from minibroker.wire.amqp1.frames import HEARTBEAT, frame
 from minibroker.wire.amqp1.records import (
     Accepted,
     Begin,
@@ -21,6 +21,8 @@ from minibroker.wire.amqp1.records import (
     Transfer,
     record_of,
 )
+from minibroker.wire.amqp1.sections import DATA, section
+from minibroker.wire.amqp1.values import Described, Symbol, encode
 
 from .talking import Client, condition
 
@@ -99,3 +101,32 @@ def test_frames_for_a_link_that_was_refused_are_passed_over(client: Client) -> N
 def test_a_session_too_many_ends_the_connection(client: Client, channel_number: int) -> None:
     client.ask(Begin(None, 0, 1, 1), channel=channel_number)
     assert condition(client.heard(Close).error) == "amqp:connection:framing-error"
+
+
+def test_a_client_hears_why_it_is_closed_though_its_queue_went_just_before(client, channel):
+    client.receiver("/queues/q")
+    channel.delete_queue("q")
+    client.server.model.close(ConnectionForced("by an administrator"))
+    client.look()
+    assert condition(client.heard(Close).error) == "amqp:internal-error"
+
+
+def test_a_close_right_behind_a_wrong_frame_is_heard(client):
+    client.ask(Begin(None, 0, 1, 1), Close(), channel=64)
+    assert client.server.ending
+
+
+def test_a_transfer_that_goes_by_its_name_waits_as_any_other():
+    with Broker(clock=ManualClock(), memory_limit=1000, blocked_timeout=0) as broker:
+        channel = broker.connect().channel()
+        channel.declare_queue("q", durable=True)
+        client = Client(broker).login()
+        client.sender("/queues/q")
+        channel.publish("", "q", bytes(2000))
+        fields = Transfer(0, 0, b"t", 0).described().value
+        named = encode(Described(Symbol("amqp:transfer:list"), fields))
+        client.send(frame(0, named + section(DATA, b"1")))
+        assert not client.server.reading
+        channel.purge_queue("q")
+        client.look()
+        assert type(record_of(client.heard(Disposition).state)) is Accepted
