@@ -436,21 +436,22 @@ class _Socket(asyncio.BufferedProtocol):
             return
         self._write()
         if (self._slow or self._rest) and not (protocol.ending or protocol.discarding):
-            # Nothing more until it has taken what there is.
+            # It gets nothing more for now, but is read: it may read only when it has sent all.
             protocol.notice()
-            return
-        pieces = protocol.take()
-        if protocol.bulky:
-            protocol.bulky = False
-            self._rest += pieces
-        elif pieces:
-            self._rest.append(b"".join(pieces))
-        self._write()
-        if protocol.ending:
-            transport.close()
-            if transport.get_write_buffer_size():
-                self.server.loop.call_later(self.server.settings.close_timeout, transport.abort)
-        elif not protocol.reading:
+        else:
+            pieces = protocol.take()
+            if protocol.bulky:
+                protocol.bulky = False
+                self._rest += pieces
+            elif pieces:
+                self._rest.append(b"".join(pieces))
+            self._write()
+            if protocol.ending:
+                transport.close()
+                if transport.get_write_buffer_size():
+                    self.server.loop.call_later(self.server.settings.close_timeout, transport.abort)
+                return
+        if not protocol.reading:
             self._hold_reading()
         elif self._held:
             self._held = False

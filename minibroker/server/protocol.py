@@ -246,7 +246,7 @@ class ServerConnection(ABC):
         """What is to be written now. A client that had to wait is served again if it can be."""
         with self.guard:
             self.notice()
-            if self.held is not None and not (self._gated and self.gate.holds):
+            if self.held is not None and not self._gated:
                 self.go_on()
             model = self.model
             if model is not None and self.state is OPEN:
@@ -328,10 +328,12 @@ class ServerConnection(ABC):
     # -- the end
 
     def notice(self) -> None:
-        """See whether the broker closed the connection by itself."""
+        """See whether the broker closed the connection by itself, or opened the gate for it."""
         with self.guard:
             if self.state is OPEN and self.model is not None and self.model.closed:
                 self.fail(self.model.ended_by())
+            if self._gated and not self.gate.holds:
+                self.go_on()
 
     def fail(self, error: AMQPError, class_id: int = 0, method_id: int = 0) -> None:
         """Close the connection because of an error, and tell the client."""

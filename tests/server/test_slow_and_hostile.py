@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from minibroker.model.gate import BEHIND
 from minibroker.server import ServerSettings
 from minibroker.server.listener import WRITE_BUFFER
 from minibroker.server.protocol import WINDOW
@@ -86,6 +87,33 @@ def test_who_asks_and_does_not_read_the_answers_is_not_read_either(
             other.ask(1, spec.BasicQos(), spec.BasicQosOk)
             assert inside(server, waiting) <= WRITE_BUFFER + 3 * MIB
         assert [len(each.body) for each in slow.read(count)] == [MIB] * count
+
+
+@pytest.mark.parametrize("waited", [False, True], ids=["at once", "after the gate"])
+def test_who_publishes_much_before_it_reads_its_deliveries_is_still_read(
+    running: Broker, serve: Callable[..., HostedServer], waited: bool
+) -> None:
+    channel = running.connect().channel()
+    channel.declare_queue("q", durable=True)
+    for _ in range(16):
+        channel.publish("", "q", bytes(MIB))
+    server, model = serve(running), running.model
+    message = publishing(1, bytes(50_000), key="nowhere")
+    with Caller(server.url, receive_buffer=64 << 10) as slow:
+        slow.open(1)
+        slow.send(method_frame(1, spec.BasicConsume("q", "t", no_ack=True)))
+        (served,) = inside(server, lambda inner: list(inner.connections))
+        while not inside(server, lambda _: served._slow):
+            pass
+        if waited:
+            with model.guard:
+                model.gate.shut(BEHIND, str)
+            slow.send(message)
+            while inside(server, lambda _: served.protocol.reading):
+                pass
+            with model.guard:
+                model.gate.open(BEHIND)
+        slow.send(message * 1000)  # more than the kernel takes: it returns if the server reads
 
 
 def test_who_says_goodbye_without_reading_is_dropped_after_a_time(
