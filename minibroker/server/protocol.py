@@ -332,7 +332,9 @@ class ServerConnection(ABC):
         with self.guard:
             if self.state is OPEN and self.model is not None and self.model.closed:
                 self.fail(self.model.ended_by())
-            if self._gated and not self.gate.holds:
+            if self._gated and self.gate.holds:
+                self.gate.when_open(self.outlet.woken)  # it may have been open meanwhile
+            elif self._gated:
                 self.go_on()
 
     def fail(self, error: AMQPError, class_id: int = 0, method_id: int = 0) -> None:

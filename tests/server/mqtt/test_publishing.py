@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker import Broker, Properties
+from minibroker.model.gate import BEHIND
 from minibroker.wire import mqtt
 from minibroker.wire.mqtt import MQTT5, Reason
 
@@ -266,3 +267,21 @@ def test_a_new_message_does_not_overtake_the_retained_one_of_its_topic(make_brok
     heard += reader.hear() + reader.ack(first)
     heard += reader.ack(heard[-1])
     assert [each.body for each in heard] == [b"old", b"new"]
+
+
+def test_who_finds_the_gate_shut_again_is_woken_when_it_opens_once_more(make_broker):
+    broker = make_broker()
+    device, gate = Device(broker), broker.model.gate
+    device.connect()
+    woken = []
+    device.outlet.woken = lambda: woken.append(True)
+    with broker.model.guard:
+        gate.shut(BEHIND, str)
+        assert not device.publish("a")
+        gate.open(BEHIND)
+        gate.shut(BEHIND, str)  # by another publisher, before it is this one's turn
+        assert not device.hear()
+        woken.clear()
+        gate.open(BEHIND)
+    assert woken
+    assert [each.kind for each in device.hear()] == [mqtt.PUBACK]
