@@ -38,6 +38,9 @@ from .shell import PendingAnswer, Shell, answered
 
 logger = logging.getLogger(__name__)
 MOST_CHANNELS = 0xFFFF
+OFFSET = "x-stream-offset"
+WITHOUT_STREAM_NACKS = "3.9.", "3.10.", "3.11.", "3.12."
+"""The versions of RabbitMQ that close a connection for a nack of what a stream has delivered."""
 
 
 class ProtocolChannel(ReleasedMethods):
@@ -198,7 +201,8 @@ class ProtocolChannel(ReleasedMethods):
         """basic.consume."""
 
         def started(answer: spec.BasicConsumeOk) -> str:
-            self.subscribed(Subscription(answer.consumer_tag, callback, no_ack))
+            has_offset = OFFSET in method.arguments
+            self.subscribed(Subscription(answer.consumer_tag, callback, no_ack, has_offset))
             return answer.consumer_tag
 
         method = spec.BasicConsume(queue, tag, False, no_ack, exclusive, False, table_of(arguments))
@@ -260,6 +264,13 @@ class ProtocolChannel(ReleasedMethods):
         consumer = self.consumers.get(tag)
         self.unsubscribed(tag)
         return [] if consumer is None else self.connection.take_back([consumer])
+
+    def may_refuse_nack(self, delivery: SocketDelivery) -> bool:
+        """Whether the delivery looks like one of a stream, as its copies do, on such a broker."""
+        version = str(self.connection.server_properties.get("version"))
+        if delivery.consumer is None or not version.startswith(WITHOUT_STREAM_NACKS):
+            return False
+        return OFFSET in (delivery.properties.headers or {})
 
     def give_back(self, tags: Sequence[int]) -> Any:
         """basic.nack of each, and an answer that comes behind them."""

@@ -58,6 +58,8 @@ class Subscription:
     tag: str
     callback: Callable[[SocketDelivery], None]
     no_ack: bool = False
+    has_offset: bool = False
+    """Whether it said where in a stream it begins."""
 
 
 @dataclass(slots=True, eq=False, repr=False)

@@ -99,16 +99,16 @@ async def stop_consumer(
 async def give_back(raw: Any, deliveries: Sequence[Delivery]) -> None:
     """Put deliveries that no application has seen back into their queue, in order.
 
-    The channel is told even if there are none: it may be holding others back until then.
+    The channel is told even if there are none: it may be holding others back until then. What may
+    or may not be of a stream, on a broker that refuses a nack there, goes back with its channel.
     """
     tags = [each.tag for each in deliveries]
     try:
-        if tags and "x-stream-offset" in (deliveries[0].message.properties.headers or {}):
-            # Nothing leaves a stream, and RabbitMQ refuses a nack there up to 3.13.
+        if not (tags and hasattr(raw, "may_refuse_nack") and raw.may_refuse_nack(deliveries[0])):
+            await resolve(raw.give_back(tags))
+        elif getattr(deliveries[0].consumer, "has_offset", False):  # nothing leaves a stream
             for tag in tags:
                 await resolve(raw.ack(tag))
-        else:
-            await resolve(raw.give_back(tags))
     except ERRORS:
         if not raw.closed:  # else they went back with the channel
             raise

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from minibroker import Broker
 from minibroker_client import Connection, Queue, aio
 
 if TYPE_CHECKING:
-    from minibroker import Broker
     from minibroker_client import Message
 
     from ...proxy import Proxy
@@ -142,3 +142,34 @@ def test_an_iterator_that_is_left_while_the_connection_is_away_does_not_come_bac
             assert message.body == b"1"
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("profile", ["rabbitmq-3.10", "rabbitmq-4.2"])
+@pytest.mark.parametrize("way", ["in process", "url", "native_url"])
+def test_what_was_copied_from_a_stream_with_its_headers_is_not_lost(profile: str, way: str) -> None:
+    with Broker(profile=profile) as broker, broker.listen("127.0.0.1", 0) as server:
+        with Connection(getattr(server, way, broker)) as connection:
+            headers = {"x-stream-offset": 7}
+            connection.Producer().publish(1, routing_key="jobs", declare=[JOBS], headers=headers)
+            channel = connection.channel()
+            channel.leave(channel.consume("jobs", print))
+            channel.close()
+        assert broker.connect().channel().declare_queue("jobs", passive=True).message_count == 1
+
+
+@pytest.mark.parametrize("profile", ["rabbitmq-3.10", "rabbitmq-3.13"])
+@pytest.mark.parametrize("arguments", [None, {"x-stream-offset": "next"}])
+@pytest.mark.parametrize("way", ["in process", "url"])
+def test_a_stream_is_left_without_an_error(profile: str, arguments: Any, way: str) -> None:
+    with (
+        Broker(profile=profile) as broker,
+        broker.listen("127.0.0.1", 0) as server,
+        Connection(getattr(server, way, broker)) as connection,
+    ):
+        channel = connection.channel()
+        channel.declare_queue("jobs", durable=True, arguments={"x-queue-type": "stream"})
+        channel.qos(10)
+        tag = channel.consume("jobs", print, arguments=arguments)
+        channel.publish("", "jobs", b"1")
+        channel.leave(tag)
+        channel.qos(10)
