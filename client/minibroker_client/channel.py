@@ -317,6 +317,9 @@ class Channel:
     def adapt(self, size: int, begins: bool) -> None:
         """A batch of this size begins or ends: the last one that is open says the window."""
         if begins:
+            if not self._window and self.connection.buffer is None:
+                _ = self.raw
+                self.unanswered = 0  # who published those has had their errors
             self._batches.append(size)
         else:
             self._batches.remove(size)
@@ -330,8 +333,10 @@ class Channel:
         if buffer is not None and not self.transactional:
             buffer.channel = self
             return buffer.send
+        if self.ended:
+            return partial(self._call_anew, "send")
         if not self.confirming:
-            return self.raw.publish
+            return self.current.publish
         return self.send_windowed if self._window else self.send_confirmed
 
     def publish(  # noqa: PLR0913 -- the fields of basic.publish and the two times to wait

@@ -226,3 +226,15 @@ def test_a_channel_that_is_closed_after_an_error_says_so(channel: Channel) -> No
         channel.publish("", JOBS.name, b"x")
     with pytest.raises(RecoverableConnectionError, match="closed"):
         channel.ack(1)
+
+
+def test_a_channel_goes_on_after_an_error_in_a_batch(channel: Channel) -> None:
+    channel.confirm_select()
+    producer = Producer(channel, routing_key=JOBS.name)
+    producer.publish(1)
+    with pytest.raises(NotFound), producer.batch():
+        producer.publish(2, exchange="nowhere")
+    producer.publish(3)
+    with producer.batch():  # which hears nothing of the one before
+        producer.publish(4)
+    assert JOBS(channel).queue_declare(passive=True).message_count == 3
