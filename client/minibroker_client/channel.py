@@ -114,7 +114,7 @@ class Channel:
         """The sizes of the batches that are open: those of several threads end in any order."""
         self._window = connection.confirm_window
         self.unanswered = 0
-        """How many publishes had no confirm when an error closed the channel."""
+        """How many publishes had no confirm when an error or a loss closed the channel."""
         self.transactional = False
         self.prefetch: spec.BasicQos | None = None
         """The last `qos`."""
@@ -150,6 +150,9 @@ class Channel:
         if old is not None:
             raw.go_on_from(old)
             run(select_modes(self, raw))
+            if self.confirming and self.connection.buffer is None and (self.ended or self._window):
+                # With refusals that nobody has heard of. It does not wait: no more are outstanding.
+                self.unanswered += old.unconfirmed + len(old.wait_for_confirms(old.unconfirmed))
         self.current = raw
         self.ended = False
         self.send = self._sender()
@@ -200,14 +203,9 @@ class Channel:
         with self.connection.lock:
             if not self.ended:
                 return
-            old = self.current
             with suppress(RecoverableConnectionError):
                 # A closed channel says why, once, or else that it is closed.
-                old.call(spec.BasicRecover(requeue=True))
-            self.unanswered += old.unconfirmed
-            if self._window and self.connection.buffer is None:
-                # Refusals that nobody has heard of. It does not wait: no more are outstanding.
-                self.unanswered += len(old.wait_for_confirms(old.unconfirmed))
+                self.current.call(spec.BasicRecover(requeue=True))
             run(reopen_channel(self, self.connection.link))
 
     def Producer(self, *args: Any, **kwargs: Any) -> Producer:  # noqa: N802 -- Kombu's name

@@ -539,13 +539,14 @@ class Connection:
         """Wait until all that was published is confirmed: see `confirm_window` and `buffer`.
 
         With a buffer it connects anew as often as it takes. `TimeoutError` after `timeout` seconds,
-        `MessageNacked` when the broker refused a message.
+        `MessageNacked` when the broker refused a message, `RecoverableConnectionError` when a
+        channel or the connection was closed before there was an answer.
         """
         if self.buffer is not None:
             self.buffer.flush(timeout)
             return
         for channel in self.open_channels():
-            if channel.confirming and not channel.closed:
+            if channel.confirming:
                 channel.wait_for_confirms(0, timeout)
 
     def heartbeat_check(self, rate: int = 2) -> None:

@@ -238,3 +238,16 @@ def test_a_channel_goes_on_after_an_error_in_a_batch(channel: Channel) -> None:
     with producer.batch():  # which hears nothing of the one before
         producer.publish(4)
     assert JOBS(channel).queue_declare(passive=True).message_count == 3
+
+
+def test_a_connection_tells_of_the_confirms_of_a_channel_that_an_error_closed(
+    connection: Connection,
+) -> None:
+    connection.confirm_window = 10
+    channel = connection.channel()
+    channel.confirm_select()
+    full = {"x-max-length": 0, "x-overflow": "reject-publish"}
+    channel.publish("", channel.declare_queue(exclusive=True, arguments=full).queue, b"1")
+    break_it(channel)
+    with pytest.raises(RecoverableConnectionError, match="1 messages were not confirmed"):
+        connection.wait_for_confirms(SECONDS)

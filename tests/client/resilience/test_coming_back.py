@@ -326,3 +326,32 @@ def test_a_thread_that_wants_the_connection_waits_until_another_has_restored_it(
         connection.ensure_connection()
         other.join(SECONDS)
     assert was_closed == [False]
+
+
+@pytest.mark.parametrize("is_back", [False, True])
+def test_confirms_that_were_lost_with_the_connection_are_told(
+    proxy: Proxy, scheme: str, is_back: bool
+) -> None:
+    options = {"confirm_publish": True, "confirm_window": 10}
+    with Connection(proxy.url(scheme), transport_options=options) as connection:
+        channel = connection.channel()
+        proxy.deaf = True
+        channel.publish("", "q", b"x")
+        proxy.cut_and_hear()
+        with pytest.raises(connection.recoverable_connection_errors):
+            connection.drain_events()
+        if is_back:
+            connection.ensure_connection(max_retries=3)
+        with pytest.raises(connection.recoverable_connection_errors):
+            connection.wait_for_confirms()
+
+
+def test_a_lost_connection_that_has_all_its_confirms_has_nothing_to_wait_for(
+    proxy: Proxy, scheme: str
+) -> None:
+    with Connection(proxy.url(scheme), transport_options={"confirm_publish": True}) as connection:
+        connection.default_channel.publish("", "q", b"x")
+        proxy.cut()
+        with pytest.raises(connection.recoverable_connection_errors):
+            connection.drain_events()
+        connection.wait_for_confirms()
