@@ -785,11 +785,12 @@ class Connection:
         """A function that calls `fun` and tries again when the connection or channel fails.
 
         After a lost connection or closed channel `obj.revive(channel)` and `on_revive(channel)` get
-        the new one. Errors in `retry_errors` are retried, too. `errback(error, seconds)` is told
-        of each. `max_retries` is how often it tries again (None: for ever), the intervals are
-        seconds as for `ensure_connection`, `jitter` is the random part of each wait, 0 to 1, and
-        `timeout` ends it all. What remains is raised as `OperationalError` if it was a recoverable
-        error, or else as it is.
+        the new one: the default channel, or `obj`'s own if that is in confirm mode. Errors in
+        `retry_errors` are retried, too. `errback(error, seconds)` is told of each. `max_retries` is
+        how often it tries again (None: for ever), the intervals are seconds as for
+        `ensure_connection`, `jitter` is the random part of each wait, 0 to 1, and `timeout` ends it
+        all. What remains is raised as `OperationalError` if it was a recoverable error, or else as
+        it is.
 
         All this counts for a connection that `fun` is the first to need, too; but without
         `max_retries` and `timeout` that one is tried for `connect_timeout` seconds only.
@@ -860,7 +861,9 @@ class Connection:
             )  # fmt: skip
         else:
             self.sleep(wait)
-        channel = self.default_channel
+        channel, own = self.default_channel, getattr(obj, "_channel", None)
+        if isinstance(own, Channel) and own.confirming and own in self.channels:
+            channel = own  # the default one may wait for no confirms
         obj.revive(channel)
         if policy.on_revive is not None:
             policy.on_revive(channel)

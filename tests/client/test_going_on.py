@@ -12,6 +12,7 @@ from minibroker_client import Connection, Message, Producer, Queue
 from minibroker_client.exceptions import (
     LeaseLost,
     NotFound,
+    OperationalError,
     PreconditionFailed,
     RecoverableConnectionError,
 )
@@ -251,3 +252,13 @@ def test_a_connection_tells_of_the_confirms_of_a_channel_that_an_error_closed(
     break_it(channel)
     with pytest.raises(RecoverableConnectionError, match="1 messages were not confirmed"):
         connection.wait_for_confirms(SECONDS)
+
+
+def test_what_is_tried_again_stays_on_its_channel_with_confirms(channel: Channel) -> None:
+    channel.confirm_select()
+    full = {"x-max-length": 0, "x-overflow": "reject-publish"}
+    name = channel.declare_queue(exclusive=True, arguments=full).queue
+    producer = Producer(channel, routing_key=name)
+    with pytest.raises(OperationalError, match="refused the message"):
+        producer.publish(1, retry=True, retry_policy={"max_retries": 1, "interval_start": 0})
+    assert producer.channel is channel
