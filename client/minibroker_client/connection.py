@@ -423,36 +423,58 @@ class Connection:
         if not self.recovers:
             self._drain(timeout)
             return
-        closings = self.closings
+        closings, link = self.closings, self._link
         try:
             self._drain(timeout)
         except TimeoutError:
             raise
         except self.recoverable_connection_errors as error:
-            if self.closings != closings:
+            if self.closings != closings or _is_open(link or self._link):
                 raise
-            self._recover_and_drain(error, timeout)
+            self._recover_and_drain(error, timeout, closings)
 
-    def _recover_and_drain(self, lost: BaseException, timeout: float | None) -> None:
+    def _recover_and_drain(self, lost: BaseException, timeout: float | None, closings: int) -> None:
         end = None if timeout is None else monotonic() + timeout
+        options = self._retry_options()
+        callback = options.pop("callback", None)
+        errors: tuple[type[Exception], ...] = OperationalError, *self.recoverable_connection_errors
+
+        def waiting() -> None:
+            if self.closings != closings:
+                raise RecoverableConnectionError("the connection is closed")
+            if callback is not None:
+                callback()
+
         while True:
             logger.warning("the connection was lost, making it again: %s", lost)
-            self.collect()
-            left = None if end is None else max(0.001, end - monotonic())
+            left, link = None if end is None else max(0.001, end - monotonic()), None
             try:
-                self.ensure_connection(**self._retry_options(), timeout=left)
+                self._come_back(options | {"callback": waiting, "timeout": left}, closings)
+                link = self._link
                 self._drain(left)
                 return
             except TimeoutError:
                 raise
-            except OperationalError as error:
-                if end is None:  # it was tried as often as was asked for
+            except errors as error:
+                given_up = end is None and isinstance(error, OperationalError)
+                if given_up or self.closings != closings or _is_open(link):
                     raise
-                lost = error
-            except self.recoverable_connection_errors as error:
                 lost = error
             if end is not None and monotonic() >= end:
                 raise TimeoutError(f"the broker was away for {timeout} seconds") from lost
+
+    def _come_back(self, options: dict[str, Any], closings: int) -> None:
+        """Connect anew, unless another thread has. A close meanwhile has the last word."""
+        try:
+            with self.lock:
+                if not self.connected:
+                    self.collect()
+            self.ensure_connection(**options)
+        finally:
+            if self.closings != closings:
+                self._drop()
+                self.is_closed = True
+                raise RecoverableConnectionError("the connection is closed")
 
     def _connect_and_drain(self, timeout: float | None) -> None:
         self.connect()
@@ -988,6 +1010,10 @@ class Connection:
 
 
 BrokerConnection = Connection
+
+
+def _is_open(link: TransportConnection | None) -> bool:
+    return link is not None and not link.closed
 
 
 def _scheme(url: str | None) -> str | None:

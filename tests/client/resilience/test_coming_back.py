@@ -355,3 +355,52 @@ def test_a_lost_connection_that_has_all_its_confirms_has_nothing_to_wait_for(
         with pytest.raises(connection.recoverable_connection_errors):
             connection.drain_events()
         connection.wait_for_confirms()
+
+
+def test_an_error_of_a_callback_is_not_taken_for_a_lost_connection(real_broker: Broker) -> None:
+    def fail(_: object) -> None:
+        raise FileNotFoundError("a.avi")
+
+    with Connection(real_broker, transport_options={"recover": True}) as connection:
+        channel = connection.default_channel
+        channel.declare_queue("q")
+        channel.publish("", "q", b"x")
+        channel.consume("q", fail)
+        with pytest.raises(FileNotFoundError):
+            connection.drain_events(timeout=1)
+
+
+def test_closing_ends_the_attempts_of_a_drain_that_recovers(proxy: Proxy, scheme: str) -> None:
+    told: list[object] = []
+
+    def errback(error: object, _: float) -> None:
+        told.append(error)
+        connection.close()
+
+    options = {"recover": True, "errback": errback, "max_retries": 3}
+    with Connection(proxy.url(scheme), transport_options=options) as connection:
+        connection.sleep = lambda _: None
+        connection.connect()
+        proxy.refusing = True
+        proxy.cut()
+        with pytest.raises(connection.recoverable_connection_errors):
+            connection.drain_events()
+        assert len(told) == 1
+
+
+def test_closing_ends_a_drain_that_has_recovered(proxy: Proxy, scheme: str) -> None:
+    def password() -> str:
+        logins.append(None)
+        assert len(logins) <= 2
+        if len(logins) == 2:
+            connection.close()
+        return "guest"
+
+    logins: list[None] = []
+    with Connection(proxy.url(scheme), transport_options={"recover": True}) as connection:
+        connection.password = password
+        connection.connect()
+        proxy.cut()
+        with pytest.raises(RecoverableConnectionError):
+            connection.drain_events(timeout=5)
+        assert not connection.connected
