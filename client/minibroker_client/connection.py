@@ -1027,6 +1027,8 @@ def _unpickled(
     """A copy. `settings` have what the URL in use says, but for its `query`; its alternates are
     completed with `base` instead.
     """
+    if isinstance(settings["hostname"], str):  # one place, also with a semicolon in it
+        settings = {**settings, "hostname": [settings["hostname"]]}
     connection = Connection(**settings)
     connection.base = replace(connection.base, **base or {})
     connection.parameters = connection._first = replace(connection.parameters, query=query)

@@ -217,3 +217,9 @@ def test_producers_from_a_pool_and_simple_queues_connect_by_the_same_rules(
 def _no_pools_left() -> Iterator[None]:
     yield
     pools.reset()
+
+
+@pytest.mark.parametrize("url", ["file:///var/a;b", "amqp+unix:///run/a%3Bb"])
+def test_a_copy_of_a_connection_keeps_a_path_with_a_semicolon(url: str) -> None:
+    connection = Connection(url)
+    assert (connection.clone().hostname, connection.clone().alt) == (connection.hostname, [])
