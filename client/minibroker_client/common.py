@@ -17,6 +17,7 @@ from .exchange import Exchange
 from .message import Message, ReceivedMessage
 from .queue import Queue
 from .serialization import registry
+from .transport.base import Delivery
 from .utils import uuid
 
 if TYPE_CHECKING:
@@ -173,6 +174,11 @@ def drain_consumer(
     def keep(body: Any, message: Any) -> None:
         received.append((body, message))
 
+    def take_unseen() -> list[Delivery]:
+        unseen = [message._delivery for _, message in received if not message.acknowledged]
+        received.clear()
+        return unseen
+
     consumer.callbacks = [keep]
     try:
         consumer._consume_ahead(most=limit)
@@ -186,7 +192,7 @@ def drain_consumer(
                     callback(body, message)
                 yield body, message
     finally:
-        consumer._leave(held=lambda: [message._delivery for _, message in received])
+        consumer._leave(held=take_unseen)
 
 
 def itermessages(

@@ -9,6 +9,7 @@ import pytest
 
 from minibroker import Broker
 from minibroker_client import Connection, Message, Producer, Queue
+from minibroker_client.common import drain_consumer
 from minibroker_client.exceptions import (
     LeaseLost,
     NotFound,
@@ -262,3 +263,16 @@ def test_what_is_tried_again_stays_on_its_channel_with_confirms(channel: Channel
     with pytest.raises(OperationalError, match="refused the message"):
         producer.publish(1, retry=True, retry_policy={"max_retries": 1, "interval_start": 0})
     assert producer.channel is channel
+
+
+def test_a_loop_over_two_queues_gives_back_once_what_came_ahead(
+    connection: Connection, channel: Channel
+) -> None:
+    for number in range(2):
+        Producer(channel).publish(number, JOBS.name)
+    loop = drain_consumer(channel.Consumer([JOBS, Queue(exclusive=True)]), limit=None)
+    _, message = next(loop)
+    connection.drain_events(timeout=SECONDS)
+    del loop
+    assert not channel.closed
+    message.ack()
