@@ -80,7 +80,7 @@ class Consumer:
             self.callbacks = [] if callbacks is None else callbacks
         self.on_decode_error = on_decode_error or self.on_decode_error
         self.on_message = on_message or self.on_message
-        self.accept = prepare_accept_content(accept)
+        self.accept = prepare_accept_content(self.accept if accept is None else accept)
         self.prefetch_count = self.prefetch_count if prefetch_count is None else prefetch_count
         self.tag_prefix = tag_prefix or ""
         if channel is not None:

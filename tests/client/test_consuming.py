@@ -507,3 +507,11 @@ def test_a_kind_of_message_that_came_before_is_still_checked_one_by_one(
         publish(b"8", content_type="application/json", content_encoding=encoding)
         drain(connection)
         assert [type(each) for each in failed] == [DecodeError, ContentDisallowed]
+
+
+def test_a_subclass_says_what_its_consumers_accept(channel: Channel) -> None:
+    class Strict(Consumer):
+        accept = {"json"}  # noqa: RUF012 -- as programs write it
+
+    assert Strict(channel).accept == {"application/json"}
+    assert Strict(channel, accept=["msgpack"]).accept == {"application/x-msgpack"}
