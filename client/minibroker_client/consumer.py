@@ -73,7 +73,7 @@ class Consumer:
         self._failed = False
         """Whether its block is being left by an exception."""
         given = (queues,) if isinstance(queues, Queue) else queues or ()
-        self._queues = {queue.name: queue for queue in given}
+        self._queues = _by_name(given)
         self.no_ack = self.no_ack if no_ack is None else no_ack
         self.auto_declare = self.auto_declare if auto_declare is None else auto_declare
         if callbacks is not None or not hasattr(self, "callbacks"):
@@ -114,8 +114,7 @@ class Consumer:
         active = dict(self._active)
         self._leave()  # on its channel of before, which may be there, or come back
         self._channel = channel
-        bound = [queue.bind(channel) for queue in self._queues.values()]
-        self._queues = {queue.name: queue for queue in bound}
+        self._queues = _by_name(queue.bind(channel) for queue in self._queues.values())
         if self.auto_declare:
             self.declare()
         if self.prefetch_count is not None:
@@ -138,8 +137,7 @@ class Consumer:
         """Declare the queues with their exchanges and bindings."""
         for queue in self._queues.values():
             queue.declare()
-        # A queue declared without a name has one now.
-        self._queues = {queue.name: queue for queue in self._queues.values()}
+        self._queues = _by_name(self._queues.values())  # those without a name have one now
 
     def register_callback(self, callback: Callable[[Any, Message], object]) -> None:
         """Add a callback `(body, message)`."""
@@ -157,7 +155,7 @@ class Consumer:
         """Start consuming from all queues that it does not consume from yet."""
         no_ack = self.no_ack if no_ack is None else no_ack
         for queue in self._queues.values():
-            if queue.name not in self._active:
+            if not self.consuming_from(queue):
                 self._consume(queue, queue.no_ack if no_ack is None else no_ack)
 
     def _consume(self, queue: Queue, no_ack: bool, arguments: Arguments = None) -> str:
@@ -191,7 +189,7 @@ class Consumer:
             return
         no_ack = self.no_ack if no_ack is None else no_ack
         for queue in self._queues.values():
-            if queue.name in self._active:
+            if self.consuming_from(queue):
                 continue
             settles = queue.no_ack if no_ack is None else no_ack
             ends = queue.exclusive or queue.auto_delete
@@ -328,7 +326,8 @@ class Consumer:
 
     def consuming_from(self, queue: Queue | str) -> bool:
         """Whether it consumes from a queue at present."""
-        return (queue if isinstance(queue, str) else queue.name) in self._active
+        active = self._active.get(queue if isinstance(queue, str) else queue.name)
+        return active is not None and active[0] in self.channel.consumers
 
     def purge(self) -> int:
         """Remove all ready messages from its queues; returns how many."""
@@ -360,7 +359,11 @@ class Consumer:
         self.channel.recover(requeue)
 
     def __enter__(self) -> Self:
-        self.consume()
+        try:
+            self.consume()
+        except BaseException as error:
+            self.__exit__(type(error), error, None)  # those that have begun
+            raise
         return self
 
     def __exit__(
@@ -382,3 +385,8 @@ class Consumer:
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__}: {self.queues}>"
+
+
+def _by_name(queues: Iterable[Queue]) -> dict[str | int, Queue]:
+    """One that has no name yet is there by its place."""
+    return {queue.name or place: queue for place, queue in enumerate(queues)}

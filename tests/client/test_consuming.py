@@ -515,3 +515,29 @@ def test_a_subclass_says_what_its_consumers_accept(channel: Channel) -> None:
 
     assert Strict(channel).accept == {"application/json"}
     assert Strict(channel, accept=["msgpack"]).accept == {"application/x-msgpack"}
+
+
+def test_a_consumer_that_the_broker_has_ended_can_be_started_again(channel: Channel) -> None:
+    queue = Queue("again")(channel)
+    with Consumer(channel, queue) as consumer:
+        queue.delete()
+        channel.connection.drain_events(timeout=1)
+        assert not consumer.consuming_from(queue)
+        consumer.declare()
+        consumer.consume()
+        assert queue.queue_declare(passive=True).consumer_count == 1
+
+
+def test_a_consumer_has_all_its_queues_without_names(channel: Channel) -> None:
+    with Consumer(channel, [Queue("", name, exclusive=True) for name in "ab"]) as consumer:
+        assert [each.queue_declare(passive=True).consumer_count for each in consumer.queues] == [
+            1,
+            1,
+        ]
+
+
+def test_a_block_that_cannot_be_entered_leaves_no_consumer(channel: Channel) -> None:
+    consumer = Consumer(channel, [Queue("there"), Queue("not there", no_declare=True)])
+    with pytest.raises(channel.connection.channel_errors), consumer:
+        pass
+    assert Queue("there")(channel).queue_declare(passive=True).consumer_count == 0
