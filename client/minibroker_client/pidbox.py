@@ -334,7 +334,8 @@ class Mailbox:
         def take(body: Any, message: Message) -> None:
             self.clock.adjust(message.headers.get("clock") or 0)
             whose = message.headers.get("ticket") or ticket
-            self.unclaimed[whose].append(body)
+            if whose in self.unclaimed:  # else its call has ended
+                self.unclaimed[whose].append(body)
             if whose == ticket and callback is not None:
                 callback(body)
 

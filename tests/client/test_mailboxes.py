@@ -152,3 +152,12 @@ def test_a_mailbox_says_what_it_needs() -> None:
         Mailbox("app").abcast("x")
     with pytest.raises(ValueError, match="destination is 'one', not a list"):
         Mailbox("app").call("one", "x")  # type: ignore[arg-type]  # on purpose
+
+
+def test_answers_that_come_too_late_are_not_kept(broker: Broker) -> None:
+    with Connection(broker) as connection:
+        mailbox = Mailbox("late", type="fanout")(connection)
+        mailbox.reply_queue(connection).declare()
+        mailbox.send_reply({}, mailbox.reply_exchange.name, mailbox.oid, "an old ticket")
+        assert mailbox.multi_call("greet", timeout=0.01) == []
+        assert not mailbox.unclaimed
