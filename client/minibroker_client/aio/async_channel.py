@@ -17,6 +17,7 @@ from ..channel import StartedConsumer
 from ..exceptions import (
     AMQPError,
     ChannelException,
+    ConnectionLost,
     MessageNacked,
     MessageReturned,
     PublisherBlocked,
@@ -88,6 +89,8 @@ class Channel:
         """Those of consumers with callbacks, by their tags."""
         self._given_back: list[int] = []
         """What the transaction holds of deliveries that nobody has seen."""
+        self._holder: TransportChannel | None = None
+        """The transport's channel that got the publishes of the transaction, if there are any."""
         self._returns = Returns()
         self._for_one_publish = False
         """Whether it was opened for a single publish, so that any error on it is about that."""
@@ -365,9 +368,8 @@ class Channel:
         """`publish`, without another try."""
         shell = self.shell
         record = raw.properties(properties)
-        awaited = None
-        if mandatory:
-            awaited = self._returns.expect((exchange, routing_key, body), record.headers)
+        what = exchange, routing_key, body
+        awaited = self._returns.expect(what, record.headers) if mandatory else None
         try:
             while True:
                 await shell.ready(timeout, self.confirming)
@@ -382,6 +384,8 @@ class Channel:
                     continue
             if not self.confirming:
                 await shell.sent()
+                if self.transactional and not self._is_lost():
+                    self._holder = raw
                 return
             ok = await shell.confirmed(raw, number)
         finally:
@@ -633,13 +637,28 @@ class Channel:
         self.transactional = True
 
     async def tx_commit(self) -> None:
-        """Publish and settle what was held since the last commit."""
-        await self.call(spec.TxCommit())
+        """Publish and settle what was held since the last commit.
+
+        With `recover`, `ConnectionLost` when its publishes went with the connection, or the answer
+        to the commit did. What was held since then is rolled back.
+        """
+        answer = await self._ask(
+            lambda raw: raw.call(spec.TxRollback() if self._is_lost() else spec.TxCommit())
+        )
+        self._holder = None
+        if isinstance(answer, spec.TxRollbackOk):
+            await recovery.give_back_again(self.raw, self._given_back)
+            raise ConnectionLost("the connection was lost during the transaction", "tx.commit")
         self._given_back.clear()
+
+    def _is_lost(self) -> bool:
+        """Whether publishes of the transaction went with a connection."""
+        return self._holder is not None and self._holder.lost
 
     async def tx_rollback(self) -> None:
         """Forget what was held since the last commit."""
         await self.call(spec.TxRollback())
+        self._holder = None
         await recovery.give_back_again(self.raw, self._given_back)
 
     # -- consumers that get nothing for a while

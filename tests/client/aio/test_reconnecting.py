@@ -339,3 +339,22 @@ def test_a_connection_that_recovers_is_no_error_for_a_channel_that_closes(
             assert channel.closed
 
     within(test)
+
+
+def test_a_transaction_that_was_lost_is_not_committed(proxy: Proxy, scheme: str) -> None:
+    async def test() -> None:
+        async with recovering(proxy, scheme) as connection:
+            channel = await connection.channel(confirm=False)
+            queue = await channel.declare_queue("q")
+            await channel.tx_select()
+            await channel.publish("", "q", b"lost")
+            proxy.cut()
+            await channel.declare_queue("q")  # it is back
+            await channel.publish("", "q", b"half of it")
+            with pytest.raises(ConnectionLost, match="transaction"):
+                await channel.tx_commit()
+            await channel.publish("", "q", b"the next")
+            await channel.tx_commit()
+            assert await queue.purge() == 1
+
+    within(test)
