@@ -476,9 +476,10 @@ class Channel:
 
         async def undo(given: str) -> None:
             last = receive if no_ack else None
-            await recovery.stop_consumer(
+            back = await recovery.stop_consumer(
                 self.raw, given, last, no_ack, lambda: [*backlog.take_unacked(), *unwanted]
             )
+            self._went_back(back)
 
         def ask(raw: Any) -> Any:
             return raw.consume(
@@ -532,9 +533,7 @@ class Channel:
         leaving = recovery.stop_consumer(
             self.raw, tag, callback, no_ack, held, partial(self._forget, tag)
         )
-        back = await self.connection.undoing.finish(leaving)
-        if self.transactional:
-            self._given_back += back
+        self._went_back(await self.connection.undoing.finish(leaving))
 
     def _forget(self, tag: str) -> None:
         """A consumer was cancelled from here, or ended with its connection."""
@@ -572,23 +571,36 @@ class Channel:
 
         If this is cancelled the message is there for the next one who asks.
         """
-        # Without acks the broker would forget what a cancelled call does not return.
-        acks = no_ack and not self.transactional
-        fetched = await self._ask(
-            lambda raw: raw.get(queue, no_ack and not acks), self._give_back_fetched
-        )
+        if no_ack and self.transactional and not (await self._ready()).closed:
+            apart = await self.connection.channel(confirm=False)  # here the ack would be held up
+            try:
+                fetched = await apart._fetch(queue, no_ack)
+            finally:
+                self.connection.undoing.undo(apart.close())
+        else:
+            fetched = await self._fetch(queue, no_ack)
         if fetched is None:
             return None
-        if acks:
-            self.raw.ack(fetched.delivery.tag)
         build = SettledIncomingMessage if no_ack else IncomingMessage
         message = build(fetched.delivery, self, self.connection.accept)  # type: ignore[arg-type]  # has ack and reject
         message.left = fetched.message_count
         return message
 
-    async def _give_back_fetched(self, fetched: Fetched | None) -> None:
+    async def _fetch(self, queue: str, no_ack: bool) -> Fetched | None:
+        # Without acks the broker would forget what a cancelled call does not return.
+        fetched: Fetched | None = await self._ask(lambda raw: raw.get(queue, False), self._unfetch)
+        if fetched is not None and no_ack:
+            self.raw.ack(fetched.delivery.tag)
+        return fetched
+
+    async def _unfetch(self, fetched: Fetched | None) -> None:
         if fetched is not None:
             await recovery.give_back(self.raw, [fetched.delivery])
+            self._went_back([fetched.delivery.tag])
+
+    def _went_back(self, tags: list[int]) -> None:
+        if self.transactional:
+            self._given_back += tags
 
     def ack(self, tag: int, multiple: bool = False) -> None:
         """Settle a delivery; what a message calls. A thread without a loop may do so, too."""

@@ -215,3 +215,23 @@ def test_no_thread_stays_behind(tmp_path: Any, mode: str) -> None:
             await until(lambda: set(threading.enumerate()) <= before)
 
     asyncio.run(main(), debug=True)
+
+
+@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("no_ack", [False, True])
+@pytest.mark.parametrize("where", ["amqp", "minibroker"], indirect=True)
+def test_a_get_that_is_cancelled_in_a_transaction_loses_nothing(
+    run: Run, mode: str, no_ack: bool
+) -> None:
+    async def test(connection: Connection) -> None:
+        other = await connection.channel()
+        channel = await connection.channel(confirm=False)
+        await channel.tx_select()
+        queue = await other.declare_queue("q")
+        await other.publish("", "q", b"x")
+        async for got in cancelled_at_each_await(partial(channel.get, "q", no_ack), mode):
+            await channel.tx_rollback()
+            assert await queue.purge() == (got is None)
+            await other.publish("", "q", b"x")
+
+    run(test)
