@@ -101,7 +101,7 @@ class RemoteQueue(BaseQueue):
         ttl, own = message.ttl, self.settings.message_ttl
         if own is not None and (ttl is None or own < ttl):
             ttl = own
-        expires = None if ttl is None else self.vhost.now() + ttl
+        expires = None if ttl is None else self.vhost.now() + delay + ttl
         priority = message.properties.priority
         level = self.levels[min(priority, len(self.levels) - 1)] if priority else self.name
         return Outgoing(level, message, expires, delay)

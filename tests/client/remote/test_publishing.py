@@ -118,6 +118,21 @@ def test_in_a_queue_bound_meanwhile_a_message_lives_as_long_as_that_queue_says(
     assert other.channel.get("late") is not None
 
 
+def test_the_time_to_live_of_a_delayed_message_begins_when_it_is_due(
+    side: FakeSide, clock: Clock
+) -> None:
+    channel = side.channel
+    channel.call(ExchangeDeclare("e", "x-delayed-message", arguments={"x-delayed-type": "fanout"}))
+    channel.call(QueueDeclare("short", arguments={"x-message-ttl": 1000}))
+    channel.call(QueueBind("short", "e"))
+    for body in (b"1", b"2"):
+        channel.publish("e", "", body, channel.properties({"headers": {"x-delay": 5000}}))
+    clock.seconds += 5.5
+    assert channel.get("short") is not None
+    clock.seconds += 0.5
+    assert channel.get("short") is None
+
+
 def test_what_a_window_keeps_reaches_a_queue_that_was_bound_before_and_is_read_of_later(
     side: FakeSide, opened: Opened, system: FakeSystem
 ) -> None:
