@@ -55,6 +55,7 @@ class FactsContract:
 
     def test_facts_that_count_know_the_version_after_a_change(self, opened: Opened) -> None:
         facts = opened().facts
+        facts.add("first", "")  # with which a count may begin anywhere
         for change in (lambda: facts.add("k", "v"), lambda: facts.remove(["k"])):
             before = facts.version()
             change()

@@ -1,21 +1,28 @@
 """Facts in Redis: a hash, a counter of its changes, which `put` reads along, and the last changes.
 
 Those are a stream with an entry for each: the counter, and the keys. A client that finds all there
-since it read last reads only these keys. Clients of earlier versions count and add no entry.
+since it read last reads only these keys. Clients of earlier versions count and add no entry, and
+so do those whose ACL does not let them.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any
 
 import msgpack
 
-# KEYS: facts, counter, changes.
+# KEYS: facts, counter. Not the changes: a script is refused whole for a key that an ACL forbids.
 _COUNT = """
 local function count(keys)
     local number = redis.call('INCR', KEYS[2])
-    redis.call('XADD', KEYS[3], 'MAXLEN', 100, '*', number, cmsgpack.pack(keys))
+    if number == 1 then -- from the time on: an emptied server must not reach an old number again
+        local clock = redis.call('TIME')
+        number = redis.call('INCRBY', KEYS[2], clock[1] .. string.format('%06d', clock[2]))
+    end
+    local changes, field = string.sub(KEYS[1], 1, -6) .. 'changes', string.format('%.0f', number)
+    redis.pcall('XADD', changes, 'MAXLEN', 100, '*', field, cmsgpack.pack(keys))
 end
 """
 _ADD = """
@@ -34,11 +41,15 @@ class FactHash:
     Thread-safe, but one thread at a time loads.
     """
 
-    def __init__(self, ask: Callable[..., Any], client: Any, prefix: str) -> None:
+    def __init__(
+        self, ask: Callable[..., Any], client: Any, prefix: str, refusal: type[Exception]
+    ) -> None:
+        """`refusal` is the library's error for a command that the server does not take."""
         self._ask = ask
         self._client = client
-        self._keys = [f"{prefix}:facts", f"{prefix}:version", f"{prefix}:changes"]
-        self._hash, self.counter, self._changes = self._keys
+        self._refusal = refusal
+        self._keys = self._hash, self.counter = f"{prefix}:facts", f"{prefix}:version"
+        self._changes = f"{prefix}:changes"
         self._add = client.register_script(_COUNT + _ADD)
         self._remove = client.register_script(_COUNT + _REMOVE)
         self._facts: dict[str, str] = {}
@@ -55,21 +66,26 @@ class FactHash:
 
     def load(self) -> dict[str, str]:
         """All facts."""
-        version = int(self.version() or 0)
-        first = self._last[0] if self._last else "-"
-        entries = self._ask(self._client.xrange, self._changes, first)
-        changes = {int(number): keys for _, fields in entries for number, keys in fields.items()}
-        if entries[:1] == [self._last] and min(changes) + len(entries) > max(version, *changes):
-            since = list(changes.values())[1:]  # none is missing
-            self._read([key for keys in since for key in msgpack.unpackb(keys)])
-        else:
-            found = self._ask(self._client.hgetall, self._hash)
-            self._facts = {key.decode(): value.decode() for key, value in found.items()}
-        self._last = entries[-1] if entries else None
+        self._last = self._ask(self._catch_up)
         return dict(self._facts)
 
+    def _catch_up(self) -> Any:
+        """Read what has changed, or else all; the entry of the last change before that."""
+        entries: list[Any] = []
+        with suppress(self._refusal):
+            version = int(self._client.get(self.counter) or 0)
+            entries = self._client.xrange(self._changes, self._last[0] if self._last else "-")
+            numbers = [int(number) for _, fields in entries for number in fields]
+            if entries[:1] == [self._last] and _are_all(numbers, version):
+                since = [keys for _, fields in entries[1:] for keys in fields.values()]
+                self._read([key for keys in since for key in msgpack.unpackb(keys)])
+                return entries[-1]
+        found = self._client.hgetall(self._hash)
+        self._facts = {key.decode(): value.decode() for key, value in found.items()}
+        return entries[-1] if entries else None
+
     def _read(self, keys: list[str]) -> None:
-        values = self._ask(self._client.hmget, self._hash, keys) if keys else []
+        values = self._client.hmget(self._hash, keys) if keys else []
         for key, value in zip(keys, values, strict=True):
             if value is None:
                 self._facts.pop(key, None)
@@ -84,3 +100,8 @@ class FactHash:
     def remove(self, keys: Sequence[str]) -> None:
         """HDEL, and count."""
         self._ask(self._remove, keys=self._keys, args=keys)
+
+
+def _are_all(numbers: list[int], version: int) -> bool:
+    """Whether changes of these numbers lead to a version, and none is missing."""
+    return version in numbers and numbers == list(range(numbers[0], numbers[0] + len(numbers)))

@@ -65,7 +65,7 @@ class RedisDriver:
         self.client = self._connected(address)
         self._script: Callable[[str], Any] = cache(self.client.register_script)
         self._acks = AckConnection(self.client, self.redis.exceptions.NoScriptError)
-        facts = FactHash(self._ask, self.client, self.prefix)
+        facts = FactHash(self._ask, self.client, self.prefix, self.redis.ResponseError)
         self._counter = facts.counter
         self.facts: Facts = facts
         if self.names is not None:

@@ -1,14 +1,19 @@
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import pytest
 
-from ..drivers import declare, outgoing
+from minibroker_client.remote.redis import RedisDriver
+
+from ..drivers import declare, drivers_at, outgoing
 from ..facts_contract import FactsContract
 from .conftest import empty
 
 if TYPE_CHECKING:
+    from minibroker_client.transport.base import Address
+
     from .conftest import Opened
 
 
@@ -75,6 +80,46 @@ def test_all_is_read_again_of_a_server_that_was_emptied(opened: Opened) -> None:
     for key in "ab":
         one.facts.add(key, "")
     assert other.facts.load() == {"a": "", "b": ""}
+
+
+def test_a_server_that_was_emptied_does_not_tell_an_old_version_again(opened: Opened) -> None:
+    one = opened()
+    one.facts.add("old", "")
+    before = one.facts.version()
+    empty(one)
+    one.facts.add("new", "")
+    assert one.facts.version() != before
+
+
+@pytest.mark.parametrize("counted", [0, 1])
+def test_changes_that_have_outlived_their_counter_are_not_believed(
+    opened: Opened, counted: int
+) -> None:
+    one, other = opened(), opened()
+    one.facts.add("old", "")
+    other.facts.load()
+    one.client.delete(f"{one.prefix}:facts", f"{one.prefix}:version")
+    one.client.hset(f"{one.prefix}:facts", "new", "")
+    one.client.incrby(f"{one.prefix}:version", counted)
+    assert other.facts.load() == {"new": ""}
+
+
+@pytest.mark.parametrize("rules", ["~{0}:facts ~{0}:version", "~* -xrange -xadd", "~* -hmget"])
+def test_a_user_who_may_not_use_the_list_of_changes_does_without(
+    opened: Opened, address: Address, rules: str
+) -> None:
+    one = opened()
+    name = one.prefix
+    one.client.execute_command(f"ACL SETUSER {name} on", ">x", "+@all", *rules.format(name).split())
+    with drivers_at(replace(address, userid=name, password="x"), RedisDriver) as limited:
+        facts = limited().facts
+        for key in "ab":
+            one.facts.add(key, "")
+            assert facts.load() == one.facts.load()
+        facts.add("c", "")
+        facts.remove(["a"])
+        assert facts.load() == one.facts.load() == {"b": "", "c": ""}
+    one.client.acl_deluser(name)
 
 
 def test_a_queue_that_is_forgotten_leaves_nothing_here_and_all_there(opened: Opened) -> None:
