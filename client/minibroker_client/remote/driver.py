@@ -244,3 +244,12 @@ class Forgetting(Protocol):
     def forget(self, queue: str) -> None:
         """Another client has deleted a queue that was known. Asks the system for nothing."""
         ...
+
+
+@runtime_checkable
+class Placing(Protocol):
+    """What a driver has besides where a queue's arguments decide where it lies."""
+
+    def place_of(self, queue: str) -> str:
+        """Where `put` puts into a queue, as that is known. Asks the system for nothing."""
+        ...

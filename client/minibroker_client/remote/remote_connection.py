@@ -39,6 +39,7 @@ from .driver import (
     Interruptible,
     Leased,
     Outgoing,
+    Placing,
     Put,
     Refused,
 )
@@ -120,6 +121,7 @@ class RemoteConnection(Connection):
         self._in_step: list[int] = []
         """The threads that wait for an answer of the system, or drain, at this moment."""
         self._write_ack = driver.write_ack if isinstance(driver, AckWriter) else driver.ack
+        self._place_of = driver.place_of if isinstance(driver, Placing) else str
         self.awaited: list[AwaitedPublish] = []
         self.more_follows: bool | None = None
         """Whether another publish or ack follows at once, to be sent with this; None: unknown."""
@@ -352,16 +354,19 @@ class RemoteConnection(Connection):
         """
         refused = answer.refused
         places = {id(each.message): place for place, each in enumerate(going)}
+        missing = going
+        there: set[tuple[int, str]] = set()
         while answer.version is not None and answer.version != self.version:
+            # Before reading: a queue may have been made anew, in another place or with levels.
+            there |= {(id(each.message), self._place_of(each.queue)) for each in missing}
             self.read(answer.version)
-            there = {(id(each.message), each.queue) for each in going}
-            meant = [
+            missing = [
                 queue.outgoing(each.message, each.delay)
-                for each in {id(each.message): each for each in going}.values()
+                for each in map(going.__getitem__, places.values())
                 for queue in self.routes(each.message)
                 if isinstance(queue, RemoteQueue)
+                and there.isdisjoint((id(each.message), self._place_of(at)) for at in queue.levels)
             ]
-            missing = [each for each in meant if (id(each.message), each.queue) not in there]
             if not missing:
                 return
             answer = self.ask(self.driver.put, missing)
@@ -369,7 +374,6 @@ class RemoteConnection(Connection):
                 each._replace(place=places[id(missing[each.place].message)])
                 for each in answer.refused
             ]
-            going = [*going, *missing]
 
     # -- what was lost
 

@@ -102,3 +102,14 @@ def test_size_purge_and_delete_are_of_all_levels(side: FakeSide) -> None:
     assert side.driver.taken("delete") == [("delete", name) for name in LEVELS]
     side.channel.call(QueueDeclare("jobs"))
     assert side.driver.taken("declare") == [("declare", "jobs")]
+
+
+def test_a_queue_that_another_has_made_anew_with_levels_gets_a_message_once(
+    side: FakeSide, opened: Opened
+) -> None:
+    other = opened(side.driver.features)
+    other.channel.call(QueueDelete("plain"))
+    other.channel.call(QueueDeclare("plain", arguments=JOBS.arguments))
+    publish(side, 2, queue="plain")
+    other.consume("plain")
+    assert other.drain_all() == [b"2"]

@@ -142,6 +142,10 @@ class RedisDriver:
         """Forget its layout."""
         self.layouts.pop(queue, None)
 
+    def place_of(self, queue: str) -> str:
+        """The first key of its layout."""
+        return self.layouts[queue].keys[0]
+
     def size(self, queue: str) -> int:
         """How many are ready."""
         return int(self._step(self.layouts[queue], "size"))

@@ -1,17 +1,21 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from minibroker.wire.amqp.spec import QueueDeclare, QueueDelete
 from minibroker_client.remote.redis import RedisDriver
 
 from ..drivers import declare, drivers_at, outgoing
 from ..facts_contract import FactsContract
+from ..places import one_place
 from .conftest import empty
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from minibroker_client.transport.base import Address
 
     from .conftest import Opened
@@ -120,6 +124,21 @@ def test_a_user_who_may_not_use_the_list_of_changes_does_without(
         facts.remove(["a"])
         assert facts.load() == one.facts.load() == {"b": "", "c": ""}
     one.client.acl_deluser(name)
+
+
+@pytest.mark.usefixtures("other_programs")
+@pytest.mark.parametrize("before", [{}, {"x-max-priority": 2}])
+@pytest.mark.parametrize("after", [{"x-message-ttl": 600_000}, {"x-max-priority": 5}])
+def test_a_queue_that_another_has_made_anew_gets_a_message_once_in_any_layout(
+    tmp_path: Path, before: dict[str, Any], after: dict[str, Any]
+) -> None:
+    with one_place("redis", tmp_path) as opened:
+        side, other = opened(), opened()
+        side.channel.call(QueueDeclare("q", arguments=before))
+        other.channel.call(QueueDelete("q"))
+        other.channel.call(QueueDeclare("q", arguments=after))
+        side.publish("q", b"1")
+        assert other.channel.call(QueueDeclare("q", passive=True)).message_count == 1
 
 
 def test_a_queue_that_is_forgotten_leaves_nothing_here_and_all_there(opened: Opened) -> None:
