@@ -13,6 +13,8 @@ from typing import Any
 
 import msgpack
 
+LEAP = 10_000_000
+"""Versions that are further apart are of two counts: each begins at the time, in microseconds."""
 # KEYS: facts, counter. Not the changes: a script is refused whole for a key that an ACL forbids.
 _COUNT = """
 local function count(keys)
@@ -55,10 +57,19 @@ class FactHash:
         self._facts: dict[str, str] = {}
         self._last: Any = None
         """The entry of the last change that was there before `_facts` were read."""
+        self.known = b""
+        """The counter as it was read last."""
 
     def version(self) -> Any:
         """The counter of changes."""
-        return self._ask(self._client.get, self.counter) or b""
+        self.known = self._ask(self._client.get, self.counter) or b""
+        return self.known
+
+    def has_begun_anew(self, version: bytes | None) -> bool:
+        """Whether a version is not of the count that is known: the server was emptied since."""
+        if not self.known:
+            return False
+        return version is None or abs(int(version) - int(self.known)) > LEAP
 
     def next_version(self, version: Any) -> object:
         """The counter after one more change."""
@@ -71,9 +82,9 @@ class FactHash:
 
     def _catch_up(self) -> Any:
         """Read what has changed, or else all; the entry of the last change before that."""
+        version = int(self.version() or 0)
         entries: list[Any] = []
         with suppress(self._refusal):
-            version = int(self._client.get(self.counter) or 0)
             entries = self._client.xrange(self._changes, self._last[0] if self._last else "-")
             numbers = [int(number) for _, fields in entries for number in fields]
             if entries[:1] == [self._last] and _are_all(numbers, version):
@@ -95,6 +106,8 @@ class FactHash:
     def add(self, key: str, value: str) -> str:
         """HSETNX, and count."""
         there: bytes = self._ask(self._add, keys=self._keys, args=[key, value])
+        if not self.known:
+            self.version()
         return there.decode()
 
     def remove(self, keys: Sequence[str]) -> None:

@@ -65,11 +65,10 @@ class RedisDriver:
         self.client = self._connected(address)
         self._script: Callable[[str], Any] = cache(self.client.register_script)
         self._acks = AckConnection(self.client, self.redis.exceptions.NoScriptError)
-        facts = FactHash(self._ask, self.client, self.prefix, self.redis.ResponseError)
-        self._counter = facts.counter
-        self.facts: Facts = facts
+        self._hash = FactHash(self._ask, self.client, self.prefix, self.redis.ResponseError)
+        self.facts: Facts = self._hash
         if self.names is not None:
-            self.facts = KombuFacts(facts, self._change_binding)
+            self.facts = KombuFacts(self._hash, self._change_binding)
 
     def _connected(self, address: Address) -> Any:
         client = client_for(self.redis, address)
@@ -166,13 +165,16 @@ class RedisDriver:
                 pipeline.execute_command(*arguments)
             else:
                 self._script(layout.scripts[step])(layout.keys, arguments, client=pipeline)
-        pipeline.get(self._counter)
+        pipeline.get(self._hash.counter)
         try:
             *answers, version = self._ask(pipeline.execute, raise_on_error=False)
         except DriverError as error:  # nothing was taken
             if not _is_full(error):
                 raise
-            answers, version = [error] * len(batch), None
+            answers, version = [error] * len(batch), self._hash.known
+        if version != self._hash.known and self._hash.has_begun_anew(version):
+            # The pool connects again unnoticed. A client that does it itself declares again, too.
+            raise DriverError("Redis has lost all that was declared: it was emptied or restarted")
         refused = [place for place, each in enumerate(answers) if isinstance(each, Exception)]
         for place in refused:
             if not _is_full(answers[place]):

@@ -6,11 +6,13 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker.wire.amqp.spec import QueueDeclare, QueueDelete
+from minibroker_client import Connection, Queue
+from minibroker_client.remote.facts import key_of
 from minibroker_client.remote.redis import RedisDriver
 
-from ..drivers import declare, drivers_at, outgoing
+from ..drivers import bodies, declare, drivers_at, outgoing
 from ..facts_contract import FactsContract
-from ..places import one_place
+from ..places import one_place, server_of
 from .conftest import empty
 
 if TYPE_CHECKING:
@@ -139,6 +141,26 @@ def test_a_queue_that_another_has_made_anew_gets_a_message_once_in_any_layout(
         other.channel.call(QueueDeclare("q", arguments=after))
         side.publish("q", b"1")
         assert other.channel.call(QueueDeclare("q", passive=True)).message_count == 1
+
+
+@pytest.mark.parametrize("declares", ["nobody", "itself", "another"])
+def test_a_publisher_declares_again_on_a_server_that_was_emptied(
+    opened: Opened, declares: str
+) -> None:
+    one, queue = opened(), Queue("q")
+    with Connection(server_of("redis").url, transport_options={"prefix": one.prefix}) as connection:
+        producer = connection.Producer()
+        producer.publish("lost", routing_key="q", declare=[queue])
+        empty(one)
+        if declares == "itself":
+            queue(producer.channel).declare()
+        elif declares == "another":
+            one.facts.add(key_of("q", "other"), "{}")
+            one.client.incrby(f"{one.prefix}:version", 60_000_000)  # as a minute later
+        for body in "ab":
+            producer.publish(body, routing_key="q", declare=[queue], retry=declares != "itself")
+        declare(one)
+        assert set(bodies(one.lease([("q", 9)], 0))) == {b"a", b"b"}
 
 
 def test_a_queue_that_is_forgotten_leaves_nothing_here_and_all_there(opened: Opened) -> None:
