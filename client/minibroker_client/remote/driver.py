@@ -242,7 +242,7 @@ class Forgetting(Protocol):
     """What a driver has besides that remembers something of each queue."""
 
     def forget(self, queue: str) -> None:
-        """Another client has deleted a queue that was known. Asks the system for nothing."""
+        """Another client has deleted a queue that was known. Raises nothing."""
         ...
 
 

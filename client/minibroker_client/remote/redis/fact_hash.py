@@ -13,6 +13,8 @@ from typing import Any
 
 import msgpack
 
+from ..driver import DriverError
+
 LEAP = 10_000_000
 """Versions that are further apart are of two counts: each begins at the time, in microseconds."""
 # KEYS: facts, counter. Not the changes: a script is refused whole for a key that an ACL forbids.
@@ -34,6 +36,10 @@ return redis.call('HGET', KEYS[1], ARGV[1])
 _REMOVE = """
 for _, key in ipairs(ARGV) do redis.call('HDEL', KEYS[1], key) end
 count(ARGV)
+"""
+# KEYS: facts, and what is deleted.
+_DELETE_UNLESS = """
+if redis.call('HEXISTS', KEYS[1], ARGV[1]) == 0 then redis.call('DEL', unpack(KEYS, 2)) end
 """
 
 
@@ -65,11 +71,9 @@ class FactHash:
         self.known = self._ask(self._client.get, self.counter) or b""
         return self.known
 
-    def has_begun_anew(self, version: bytes | None) -> bool:
-        """Whether a version is not of the count that is known: the server was emptied since."""
-        if not self.known:
-            return False
-        return version is None or abs(int(version) - int(self.known)) > LEAP
+    def is_counted(self, version: bytes | None) -> bool:
+        """Whether a version is of the count that is known: the server was not emptied between."""
+        return bool(version and self.known and abs(int(version) - int(self.known)) < LEAP)
 
     def next_version(self, version: Any) -> object:
         """The counter after one more change."""
@@ -113,6 +117,11 @@ class FactHash:
     def remove(self, keys: Sequence[str]) -> None:
         """HDEL, and count."""
         self._ask(self._remove, keys=self._keys, args=keys)
+
+    def delete_unless(self, fact: str, keys: Sequence[str]) -> None:
+        """Delete keys of Redis unless there is a fact, in one step. Who may not, does not."""
+        with suppress(DriverError):
+            self._ask(self._client.eval, _DELETE_UNLESS, 1 + len(keys), self._hash, *keys, fact)
 
 
 def _are_all(numbers: list[int], version: int) -> bool:

@@ -12,6 +12,7 @@ from typing import Any
 
 from ...transport.base import Address
 from ..driver import MIB, DriverError, Facts, Features, Leased, Outgoing, Put, QueueInfo, Refused
+from ..facts import key_of
 from ..kombu import KombuFacts, Row
 from ..shared import by_queue, in_batches, lease_of, needed
 from ..transport import RemoteTransport
@@ -61,6 +62,8 @@ class RedisDriver:
         self.layouts: dict[str, Layout] = {}
         self._awaited: list[bytes] = []
         """The streams that `lease` waits for, to which any entry may be added."""
+        self._unsure: dict[str, bytes | None] = {}
+        """The queues of the last `put` that found another version of the facts, with that."""
         self._turn = 0
         self.client = self._connected(address)
         self._script: Callable[[str], Any] = cache(self.client.register_script)
@@ -138,8 +141,14 @@ class RedisDriver:
             self._ask(self.client.delete, *layout.keys, *layout.counters)
 
     def forget(self, queue: str) -> None:
-        """Forget its layout."""
-        self.layouts.pop(queue, None)
+        """Forget its layout, and delete what was put from here when it was gone already.
+
+        Not from Kombu's lists, whose consumers need no declaration of this client's.
+        """
+        layout = self.layouts.pop(queue, None)
+        was_put = self._hash.is_counted(self._unsure.pop(queue, None))
+        if layout is not None and was_put and self.names is None:
+            self._hash.delete_unless(key_of("q", queue), [*layout.keys, *layout.counters])
 
     def place_of(self, queue: str) -> str:
         """The first key of its layout."""
@@ -172,14 +181,20 @@ class RedisDriver:
             if not _is_full(error):
                 raise
             answers, version = [error] * len(batch), self._hash.known
-        if version != self._hash.known and self._hash.has_begun_anew(version):
-            # The pool connects again unnoticed. A client that does it itself declares again, too.
-            raise DriverError("Redis has lost all that was declared: it was emptied or restarted")
+        if version != self._hash.known:
+            self._note_change(batch, version)
         refused = [place for place, each in enumerate(answers) if isinstance(each, Exception)]
         for place in refused:
             if not _is_full(answers[place]):
                 raise DriverError(f"Redis: {answers[place]}") from answers[place]
         return Put(version or b"", [Refused(place, FULL, full=True) for place in refused])
+
+    def _note_change(self, batch: Sequence[Outgoing], version: bytes | None) -> None:
+        if self._hash.known and not self._hash.is_counted(version):
+            # The pool connects again unnoticed. A client that does it itself declares again, too.
+            raise DriverError("Redis has lost all that was declared: it was emptied or restarted")
+        self._hash.known = version or b""
+        self._unsure = {each.queue: version for each in batch}
 
     def lease(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:
         """Take what is there; else sleep in the server until something may be, and return

@@ -163,10 +163,35 @@ def test_a_publisher_declares_again_on_a_server_that_was_emptied(
         assert set(bodies(one.lease([("q", 9)], 0))) == {b"a", b"b"}
 
 
+def test_what_is_put_into_a_queue_that_another_has_deleted_does_not_stay(
+    tmp_path: Path, layout: str, other_programs: None
+) -> None:
+    method = QueueDeclare("q", arguments={"x-redis-layout": layout})
+    with one_place("redis", tmp_path) as opened:
+        side, other = opened(), opened()
+        side.channel.call(method)
+        other.channel.call(QueueDelete("q"))
+        side.publish("q", b"late")
+        assert other.channel.call(method).message_count == 0
+
+
+def test_messages_stay_when_all_declarations_are_removed_by_hand(opened: Opened) -> None:
+    one, other = opened(), opened()
+    for each in (one, other):
+        declare(each)
+    other.facts.add(key_of("q", "q"), "{}")
+    one.put([outgoing()])
+    one.client.delete(f"{one.prefix}:facts", f"{one.prefix}:version")
+    assert one.facts.load() == {}
+    one.forget("q")
+    assert other.size("q") == 1
+
+
 def test_a_queue_that_is_forgotten_leaves_nothing_here_and_all_there(opened: Opened) -> None:
     one, other = opened(), opened()
     for each in (one, other):
         declare(each)
+    other.facts.add(key_of("q", "q"), "{}")  # it is declared again
     one.put([outgoing(), outgoing()])
     held = one.lease([("q", 1)], 0)
     one.forget("q")
