@@ -12,6 +12,7 @@ from ...clock import Duration
 from ...common.advice import line_of_caller
 from ...model.broker_model import BrokerModel
 from ...model.connection import Connection
+from ...model.guard import Guard
 from ...model.message import Message
 from ...model.naming import name_of_connection
 from ...model.queues import BaseQueue
@@ -92,6 +93,11 @@ class Faults:
         """Those that were asked for, and have not happened."""
         self._refusals: list[Refusal] = []
         self._block = Block(model)
+
+    def _by_now(self) -> Guard:
+        """The lock, once the broker has what the test has sent: a publish or ack has no answer."""
+        self.broker.settler.take_in()
+        return self.guard
 
     # -- when
 
@@ -181,7 +187,7 @@ class Faults:
         trigger.filters.check(trigger.kind)
         trigger.text = text
         fault = Fault(trigger, self)
-        with self.guard:
+        with self._by_now():
             self.at[trigger.kind].append(fault)
             self.awaited[fault] = None
         return fault
@@ -202,12 +208,12 @@ class Faults:
         It is all connections of the broker, as with RabbitMQ, for so long by the broker's clock;
         None: until `release`. Raises ValueError for what is no duration.
         """
-        with self.guard:
+        with self._by_now():
             self._block.begin(duration)
 
     def release(self) -> None:
         """Tell all confirms that are late, and let blocked publishers go on."""
-        with self.guard:
+        with self._by_now():
             self.late_confirms.release()
             self._block.end()
 
@@ -241,7 +247,7 @@ class Faults:
         """Take all faults back, and release what is held. What has happened stays in `happened`;
         what is half open stays so.
         """
-        with self.guard:
+        with self._by_now():
             for faults in self.at.values():
                 faults.clear()
             self._refusals.clear()
@@ -254,7 +260,7 @@ class Faults:
     @property
     def happened(self) -> list[FaultRecord]:
         """What faults did, oldest first: the last 10,000 things."""
-        with self.guard:
+        with self._by_now():
             return list(self._happened)
 
     @property
@@ -266,13 +272,13 @@ class Faults:
 
     def take_unused(self) -> list[UnusedFault]:
         """The same with where they were asked for; from now on they are not told of any more."""
-        with self.guard:
+        with self._by_now():
             unused = self._unused()
             self.awaited.clear()
             return unused
 
     def _unused(self) -> list[UnusedFault]:
-        with self.guard:
+        with self._by_now():
             return [
                 UnusedFault(text, each.line) for each in self.awaited if (text := self._why(each))
             ]
@@ -302,7 +308,7 @@ class Faults:
         self.count += 1
 
     def __str__(self) -> str:
-        with self.guard:
+        with self._by_now():
             happened, forgotten = list(map(str, self._happened)), self.count - len(self._happened)
         if forgotten:
             happened.insert(0, f"({forgotten} before that)")
@@ -318,7 +324,7 @@ class Faults:
         if self.clients.down:
             return case
         faults = self.at[case.kind]
-        for fault in [each for each in faults if each.trigger.hits(case)]:
+        for fault in [each for each in faults if each.actions and each.trigger.hits(case)]:
             actions = [action for action in fault.actions if action.applies(case)]
             case.actions += actions
             if actions:
@@ -376,13 +382,13 @@ class ChosenConnections:
     def close_connection(self, code: int = 320, text: str = "") -> None:
         """Close them with a reply code. Raises ValueError for a code that closes no connection."""
         error = error_of("connection", code, text)
-        with self._faults.guard:
+        with self._faults._by_now():
             for each in self._connections(f"close_connection({code})"):
                 each.close(error)
 
     def abort(self) -> None:
         """Cut their sockets without a goodbye."""
-        with self._faults.guard:
+        with self._faults._by_now():
             for each in self._connections("abort()"):
                 cut(each)
 
@@ -391,7 +397,7 @@ class ChosenConnections:
 
         Raises ValueError for a connection within this process.
         """
-        with self._faults.guard:
+        with self._faults._by_now():
             for each in self._connections("half_open()"):
                 self._faults.clients.freeze(each)
 

@@ -298,6 +298,8 @@ class FaultyOutbox(deque["Entry | Event"]):
             self._recorder.told += 1
             if isinstance(each, Entry):
                 self._watcher.delivered(each)
+                if self.faults.at["delivery"]:
+                    self._delivered(each)  # first: it is taken out without the lock
             elif type(each) is Returned:
                 self._watcher.returned(each)
             else:
@@ -305,8 +307,6 @@ class FaultyOutbox(deque["Entry | Event"]):
                     self._recorder.errors.on_channel(each.channel, each.error, awaited=False)
                 self._recorder.changed()
             super().append(each)
-        if isinstance(item, Entry) and self.faults.at["delivery"]:
-            self._delivered(item)
 
     def _delivered(self, entry: Entry) -> None:
         consumer = entry.consumer

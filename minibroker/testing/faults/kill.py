@@ -36,6 +36,7 @@ def check_kill(broker: TestBroker, keep: bool) -> None:
 def kill(broker: TestBroker, keep: bool) -> None:
     """Kill a broker, wait until its servers have let go of their clients, and keep its ports."""
     check_kill(broker, keep)
+    broker.settler.take_in()
     die(broker, keep)
     for server in list(broker.hosted):
         with suppress(RuntimeError):  # it was closed

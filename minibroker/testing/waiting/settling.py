@@ -23,7 +23,7 @@ from ..texts import LATEST, requeued_text, samples, section, shown_time
 from ..watching.messages import MessageView
 from .deadline import Deadline
 from .threads import is_alone, wait_for_rest
-from .unread_bytes import QUIET, outsiders, unread_by, wait_until_read
+from .unread_bytes import QUIET, outsiders, take_in, unread_by, wait_until_read
 
 if TYPE_CHECKING:
     from ..kit_broker import TestBroker
@@ -90,6 +90,11 @@ class Settler:
         # What comes in pieces has come, but from other processes.
         wait_until_read(hosted, quiet=1 if resting and not outsiders(hosted) else QUIET)
         return resting and self.broker.recorder.changes == changes
+
+    def take_in(self) -> None:
+        """Return when the broker has what clients have sent by now; no work is waited for."""
+        if self.broker.hosted and not self.holds_lock():
+            take_in(self.broker.hosted)
 
     def holds_lock(self) -> bool:
         """Whether this thread holds the broker's lock."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import select
 import socket
+import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -68,6 +69,19 @@ def wait_until_read(
         with suppress(RuntimeError, TimeoutError):  # it is closed, or busy for too long
             while turns < quiet and (left := end - monotonic()) > 0:
                 turns = 0 if server.ask(has_unread, left) else turns + 1
+
+
+def take_in(servers: Iterable[HostedServer]) -> None:
+    """Return when servers have read what lies in their sockets now; what follows is not waited for.
+
+    As far as a few turns of their loops go: a client that sends all the time stays in the middle.
+    """
+    wait_until_sent(PATIENCE)
+    for server in servers:
+        with suppress(RuntimeError, TimeoutError):  # it is closed, or busy for too long
+            for _ in range(0 if server._thread is threading.current_thread() else QUIET):
+                if not server.ask(has_unread, ANSWER):
+                    break
 
 
 def has_unread(server: Server) -> bool:

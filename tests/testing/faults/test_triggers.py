@@ -20,7 +20,7 @@ from minibroker.testing.faults.faults import RefusingUsers
 from minibroker.testing.faults.transport import Split
 from minibroker.testing.faults.trigger import Filters, Trigger, checked_kind, is_of
 
-from .outboxes import bodies, confirms
+from .outboxes import bodies, confirms, deliveries
 
 
 def test_only_what_happens_from_now_on_counts(faults: Faults, channel: Channel) -> None:
@@ -356,3 +356,27 @@ def test_whoever_is_refused_has_the_wrong_password_however_right_it_is() -> None
     assert not users.verify("guest", b"wrong")
     assert asked == ["guest", "guest", "guest"]
     assert users.knows("guest")
+
+
+def test_a_delivery_cannot_be_taken_before_it_is_known_whether_it_is_hit(
+    faults: Faults, channel: Channel
+) -> None:
+    taken, hit = [], []
+
+    def while_a_consumer_looks(_: str) -> bool:  # it needs no lock for that
+        taken.extend(deliveries(channel))
+        return True
+
+    faults.on("delivery", queue=while_a_consumer_looks).call(hit.append)
+    channel.consume("q")
+    channel.publish("", "q", b"1")
+    taken += deliveries(channel)
+    assert [case.entry for case in hit] == taken != []
+
+
+def test_a_fault_counts_from_when_it_is_told_what_to_do(faults: Faults, channel: Channel) -> None:
+    fault = faults.after(publish=1)
+    channel.publish("", "q", b"1")  # by another thread
+    fault.nack()
+    channel.publish("", "q", b"2")
+    assert confirms(channel) == [(1, True), (2, False)]

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import socket
+import threading
 import time
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from urllib.parse import urlsplit
 
 import pika
@@ -11,7 +14,10 @@ import pytest
 
 from minibroker.server import Server
 from minibroker.testing import TestBroker
+from minibroker.testing.faults import Faults
 from minibroker.testing.waiting.unread_bytes import has_unread, wait_until_read
+
+Publish = Callable[[bytes], None]
 
 
 def test_what_was_sent_without_an_answer_is_there_afterwards(broker: TestBroker) -> None:
@@ -88,3 +94,69 @@ def test_a_client_that_nobody_has_let_in_yet_is_waited_for(broker: TestBroker) -
     wait_until_read(broker.hosted)
     assert broker.server.ask(lambda server: len(server.connections)) == 1
     clients[0].close()
+
+
+@pytest.fixture
+def publish_unread(broker: TestBroker, monkeypatch: pytest.MonkeyPatch) -> Iterator[Publish]:
+    """Publishes what lies in its socket until somebody asks the server, as on a busy machine."""
+    server, asked = broker.server, threading.Event()
+    ask = server.ask
+    monkeypatch.setattr(server, "ask", lambda *question: (asked.set(), ask(*question))[1])
+    connection = pika.BlockingConnection(pika.URLParameters(broker.url))
+    channel = connection.channel()
+    channel.queue_declare("q", durable=True)
+
+    def publish(body: bytes) -> None:
+        stands = threading.Event()
+        asked.set()
+        asked.clear()
+        server.tell(lambda _: (stands.set(), asked.wait()))
+        stands.wait()
+        channel.basic_publish("", "q", body, pika.BasicProperties(delivery_mode=2))
+
+    yield publish
+    asked.set()
+    with suppress(pika.exceptions.AMQPError):
+        connection.close()
+
+
+def test_a_fault_does_not_hit_what_was_sent_before_it(
+    broker: TestBroker, publish_unread: Publish
+) -> None:
+    publish_unread(b"before")
+    broker.faults.after(publish=1).drop_message()
+    publish_unread(b"after")
+    broker.assert_queue("q", bodies=[b"before"])
+
+
+@pytest.mark.parametrize(
+    "has_happened",
+    [
+        lambda faults: bool(faults.happened),
+        lambda faults: not faults.not_happened,
+        lambda faults: not faults.take_unused(),
+        lambda faults: "drop_message" in str(faults),
+        lambda faults: faults.clear() or faults.count == 1,
+    ],
+    ids=["happened", "not_happened", "take_unused", "str", "clear"],
+)
+def test_a_fault_has_happened_to_what_was_sent_after_it(
+    broker: TestBroker, publish_unread: Publish, has_happened: Callable[[Faults], bool]
+) -> None:
+    broker.faults.after(publish=1).drop_message()
+    publish_unread(b"1")
+    assert has_happened(broker.faults)
+
+
+@pytest.mark.parametrize(
+    "go_wrong",
+    [TestBroker.kill, lambda it: it.faults.now().abort(), lambda it: it.faults.block()],
+    ids=["kill", "abort", "block"],
+)
+def test_what_was_sent_is_there_before_something_goes_wrong_at_once(
+    broker: TestBroker, publish_unread: Publish, go_wrong: Callable[[TestBroker], None]
+) -> None:
+    publish_unread(b"1")
+    go_wrong(broker)
+    broker.assert_queue("q", bodies=[b"1"])
+    broker.faults.release()
