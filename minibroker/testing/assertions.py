@@ -10,15 +10,16 @@ from functools import partial
 from typing import Any, TypeVar
 
 from ..common.advice import meant
-from ..wire.properties import FIELDS
+from ..wire.properties import FIELDS, Properties
 from .matching import ANYTHING, difference, differs, matches
 from .texts import counted, listed
 from .waiting.deadline import Deadline
-from .watching.messages import DeadMessage, MessageView, PublishedMessage, QueuedMessage
+from .watching.messages import DeadMessage, MessageView, PublishedMessage, QueuedMessage, decoded
 from .watching.watcher import WAYS
 
 T = TypeVar("T")
 PROPERTIES = frozenset(FIELDS) - {"headers"} | {"mandatory"}
+JSON = Properties(content_type="application/json", content_encoding="utf-8")
 NEAREST = 3
 """Of how many messages the difference is shown."""
 
@@ -138,6 +139,8 @@ class Assertions(ABC):
         __tracebackhide__ = True
         everything = self._all_published()
         found = [each for each in everything if not _missed(asked, each)]
+        if times == 0 and not found:
+            found = [each for each in everything if _is_undeclared(asked, each)]
         gap, said = self._gap(), wanted(asked)
         if _is_as_often(found, times, gap):
             return found[0] if found else None
@@ -345,13 +348,25 @@ def description(
 
 
 def _missed(asked: Mapping[str, object], message: MessageView) -> list[str]:
-    """In what a message is not as asked for."""
-    return [name for name, value in asked.items() if not _field_matches(name, value, message)]
+    """In what a message is not as asked for.
+
+    A function gets only the bodies of those that are otherwise right: it may fail at others.
+    """
+    missed = [name for name in asked if name != "body" and not _has(name, asked[name], message)]
+    if (missed and callable(asked["body"])) or _body_matches(asked["body"], message):
+        return missed
+    return [name for name in asked if name == "body" or name in missed]
 
 
-def _field_matches(name: str, value: object, message: MessageView) -> bool:
-    if name == "body":
-        return _body_matches(value, message)
+def _is_undeclared(asked: Mapping[str, object], message: MessageView) -> bool:
+    """Whether it is as asked for, in JSON, and only lacks the content type that says so."""
+    body = asked["body"]
+    if not isinstance(body, Mapping | list) or message.properties.content_type is not None:
+        return False
+    return _missed(asked, message) == ["body"] and matches(body, decoded(message.raw, JSON))
+
+
+def _has(name: str, value: object, message: MessageView) -> bool:
     if name == "headers":
         assert isinstance(value, Mapping)
         return not differs(value, message.headers)

@@ -9,6 +9,8 @@ import msgpack
 import pytest
 
 from minibroker import PLAIN, Properties
+from minibroker.model.channel import Channel
+from minibroker.testing import TestBroker
 from minibroker.testing.watching.messages import decoded
 
 
@@ -75,3 +77,28 @@ def test_a_body_that_is_not_what_it_says_it_is_stays_bytes(
 def test_a_header_for_compression_that_is_no_text_is_ignored() -> None:
     properties = Properties(content_type="application/json", headers={"compression": 7})
     assert decoded(b"[1]", properties) == [1]
+
+
+def test_a_function_is_not_asked_about_bodies_of_other_messages(
+    broker: TestBroker, channel: Channel
+) -> None:
+    def is_seven(order) -> bool:
+        return order["id"] == 7
+
+    channel.publish("", "log", b"started")
+    with pytest.raises(AssertionError, match="routing_key is another one"):
+        broker.assert_published(routing_key="orders", body=is_seven)
+    channel.publish("", "orders", b'{"id": 7}', Properties(content_type="application/json"))
+    broker.assert_published(routing_key="orders", body=is_seven, times=1)
+    broker.assert_published(content_type="application/json", body=is_seven, times=1)
+
+
+def test_json_without_a_content_type_does_not_pass_for_not_published(
+    broker: TestBroker, channel: Channel
+) -> None:
+    channel.publish("", "orders", b'{"id": 7}')
+    channel.publish("", "orders", b"\xff")
+    broker.assert_not_published(body={"id": 8})
+    broker.assert_not_published(routing_key="bills", body={"id": 7})
+    with pytest.raises(AssertionError, match="a message was published"):
+        broker.assert_not_published(body={"id": 7})
