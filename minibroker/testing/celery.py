@@ -233,12 +233,15 @@ def _wait_for_tasks(
     Raises NotSettled after `timeout` seconds, with what they are.
     """
     deadline, waited = Deadline(timeout), False
-    while reasons := _unacked(broker, waiting) + _running_tasks(app) + unread_by(broker.hosted):
-        if not deadline.pause(PAUSE):
+    while True:
+        before = broker.recorder.changes  # a task may go on, or send another, between the looks
+        reasons = _unacked(broker, waiting) + _running_tasks(app) + unread_by(broker.hosted)
+        if not reasons and (broker.recorder.changes == before or not deadline.left):
+            return waited
+        if reasons and not deadline.pause(PAUSE):
             still = f"after {deadline.seconds} seconds there are still"
             raise NotSettled("\n".join(section(f"the clock waits for tasks, and {still}", reasons)))
         waited = True
-    return waited
 
 
 def _unacked(broker: TestBroker, waiting: WaitingTasks) -> list[str]:

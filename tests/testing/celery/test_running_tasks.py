@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from minibroker import Properties
 from minibroker.testing.celery import follow_clock
 from minibroker.testing.waiting import deadline
 from minibroker.testing.waiting.settling import NotSettled
@@ -65,3 +66,23 @@ def test_the_clock_says_for_which_task_it_waits_in_vain(
     first, *reasons = str(failed.value).splitlines()
     assert first == "the clock waits for tasks, and after 0.1 seconds there are still:"
     assert f"  task stuck[{result.id}] runs in a worker" in reasons  # the server may be busy, too
+
+
+def test_the_clock_waits_for_what_a_task_sends_just_before_it_ends(
+    application: Application, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    channel = application.broker.connect().channel()
+    channel.declare_queue("q")
+    channel.consume("q")
+    to_send = [Properties(headers={"task": "next"})]
+
+    def running(_: object) -> list[str]:  # the last one ends while the clock looks
+        while to_send:
+            channel.publish("", "q", b"", to_send.pop())
+        return []
+
+    monkeypatch.setattr("minibroker.testing.celery._running_tasks", running)
+    with follow_clock(application.app, application.broker, timeout=0.01):
+        pause = application.clock.pauses[-1]
+        with pytest.raises(NotSettled, match="task 'next' is unacked"):
+            pause()
