@@ -10,7 +10,8 @@ from collections.abc import Callable, Collection, Coroutine, Hashable
 from typing import Any, Protocol, Self
 
 from ..errors import ConnectionForced
-from ..model.vhost import VHost
+from ..model.broker_model import BrokerModel
+from ..model.connection import Connection
 from .matching import a_list
 from .waiting.deadline import PAUSE, Deadline
 from .waiting.threads import current_frames
@@ -39,29 +40,30 @@ class Clients(Protocol):
 
 
 class OwnClients:
-    """The clients of a `TestBroker`, or of one of its virtual hosts."""
+    """The clients of a virtual host of a `TestBroker`, by its name: a restart makes it anew."""
 
-    def __init__(self, vhost: VHost) -> None:
+    def __init__(self, model: BrokerModel, vhost: str) -> None:
+        self._model = model
         self._vhost = vhost
+
+    def _open(self) -> list[Connection]:
+        return [each for each in self._model.connections() if each.vhost.name == self._vhost]
 
     def connections(self) -> dict[Hashable, bool]:
         """The connections that are open, and whether each has a consumer."""
-        with self._vhost.guard:
-            return {
-                each: any(channel.consumers for channel in each.channels)
-                for each in self._vhost.connections
-            }
+        with self._model.guard:
+            return {each: any(one.consumers for one in each.channels) for each in self._open()}
 
     def unconsumed(self, queues: Collection[str]) -> list[str]:
         """Which of these queues nobody consumes."""
-        with self._vhost.guard:
-            there = self._vhost.queues
+        with self._model.guard:
+            there = self._model.vhosts[self._vhost].queues
             return [name for name in queues if name not in there or not there[name].consumers]
 
     def end(self, connections: Collection[Hashable]) -> None:
         """Close these with 320."""
-        with self._vhost.guard:
-            for connection in list(self._vhost.connections):
+        with self._model.guard:
+            for connection in self._open():
                 if connection in connections:
                     connection.close(ConnectionForced("the test has stopped its consumer"))
 

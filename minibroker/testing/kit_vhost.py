@@ -61,6 +61,8 @@ class Questions(Assertions):
             return self._broker.recorder.dead_letters(vhost.name)
 
     def _summary(self) -> str:
+        if self._vhost_name not in self._broker.vhosts:
+            return ""
         with self._current() as vhost:
             return summary(self._broker, vhost)
 
@@ -155,7 +157,7 @@ class Questions(Assertions):
         """Runs consumers in threads for as long as its context lasts: `with broker.consumers() as
         run: run(work, url)`. The fixture `broker_consumer` is that; see there.
         """
-        return Consumers(OwnClients(self._broker.vhosts[self._vhost_name]))
+        return Consumers(OwnClients(self._broker.model, self._vhost_name))
 
     # -- between two tests
 

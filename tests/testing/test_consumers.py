@@ -174,3 +174,13 @@ def test_one_that_goes_on_is_named(broker: TestBroker | RealBroker) -> None:
         with pytest.raises(TimeoutError, match="goes on .* without a connection needs stop="):
             consumer.stop()
         never.set()
+
+
+@pytest.mark.parametrize("anew", [TestBroker.restart, lambda it: it.restore(it.save())])
+def test_one_is_run_also_after_the_broker_was_filled_anew(anew) -> None:
+    with TestBroker() as broker, broker.consumers() as run:
+        place(broker, 2)
+        anew(broker)
+        consumer = run(work, broker.url, consumes=["orders"])
+        consumer.stop()
+        assert not consumer.is_alive()

@@ -95,3 +95,9 @@ def test_what_is_forgotten_is_said(broker: TestBroker, channel: Channel) -> None
 def test_a_virtual_host_shows_its_own(broker: TestBroker, channel: Channel) -> None:
     channel.publish("", "q", b"1")
     assert broker.at("other")._summary() == ""
+
+
+def test_of_a_virtual_host_that_is_gone_there_is_nothing_to_say(broker: TestBroker) -> None:
+    with broker.fresh_vhost() as vhost:
+        broker.reset()
+        assert vhost._summary() == ""  # an error in its hook would end the run of pytest
