@@ -237,7 +237,10 @@ class TestBroker(Broker, Questions):
         if parts.scheme != "amqp":
             raise ValueError(f"instead_of({parts.scheme!r} ...): only amqp:// can be led here")
         vhost = parts.vhost or "/"
-        self.add_vhost(vhost)
+        if vhost not in self.vhosts:
+            self.add_vhost(vhost)
+            for user in self.users.by_name.keys() & {GUEST, parts.user or GUEST}:
+                self.set_permissions(user, vhost)
         if parts.user is not None and not self.users.knows(parts.user):
             self._let_in(parts.user, parts.password or "", vhost)
         here = read_url(self.server.url).port
@@ -288,7 +291,8 @@ class TestBroker(Broker, Questions):
 
     def fork(self) -> TestBroker:
         """Another broker with everything that is in this one, and a clock that shows the same."""
-        return TestBroker(clock=ManualClock(self.clock.now()), state=self.save())
+        clock = ManualClock(self.clock.now())
+        return TestBroker(clock=clock, state=self.save(), strict=self.strict, plugins=self.plugins)
 
     # -- its process
 

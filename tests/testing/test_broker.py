@@ -251,3 +251,9 @@ def test_every_public_name_is_there() -> None:
 def test_a_name_that_there_is_not_is_refused_by_name() -> None:
     with pytest.raises(AttributeError, match="has no attribute 'Borker'"):
         testing.Borker  # noqa: B018 -- the look itself is tested
+
+
+def test_a_fork_is_as_strict_as_its_broker() -> None:
+    plugins = {"rabbitmq_delayed_message_exchange"}
+    with TestBroker(strict=True, plugins=plugins) as broker, broker.fork() as fork:
+        assert (fork.strict, fork.plugins) == (True, plugins)

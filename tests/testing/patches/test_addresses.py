@@ -186,3 +186,13 @@ with socket.create_server(free) as other, socket.create_server(free) as ours:
 
 def test_connections_are_led_also_where_another_library_has_wrapped_the_start_of_threads() -> None:
     subprocess.run([sys.executable, "-c", WRAPPED], check=True)
+
+
+def test_a_user_that_is_known_may_enter_a_virtual_host_that_is_new() -> None:
+    url = "amqp://shop:secret@rabbitmq.invalid/orders"
+    with TestBroker() as broker:
+        for _ in range(2):
+            with broker.instead_of(url):
+                by_pika(url)
+            broker.connect("orders").close()
+            broker.reset()  # users stay
