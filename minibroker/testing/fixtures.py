@@ -44,7 +44,11 @@ def fresh_broker(
         del settings["data"]
     if settings.get("data") is True:
         settings["data"] = Path(request.getfixturevalue("tmp_path")) / "broker"
-    time: Clock = SystemClock() if kind == "system" else clock
+    time: Clock = clock
+    if kind == "system":
+        time = SystemClock()
+        clock.before.append(_refuse_to_move)
+        request.addfinalizer(lambda: clock.before.remove(_refuse_to_move))
     if topology is not None and "data" not in settings:
         settings["state"] = _state(topology, request.config, settings)
     moving = move_program(clock) if kind == "shared" else nullcontext()
@@ -53,6 +57,10 @@ def fresh_broker(
             topology(made)
             made.recorder.clear()
         yield made
+
+
+def _refuse_to_move() -> None:
+    raise ValueError("with clock='system' the broker has the system's time, which no test moves")
 
 
 def _state(topology: Topology, config: pytest.Config, settings: dict[str, Any]) -> Snapshot:

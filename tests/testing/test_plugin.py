@@ -532,3 +532,17 @@ def test_what_lint_cannot_take_is_told_at_the_test(project: Project) -> None:
     )
     result.assert_outcomes(passed=2, warnings=2)
     result.stdout.fnmatch_lines(["*.py:3: UsageWarning: *broker_lint(ignore=[[]...], also=*"])
+
+
+def test_a_clock_that_is_not_the_brokers_does_not_pretend_to_move_it(project: Project) -> None:
+    result = project.run(
+        """
+        import pytest
+
+        @pytest.mark.broker(clock="system")
+        def test_nothing_expires(broker, broker_clock):
+            broker_clock.advance("1h")
+        """
+    )
+    result.assert_outcomes(failed=1)
+    result.stdout.fnmatch_lines(["*clock='system'*no test moves*"])
