@@ -127,10 +127,13 @@ class RealProxy(RecordingProxy):
         await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _caught_up(self) -> None:
-        for _ in range(TURNS):
-            await asyncio.sleep(0)
-        async with self._asking:  # behind those that are held up
-            pass
+        while True:
+            for _ in range(TURNS):
+                await asyncio.sleep(0)
+            if not self._asking.locked():
+                return
+            async with self._asking:  # behind those that are held up; more may follow them
+                pass
 
 
 class ClientReader(asyncio.StreamReader):

@@ -6,6 +6,7 @@ import asyncio
 import socket
 from collections.abc import Iterator
 
+import pika
 import pytest
 
 from minibroker import Broker
@@ -111,3 +112,13 @@ def test_guest_becomes_who_the_broker_knows_in_pieces_of_any_size(
 )
 def test_all_else_stays_as_it_is(data: bytes) -> None:
     assert asyncio.run(passed_on(data)) == data
+
+
+def test_a_publish_behind_declarations_without_an_answer_is_seen(proxy: RealProxy) -> None:
+    with pika.BlockingConnection(pika.URLParameters(proxy.guest_url)) as connection:
+        channel = connection.channel()
+        for name in "abcdefgh":
+            channel._impl.queue_declare(name)  # without a callback: nowait
+        channel.basic_publish("", "h", b"1")
+        proxy.catch_up()
+        assert len(proxy.traffic.published) == 1
