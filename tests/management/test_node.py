@@ -81,3 +81,10 @@ def test_an_alarm_and_a_missing_listener_are_failures(ask, broker):
     assert ask("GET", f"/health/checks/port-listener/{port}").status == 200
     assert ask("GET", "/health/checks/port-listener/1").json["missing"] == 1
     assert ask("GET", "/health/checks/protocol-listener/mqtt").status == 503
+
+
+def test_a_broker_whose_publishers_wait_is_not_alive(ask, broker):
+    with broker.model.guard:
+        broker.model.gate.shut("memory", lambda: "full")
+    answer = ask("GET", "/aliveness-test/%2F")
+    assert (answer.status, answer.json["status"]) == (503, "failed")

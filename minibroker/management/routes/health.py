@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 
+from ...errors import PublisherBlocked
 from ...server.tls import ServerContext
 from ..request import ApiRequest, Handler, Resource, json_response
 
@@ -20,7 +21,10 @@ def _aliveness(request: ApiRequest) -> object:
     request.vhost()  # 404 without one
     with request.channel() as channel:
         queue = channel.declare_queue(exclusive=True).queue
-        channel.publish("", queue, b"test_message", timeout=0)
+        try:
+            channel.publish("", queue, b"test_message", timeout=0)
+        except PublisherBlocked as error:
+            return _failed(str(error))
         got = channel.get(queue, no_ack=True)
     return OK if got is not None else _failed("the message did not come back")
 
