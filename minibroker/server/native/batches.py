@@ -140,14 +140,6 @@ class NativeChannel(ServerChannel):
             return None
         return large.body.room(size)
 
-    def placed(self, size: int) -> None:
-        """So many bytes came there. Raises AMQPError."""
-        large = self.content
-        assert large is not None
-        large.body.waiting -= size
-        if not large.body.waiting:
-            self._complete(large)
-
     def _complete(self, large: LargePublish) -> None:
         self.content = None
         exchange, routing_key, properties, mandatory = large.route

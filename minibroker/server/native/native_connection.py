@@ -136,10 +136,11 @@ class NativeConnection(MethodConnection):
             channel: NativeChannel | None = self.channels.get(number)
             if channel is None or channel.closing or channel.content is None:
                 return  # it was closed meanwhile
-            try:
-                channel.placed(size)
-            except AMQPError as error:
-                self.refused(channel, error, 60, 40)
+            body = channel.content.body
+            body.waiting -= size
+            if not body.waiting:  # as a last part: the gate may be shut by now
+                self.payloads.append([PART, number, b""])
+                self.consume(b"")
 
     def room(self) -> int:
         """Bytes of deliveries that the client has credit for, up to a window."""

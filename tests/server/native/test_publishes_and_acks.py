@@ -9,9 +9,20 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from minibroker import Broker, Properties
+from minibroker.model.gate import BEHIND
 from minibroker.server import ServerSettings
 from minibroker.wire.amqp import spec
-from minibroker.wire.native import ACK, GOT, METHOD, PART, PUBLISH, RETURN, frame, pack_properties
+from minibroker.wire.native import (
+    ACK,
+    GOT,
+    METHOD,
+    PART,
+    PUBLISH,
+    RETURN,
+    frame,
+    pack_properties,
+    part_frames,
+)
 from minibroker.wire.properties import PLAIN
 
 from .native_pair import NativeClient
@@ -195,3 +206,21 @@ def test_single_acks_that_repeat_are_those_of_their_tags(broker: Broker) -> None
     client.server.receive(acks[0])
     [[_, _, close]] = client.said()
     assert close.reply_code == 406
+
+
+def test_a_body_that_is_read_into_its_place_waits_at_a_gate_that_was_shut_meanwhile(make_broker):
+    broker = make_broker(blocked_timeout=0)
+    client, size = NativeClient(broker).open(1), 200_000
+    client.declare(durable=True)
+    client.send([PUBLISH, 1, [["", "q", b"", False], size]])
+    head, _ = part_frames(1, bytes(size), size)
+    client.raw(head + b"xx")
+    client.server.place()[:] = b"y" * (size - 2)
+    with broker.model.guard:
+        broker.model.gate.shut(BEHIND, str)  # by another thread
+        client.server.placed(size - 2)
+        assert not client.server.reading
+        broker.model.gate.open(BEHIND)
+    assert not client.said()
+    got = broker.connect().channel().get("q")
+    assert got.entry.message.body == b"xx" + b"y" * (size - 2)
