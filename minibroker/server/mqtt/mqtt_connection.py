@@ -312,11 +312,13 @@ class MQTTConnection(ServerConnection):
         session, self.session = self.session, None
         if session is not None and self.model is not None:
             will, self._will = self._will, None
-            sessions = clients_of(self.model.vhost).sessions
+            vhost = self.model.vhost
+            is_there = not self.broker.closed and self.broker.vhosts.get(vhost.name) is vhost
+            sessions = clients_of(vhost).sessions
             if sessions.get(session.client_id) is session:
                 del sessions[session.client_id]
-            with suppress(AMQPError):  # it may do nothing more, or the broker has closed it
-                if will is not None:
+            with suppress(AMQPError):  # it may do nothing more
+                if will is not None and is_there:
                     session.publish_will(will)
             with suppress(AMQPError):
                 session.end()

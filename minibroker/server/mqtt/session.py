@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ...events import Cancelled, ChannelClosed, Confirmed, Returned
+from ...model.arguments import QueueDeclaration
 from ...model.channel import Channel, checked_message
 from ...model.counts import count_size
 from ...model.message import Message
@@ -267,7 +268,8 @@ class Session:
             "x-dead-letter-exchange": exchange,
             "x-dead-letter-routing-key": key,
         }
-        self._channel.declare_queue(name, durable=True, arguments=arguments)
+        wanted = QueueDeclaration(name, durable=True, arguments=arguments, vhost=self._vhost.name)
+        self._vhost.declarations.declare_queue(wanted, self._model, False)  # it may be closed
         enqueue(self._channel, name, values.replace(delivery_mode=PERSISTENT), body)
 
     def ack(self, identifier: int, refused: bool) -> None:

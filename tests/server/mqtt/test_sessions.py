@@ -342,3 +342,37 @@ def test_a_retained_message_that_is_gone_does_not_come_back_with_a_restart(
     device = Device(make_broker(data=tmp_path))
     device.connect()
     assert b"old" not in [each.body for each in device.subscribe("a")]
+
+
+@pytest.mark.parametrize("delay", [0, 20])
+@pytest.mark.parametrize("end", ["virtual host", "broker"])
+def test_a_will_leaves_nothing_where_all_has_ended(make_broker, tmp_path, end, delay):
+    broker = make_broker(data=tmp_path)
+    broker.add_vhost("v")
+    device, vhost = Device(broker, MQTT5), broker.vhosts["v"]
+    answer = device.connect(
+        user="v:guest", password="guest", session_expiry=100,
+        will=("a", b"bye", 1, True), will_values={"will_delay": delay},
+    )  # fmt: skip
+    assert answer.codes == b"\0\0"
+    broker.close() if end == "broker" else broker.delete_vhost("v")
+    assert [each.kind for each in device.hear()] == [mqtt.DISCONNECT]
+    left = list(vhost.queues)
+    broker.close()
+    make_broker(data=tmp_path)
+    assert not left
+
+
+def test_the_will_of_a_client_that_an_administrator_has_closed_waits_as_any_other(
+    make_broker, clock
+):
+    broker = make_broker()
+    device, watcher = Device(broker, MQTT5), Device(broker)
+    watcher.connect("watcher")
+    watcher.subscribe("a")
+    device.connect(session_expiry=100, will=("a", b"bye", 1, True), will_values={"will_delay": 20})
+    device.server.model.close()
+    device.hear()
+    assert not watcher.bodies()
+    clock.advance("20s")
+    assert watcher.bodies() == [b"bye"]
