@@ -18,6 +18,7 @@ from minibroker.wire.amqp import spec
 from minibroker.wire.properties import FIELDS
 
 from .exceptions import (
+    ConnectionLost,
     MessageNacked,
     MessageReturned,
     NotImplementedByBroker,
@@ -79,10 +80,10 @@ class Channel:
     """
 
     __slots__ = (
-        "__weakref__", "_batches", "_unheard_returns", "_window", "ack", "busy", "cancel_callbacks",
-        "confirming", "connection", "consumers", "current", "ended", "events", "given_back", "nack",
-        "pool", "prefetch", "reject", "returned", "returning", "send", "topology", "transactional",
-        "unanswered",
+        "__weakref__", "_batches", "_holder", "_unheard_returns", "_window", "ack", "busy",
+        "cancel_callbacks", "confirming", "connection", "consumers", "current", "ended", "events",
+        "given_back", "nack", "pool", "prefetch", "reject", "returned", "returning", "send",
+        "topology", "transactional", "unanswered",
     )  # fmt: skip
 
     ack: Callable[..., None]
@@ -116,6 +117,8 @@ class Channel:
         self.unanswered = 0
         """How many publishes had no confirm when an error or a loss closed the channel."""
         self.transactional = False
+        self._holder: TransportChannel | None = None
+        """With `recover`, the transport's channel that has publishes of the transaction."""
         self.prefetch: spec.BasicQos | None = None
         """The last `qos`."""
         self.consumers: dict[str, StartedConsumer] = {}
@@ -333,9 +336,17 @@ class Channel:
             return buffer.send
         if self.ended:
             return partial(self._call_anew, "send")
+        if self.transactional and self.connection.recovers:
+            return self._send_into_transaction
         if not self.confirming:
             return self.current.publish
         return self.send_windowed if self._window else self.send_confirmed
+
+    def _send_into_transaction(self, *message: Any) -> None:
+        raw, holder = self.current, self._holder
+        self._holder = None  # whoever hears of an error here begins anew
+        raw.publish(*message)
+        self._holder = holder if holder is not None and holder.lost else raw
 
     def publish(  # noqa: PLR0913 -- the fields of basic.publish and the two times to wait
         self,
@@ -484,12 +495,21 @@ class Channel:
         self.send = self._sender()
 
     def tx_commit(self) -> None:
-        """Publish and settle what was held since the last commit (`tx.commit`)."""
+        """Publish and settle what was held since the last commit (`tx.commit`).
+
+        With `recover` it rolls back and raises `ConnectionLost` if publishes of the transaction
+        went with a connection that `drain_events` has made anew.
+        """
+        holder, self._holder = self._holder, None
+        if holder is not None and holder.lost:
+            self.tx_rollback()
+            raise ConnectionLost("the connection was lost during the transaction", "tx.commit")
         self.raw.call(spec.TxCommit())
         self.given_back.clear()
 
     def tx_rollback(self) -> None:
         """Forget what was held since the last commit (`tx.rollback`)."""
+        self._holder = None
         self.raw.call(spec.TxRollback())
         run(give_back_again(self.raw, self.given_back))
 

@@ -237,6 +237,30 @@ def test_transactions_come_back(proxy: Proxy, scheme: str) -> None:
         assert channel.declare_queue("q", passive=True).message_count == 1
 
 
+@pytest.mark.parametrize("held", [0, 1])
+def test_a_commit_fails_if_publishes_were_lost_in_a_reconnect_that_nobody_heard_of(
+    proxy, scheme, real_broker, held
+):
+    with Connection(proxy.url(scheme), transport_options={"recover": True}) as connection:
+        channel = connection.channel()
+        channel.declare_queue("q")
+        channel.tx_select()
+        for _ in range(held):
+            channel.publish("", "q", b"lost")
+        with Consumer(connection.channel(), Queue("other"), callbacks=[acking([])]):
+            proxy.cut()
+            real_broker.connect().channel().publish("", "other", b"")
+            connection.drain_events(timeout=SECONDS)
+        channel.publish("", "q", b"second")
+        if held:
+            with pytest.raises(RecoverableConnectionError, match="during the transaction"):
+                channel.tx_commit()
+            assert channel.declare_queue("q", passive=True).message_count == 0
+            channel.publish("", "q", b"anew")
+        channel.tx_commit()
+        assert channel.declare_queue("q", passive=True).message_count == 1
+
+
 def test_what_was_closed_from_here_does_not_come_back(proxy: Proxy, scheme: str) -> None:
     with Connection(proxy.url(scheme)) as connection:
         kept, closed = connection.channel(), connection.channel()
