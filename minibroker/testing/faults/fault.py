@@ -84,6 +84,8 @@ class Fault:
         self.actions: list[Action] = []
         self.line = line_of_caller()
         """Where it was asked for."""
+        self.raised = ""
+        """What a function of `call` has raised where no test hears of it."""
         self._faults = faults
 
     def times(self, count: int) -> Fault:
@@ -242,6 +244,11 @@ class Fault:
             before, self._faults.caller = self._faults.caller, threading.get_ident()
             try:
                 function(case)
+            except Exception as error:
+                if not (isinstance(error, AMQPError) or case.connection.is_local):
+                    self.raised = repr(error)  # a server only logs it
+                    self._faults.awaited[self] = None
+                raise
             finally:
                 self._faults.caller = before
 

@@ -286,6 +286,8 @@ class Faults:
     def _why(self, awaited: Fault | Refusal) -> str:
         if isinstance(awaited, Refusal):
             return f"{awaited} never happened: nobody logged in so"
+        if awaited.raised:
+            return f"{awaited} raised {awaited.raised}"
         if not awaited.actions:
             return f"{awaited} does nothing: say what is to happen, such as .abort()"
         trigger = awaited.trigger
@@ -327,7 +329,7 @@ class Faults:
         for fault in [each for each in faults if each.actions and each.trigger.hits(case)]:
             actions = [action for action in fault.actions if action.applies(case)]
             case.actions += actions
-            if actions:
+            if actions and not fault.raised:
                 self.awaited.pop(fault, None)
             if fault.trigger.left == 0:
                 faults.remove(fault)

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import warnings
+from contextlib import suppress
 
 import pytest
 
 from minibroker.common.advice import UsageWarning
 from minibroker.testing import TestBroker
+from minibroker_client import Connection
+from minibroker_client.exceptions import MiniBrokerClientError
 
 
 def publish(broker, queue="orders", count=1):
@@ -143,3 +146,14 @@ def test_an_error_on_the_way_is_not_hidden_by_it():
 
     with pytest.raises(ZeroDivisionError):
         fail()
+
+
+def test_an_assert_that_fails_in_the_thread_of_a_server_is_told(broker):
+    def check(case):
+        assert case.routing_key == "orders", "the key"
+
+    broker.faults.after(publish=1).call(check)
+    with suppress(MiniBrokerClientError), Connection(broker.url) as connection:
+        connection.Producer().publish(b"7", routing_key="bills")
+    (unused,) = broker.faults.take_unused()
+    assert unused.text.startswith("faults.after(publish=1).call(check) raised AssertionError")
