@@ -353,6 +353,7 @@ class TestBroker(Broker, Questions):
             for vhost in list(self.vhosts):
                 self._clear(self.vhosts[vhost])
                 if vhost != "/":
+                    self.describe_vhost(vhost, protected=False)
                     self.delete_vhost(vhost)
             self.recorder.clear()
         self.report_unused(unused)

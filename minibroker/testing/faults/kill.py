@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from ...common.unix_sockets import AF_UNIX
+from ...errors import ConnectionForced
 from ...server import HostedServer, Server
 from ...storage.commit import DurabilityOptions
 from ..snapshots import after_restart, apply, take
@@ -101,8 +102,8 @@ def _reopen(broker: TestBroker) -> None:
     model = broker.model
     with model.guard, set_back(broker, broker.recorder, KILLED):
         model.journal = None
-        for name in list(broker.vhosts):
-            broker.delete_vhost(name)
+        for vhost in list(broker.vhosts.values()):
+            model.remove_vhost(vhost, ConnectionForced(KILLED))  # also a protected one
         model.add_vhost("/")
         broker._open(broker.data, OPTIONS)
         broker.log_is_open = False

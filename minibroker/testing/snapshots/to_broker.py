@@ -77,8 +77,8 @@ def _clear(broker: Broker) -> dict[str, VHost]:
             connection.close(gone)
     vhosts = broker.model.vhosts
     unused = {name: vhosts.pop(name) for name in list(vhosts) if _is_new(vhosts[name])}
-    for name in list(vhosts):
-        broker.delete_vhost(name)
+    for vhost in list(vhosts.values()):
+        broker.model.remove_vhost(vhost, gone)  # also a protected one
     return unused
 
 

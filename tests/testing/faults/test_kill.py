@@ -262,3 +262,15 @@ def test_a_function_that_a_fault_calls_cannot_kill_it(
         with pytest.raises(RuntimeError, match=r"would wait for that fault: use faults\.after"):
             channel.publish("", "q", b"1")
     broker.kill()  # the test itself can
+
+
+@pytest.mark.parametrize("logged", [False, True])
+def test_a_protected_virtual_host_outlives_a_kill_and_not_a_reset(logged, tmp_path) -> None:
+    with TestBroker(data=tmp_path if logged else None) as broker:
+        shop = broker.at("shop")
+        broker.describe_vhost("shop", protected=True)
+        shop.connect().channel().declare_queue("q", durable=True)
+        broker.restart()
+        shop.assert_queue("q", ready=0)
+        broker.reset()
+        assert list(broker.vhosts) == ["/"]
