@@ -72,9 +72,8 @@ class Contents:
         host = self._vhost(vhost)
         _check_page(count, truncate)
         with host.guard:
-            _queue(host, queue)
-        messages = partial(in_queue, host, queue, unacked, truncate)
-        reader = PageReader(messages, parse_mark(after), count)
+            since = parse_mark(after, _queue(host, queue))
+        reader = PageReader(partial(in_queue, host, queue, unacked, truncate), since, count)
         in_turns(host.guard, reader.step)
         return reader.page
 

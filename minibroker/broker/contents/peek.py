@@ -14,8 +14,8 @@ from typing import Literal, TypeAlias
 from ...model.dead_letter import Origin, origin_of
 from ...model.exchanges import DelayedExchange
 from ...model.message import Message
-from ...model.queues import Stream
-from ...model.queues.browsing import BEGINNING, READY, Mark, look
+from ...model.queues import BaseQueue, Stream
+from ...model.queues.browsing import BEGINNING, Mark, behind, look
 from ...model.vhost import VHost
 from ...wire.properties import Properties
 
@@ -136,8 +136,8 @@ def _carried(message: Message, truncate: int | None) -> tuple[str, str, Properti
     return message.exchange, message.routing_key, message.properties, body[:truncate], len(body)
 
 
-def parse_mark(after: str | int | None) -> Mark:
-    """Where a page begins: behind a message's number, or as `Peek.next` says.
+def parse_mark(after: str | int | None, queue: BaseQueue | None = None) -> Mark:
+    """Where a page begins: as `Peek.next` says, or behind the number of a message in a queue.
 
     Raises ValueError for anything else.
     """
@@ -147,4 +147,6 @@ def parse_mark(after: str | int | None) -> Mark:
     if match is None or isinstance(after, bool):
         raise ValueError(f"{after!r} is neither the number of a message nor the `next` of a page")
     rank, number = match.groups()
-    return Mark(READY, int(number) + 1) if rank is None else Mark(int(rank), int(number))
+    if rank is not None:
+        return Mark(int(rank), int(number))
+    return BEGINNING if queue is None else behind(queue, int(number))

@@ -70,7 +70,7 @@ def look(
         held = (each for each in handed_out if each.queue is queue and each.seq >= since.number)
         for entry in nsmallest(most, held, key=_number):
             yield SeenEntry(Mark(UNACKED, entry.seq), entry, "unacked")
-    if isinstance(queue, Stream):
+    if isinstance(queue, Stream) and since.rank <= READY:
         begin = since.number if since.rank == READY else 0
         for offset in range(max(begin, queue.offsets.first), queue.offsets.next):
             yield SeenEntry(Mark(READY, offset), queue.offsets.at(offset), "ready")
@@ -100,6 +100,15 @@ def find(queue: BaseQueue, number: int) -> SeenEntry | None:
             if each.seq == number:
                 return SeenEntry(Mark(DELAYED, number), each, "delayed", timer.when)
     return None
+
+
+def behind(queue: BaseQueue, number: int) -> Mark:
+    """Where it goes on behind the entry of a number; if that has left, with what never did."""
+    seen = find(queue, number)
+    if seen is not None:
+        return seen.mark.behind
+    runs = queue.ready.runs() if isinstance(queue, Queue) else ()
+    return Mark(next((run.rank for run in runs if run.rank % 2), READY), number + 1)
 
 
 def _ready(queue: Queue, run: Run, number: int, at_once: int = AT_ONCE) -> Iterator[SeenEntry]:

@@ -32,7 +32,7 @@ class Run(NamedTuple):
     """Ready entries that go out in the order of their numbers."""
 
     rank: int
-    """The lower goes out first, whatever the numbers."""
+    """The lower goes out first, whatever the numbers. That of what never left is odd."""
     pieces_from: Callable[[int], Iterator[Piece]]
     """What there is from a number on, loading nothing; of the first page some may be before it."""
 

@@ -232,6 +232,15 @@ def test_a_stream_is_copied_and_keeps_its_messages(broker: Broker, channel: Chan
 # -- dead letters
 
 
+def test_a_stream_that_grows_meanwhile_is_copied_once(broker: Broker, channel: Channel) -> None:
+    channel.declare_queue("from", durable=True, arguments={"x-queue-type": "stream"})
+    channel.declare_queue("to", durable=True)
+    fill(channel, "from", 20)
+    broker.contents._relieve = lambda: channel.publish("", "from", b"late")
+    assert broker.contents.copy("from", "to", limit=100).count == 20
+    assert bodies(broker, "to") == [str(number) for number in range(20)]
+
+
 def test_dead_letters_go_back_to_where_they_died_first_and_begin_anew(
     broker: Broker, letters: Channel
 ) -> None:

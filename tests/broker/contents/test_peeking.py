@@ -220,3 +220,18 @@ def test_a_closed_broker_shows_nothing(broker: Broker, channel: Channel) -> None
     broker.close()
     with pytest.raises(ConnectionForced, match="the broker is closed"):
         broker.contents.peek("q")
+
+
+@pytest.mark.parametrize("arguments", [{}, {"x-max-priority": 5}, {"x-queue-type": "quorum"}])
+def test_a_page_begins_behind_the_message_of_a_number(broker, channel, arguments):
+    channel.declare_queue("q", durable=True, arguments=arguments)
+    for body in (b"a", b"b", b"c", b"d"):
+        channel.publish("", "q", body, Properties(priority=3))
+    gone, back = channel.get("q", no_ack=True).entry, [channel.get("q").entry for _ in "bc"]
+    channel.nack(back[-1].tag, multiple=True)
+
+    def behind(number):
+        return [each.body for each in broker.contents.peek("q", after=number).messages]
+
+    assert behind(broker.contents.peek("q").messages[0].number) == [b"c", b"d"]
+    assert behind(gone.seq) == [b"d"]
