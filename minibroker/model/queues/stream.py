@@ -18,6 +18,7 @@ from ..arguments import QueueDeclaration, QueueKind, QueueSettings
 from ..message import Message
 from ..timers import Timer
 from .base import BaseQueue
+from .classic import AT_ONCE
 from .consumers import Consumer
 from .deferred import DeferredWork
 from .entry import Entry
@@ -92,7 +93,7 @@ class Stream(BaseQueue):
         self.later: DeferredWork | None = None
         """When the log is read again that could not be."""
         self.aging: Timer | None = None
-        """When the oldest entry is over `x-max-age`."""
+        """When the oldest entry is over `x-max-age`, or has to go for another reason."""
         super().__init__(declaration, settings, vhost, owner, place)
         self.retained: Ledger | None = self.ledger
         self.ledger = None  # acks settle nothing here: retention alone tells the ledger
@@ -222,26 +223,31 @@ class Stream(BaseQueue):
 
     # -- retention
 
-    def _retain(self, now: int) -> None:
+    def _retain(self, now: int, most: int | None = None) -> None:
+        """Let go of what is over the limits, so many at the most: the rest is due at once."""
         try:
-            self._let_go_of_oldest(now)
+            self._let_go_of_oldest(now, most or self.vhost.most)
         except InternalError as error:
             self._postpone(error)
 
-    def _let_go_of_oldest(self, now: int) -> None:
-        limit, age = self.settings.max_length_bytes, self.settings.max_age
-        while limit is not None and self.size > limit and self.message_count > 1:
+    def _retain_some(self, now: int) -> None:
+        """As `_retain`, where a timer is sure to go on: a backlog is not held as a whole."""
+        self._retain(now, min(AT_ONCE, self.vhost.most))
+
+    def _let_go_of_oldest(self, now: int, most: int) -> None:
+        limit, age, offsets = self.settings.max_length_bytes, self.settings.max_age, self.offsets
+        while True:
+            due = None if age is None or not offsets else offsets.at(offsets.first).time + age
+            if limit is not None and self.size > limit and len(offsets) > 1:
+                due = now
+            if due is None or due > now or not most:
+                break
             self._let_go()
-        while (
-            age is not None
-            and self.message_count
-            and self.offsets.at(self.offsets.first).time + age <= now
-        ):
-            self._let_go()
-        if age is not None and self.message_count:
+            most -= 1
+        if due is not None:
             if self.aging is None:
-                self.aging = self.vhost.timers.new(self._retain)
-            self.aging.set(self.offsets.at(self.offsets.first).time + age)
+                self.aging = self.vhost.timers.new(self._retain_some)
+            self.aging.set(due)
         elif self.aging is not None:
             self.aging.clear()
 
@@ -298,7 +304,7 @@ class Stream(BaseQueue):
         self.offsets.adopt(pages, next_offset, held)
         self.chunk = self.offsets.next - 1
         self.size = size
-        self._retain(self.vhost.now())
+        self._retain_some(self.vhost.now())
 
     def reconfigure(self, settings: QueueSettings) -> None:
         """A policy changed the retention."""

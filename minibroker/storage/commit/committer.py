@@ -137,9 +137,10 @@ class Committer:
     def keep_up(self) -> None:
         """Commit if so much waits for it that a publisher would have to wait, too.
 
-        For who does not publish, but causes as much.
+        For who does not publish, but causes as much, or drops it.
         """
-        if self.journal.size > BATCH and not self.failed and not self.commit():
+        waits = self.journal.size + self.journal.dropped_size
+        if waits > BATCH and not self.failed and not self.commit():
             with self.writer.exclusively():
                 pass  # somebody has just committed: the next time it is this thread's turn
 

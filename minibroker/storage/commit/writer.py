@@ -39,6 +39,8 @@ UNSYNCED = 8 << 20
 be written again should the sync fail."""
 BATCHES = 1000
 """The same, in batches: one that was written out for a single message is small."""
+DROPPED = 32 << 20
+"""The same, in bytes of messages that are done with: of a backlog far more than what says so."""
 NOBODY = -1
 """Who may write a log that is closed or given up."""
 logger = logging.getLogger("minibroker.log")
@@ -90,8 +92,10 @@ class LogWriter:
         self.synced_at = now()
         """When the log was synced, in seconds of `now`."""
         self._unsynced: list[Batch] = []
+        self._dropped = 0
+        """Bytes of the messages that these are done with, about."""
         self._answered = 0
-        """How many of these are known to have no publisher who waits."""
+        """How many of them are known to have no publisher who waits."""
         self.progress = Progress()
         self.sync_asked = False
         """Whether somebody waits for a sync, whatever the policy."""
@@ -197,6 +201,7 @@ class LogWriter:
                 return sync, None
             batch: Batch | None = None
             if self.journal.has_work or self.journal.taken is not None:
+                self._dropped += self.journal.dropped_size
                 batch = self.journal.take()
                 self.progress.taken += 1
             self.gate.open(BEHIND)
@@ -229,7 +234,8 @@ class LogWriter:
 
     def _is_far_behind(self) -> bool:
         """Whether too much is held in memory until the disk has it."""
-        return self.log.unsynced >= UNSYNCED or len(self._unsynced) >= BATCHES
+        many = len(self._unsynced) >= BATCHES or self._dropped >= DROPPED
+        return many or self.log.unsynced >= UNSYNCED
 
     def _written_into_reserve(self, error: OSError) -> bool:
         """The disk is full: whether it can be written into the room that was kept for that."""
@@ -289,7 +295,7 @@ class LogWriter:
         done = self._unsynced
         for each in done:
             _account(self.log, each)
-        self._answered, self._unsynced = 0, []
+        self._answered, self._dropped, self._unsynced = 0, 0, []
         return [queue for each in done for queue in each.queues if self._page_out(queue)]
 
     def _page_out(self, queue: BaseQueue) -> bool:

@@ -25,7 +25,7 @@ from . import facts, kinds
 from .facts import Fact
 from .log_clock import LogClock
 from .messages import MOST_PLACES, PENDING, Encoder, Item, SharedMessage
-from .places import HeldPlace, Place, QueuePlace, QuorumPlace, StreamPlace
+from .places import RECORD, HeldPlace, Place, QueuePlace, QuorumPlace, StreamPlace
 from .reader import MessageReader
 
 if TYPE_CHECKING:
@@ -223,6 +223,12 @@ class Journal:
     def size(self) -> int:
         """Bytes of messages that wait for the commit, about."""
         return self.most - (self.room if self.room < FULL_MARK else self.room - 2 * FULL_MARK)
+
+    @property
+    def dropped_size(self) -> int:
+        """Bytes of the messages that are done with, and held until the commit; by the last one."""
+        dropped = self.dropped
+        return len(dropped) * (len(dropped[-1].body) + RECORD) if dropped else 0
 
     @property
     def has_work(self) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import threading
+import tracemalloc
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -128,6 +129,32 @@ def test_a_backlog_that_expired_is_written_on_the_way_and_not_held(
     assert world.committer.journal.size < count * len(body) / 2
     world.crash()  # and what is not written happens once more
     assert ready(world) == {"dead": count}
+
+
+@pytest.mark.parametrize("fsync", ["always", "never"])
+@pytest.mark.parametrize(
+    "arguments", [{"x-message-ttl": 1_000}, {"x-queue-type": "stream", "x-max-age": "1s"}]
+)
+def test_a_backlog_that_is_dropped_is_never_in_memory_as_a_whole(
+    clock, tmp_path, monkeypatch, arguments, fsync
+):
+    monkeypatch.setattr("minibroker.model.queues.classic.AT_ONCE", 4)
+    monkeypatch.setattr("minibroker.model.queues.stream.AT_ONCE", 4)
+    monkeypatch.setattr("minibroker.storage.commit.writer.DROPPED", 8 << 20)
+    body, count = bytes(1 << 20), 64
+    with Broker(data=tmp_path, clock=clock, fsync="never", segment_size=len(body)) as broker:
+        channel = broker.connect().channel()
+        channel.declare_queue("q", durable=True, arguments=arguments)
+        for _ in range(count):
+            channel.publish("", "q", body, PERSISTENT)
+    clock.advance("1h")
+    tracemalloc.start()
+    try:
+        with Broker(data=tmp_path, clock=clock, fsync=fsync, segment_size=len(body)) as broker:
+            assert broker.vhosts["/"].queues["q"].message_count == 0
+        assert tracemalloc.get_traced_memory()[1] < count * len(body) / 2
+    finally:
+        tracemalloc.stop()
 
 
 class LateTicker:
