@@ -544,7 +544,10 @@ class Broker:
             if (None, USER_LIMITS, name) in self.model.parameters:
                 self._set_parameter(None, USER_LIMITS, name, None)
             gone = ConnectionForced(f"user '{name}' is deleted")
-            for connection in [each for each in self.model.connections() if each.user == name]:
+            connections = [each for each in self.model.connections() if each.user == name]
+            for connection in connections:
+                connection.stop_deliveries()
+            for connection in connections:
                 connection.close(gone)
 
     def set_permissions(

@@ -84,6 +84,18 @@ def test_a_closed_broker_refuses_what_it_could_not_keep(broker, call):
         getattr(broker, call[0])(*call[1:])
 
 
+def test_deleting_a_user_counts_one_delivery_however_many_connections_it_has(broker):
+    channel = broker.connect().channel()
+    channel.declare_queue("q", durable=True, arguments={"x-queue-type": "quorum"})
+    broker.add_user("ada")
+    broker.set_permissions("ada")
+    for _ in range(5):
+        broker.connect(user="ada").channel().consume("q")
+        channel.publish("", "q", b"")
+    broker.delete_user("ada")
+    assert [each.deliveries for each in broker.contents.peek("q").messages] == [1] * 5
+
+
 def test_a_user_logs_in_with_the_password_it_was_given_last(broker: Broker) -> None:
     broker.add_user("ada", password="first")
     assert broker.users.verify("ada", b"first")
