@@ -399,7 +399,6 @@ class Broker:
         Raises KeyError that names it if there is none, PreconditionFailed for a protected one.
         """
         with self._lock:
-            self._ensure_open()
             host = self.model.vhost(name)
             if host.metadata.get(PROTECTED):
                 raise PreconditionFailed(f"vhost '{name}' is protected from deletion")
@@ -416,7 +415,6 @@ class Broker:
 
         in_turns(self._lock, remove_next)
         with self._lock:
-            self._ensure_open()
             if self.vhosts.get(name) is host:  # unless another thread was as quick
                 self.model.remove_vhost(host, gone)  # with what came meanwhile
                 self._keep(facts.fact(kinds.VHOST_REMOVED, name))

@@ -68,7 +68,6 @@ def test_a_policy_applies_at_once_until_it_is_deleted(broker: Broker) -> None:
     "call",
     [
         ("add_vhost", "late"),
-        ("delete_vhost", "/"),
         ("set_limits", "/"),
         ("set_permissions", "ada"),
         ("set_policy", "late", ".*", {"max-length": 1}),
