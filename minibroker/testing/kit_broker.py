@@ -37,6 +37,7 @@ from .lint.rabbitmq_plugins import missing_plugin
 from .matching import a_list
 from .patches.addresses import redirected
 from .snapshots import Snapshot, apply, take
+from .snapshots.to_broker import close_all
 from .waiting.clock_waits import ClockWaits
 from .waiting.heartbeats import hear_all, keep_beating
 from .waiting.pika_connections import close_loops, track_connections
@@ -350,6 +351,7 @@ class TestBroker(Broker, Questions):
             self.faults.clear()
             self.faults.forget()
             self.faults.clients.cut_half_open()
+            close_all(self.model, ConnectionForced("the broker was reset by its test"))
             for vhost in list(self.vhosts):
                 self._clear(self.vhosts[vhost])
                 if vhost != "/":
@@ -359,9 +361,6 @@ class TestBroker(Broker, Questions):
         self.report_unused(unused)
 
     def _clear(self, vhost: VHost) -> None:
-        gone = ConnectionForced("the broker was reset by its test")
-        for connection in list(vhost.connections):
-            connection.close(gone)
         for queue in list(vhost.queues.values()):
             vhost.remove_queue(queue)
         for exchange in list(vhost.exchanges.values()):

@@ -247,3 +247,18 @@ def test_what_was_sent_counts_as_there_and_no_client_is_late(
             for each in broker.connections()
             if each.served is not None
         ]
+
+
+@pytest.mark.parametrize("delay", [0, 5])
+@pytest.mark.parametrize("how", ["reset", "restore"])
+def test_no_will_comes_into_a_broker_that_was_set_back(how, delay):
+    with TestBroker() as broker:
+        empty = broker.save()
+        device = Device(broker, MQTT5)
+        will = TOPIC, b"bye", 1, True
+        device.connect(will=will, will_values={"will_delay": delay}, session_expiry=60)
+        broker.reset() if how == "reset" else broker.restore(empty)
+        device.hear()
+        assert not broker.vhosts["/"].queues
+        broker.clock.advance(10)
+        assert not broker.vhosts["/"].queues

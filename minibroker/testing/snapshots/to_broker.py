@@ -72,9 +72,7 @@ def _check_fit(broker: Broker, snapshot: Snapshot) -> None:
 def _clear(broker: Broker) -> dict[str, VHost]:
     """Delete everything. Returns the virtual hosts that are as good as new."""
     gone = ConnectionForced("the broker is set back to a snapshot")
-    for vhost in broker.vhosts.values():
-        for connection in list(vhost.connections):
-            connection.close(gone)
+    close_all(broker.model, gone)
     vhosts = broker.model.vhosts
     unused = {name: vhosts.pop(name) for name in list(vhosts) if _is_new(vhosts[name])}
     for vhost in list(vhosts.values()):
@@ -220,3 +218,11 @@ def _quorum_entry(queue: QuorumQueue, row: Row, now: int) -> QuorumEntry:
     message, seq, time, _, deliveries, acquired = row
     expires = None if time is None else time + now
     return queue.revive(message, seq, expires, deliveries, acquired)
+
+
+def close_all(model: BrokerModel, gone: ConnectionForced) -> None:
+    """Close all connections. What their ends leave in queues, such as wills, is there at once."""
+    for connection in list(model.connections()):
+        connection.close(gone)
+        if connection.served is not None:
+            connection.served.notice()
