@@ -235,14 +235,7 @@ class Server:
         self.broker.forget(self.close_soon)
         for listener in self._listeners:
             self.broker.listeners.remove(listener)
-        error = ConnectionForced(f"broker forced connection closure with reason '{reason}'")
-        for each in list(self.connections):
-            try:
-                each.protocol.fail(error)
-            except Exception as wrong:  # noqa: BLE001 -- it is told, and so are the others
-                self.broker.model.failed(f"closing the connection of {each.name}", wrong)
-                each.transport.abort()
-            self.mark(each)
+        self._fail_all(ConnectionForced(f"broker forced connection closure with reason '{reason}'"))
         if self.connections:
             with suppress(TimeoutError):
                 await asyncio.wait_for(self.empty.wait(), timeout)
@@ -251,6 +244,19 @@ class Server:
         # A turn or two: a transport says one turn later that it is gone.
         while self.connections or any(getattr(each, "greeting", ()) for each in self._servers):  # noqa: ASYNC110 -- as above
             await asyncio.sleep(0)
+
+    def _fail_all(self, error: ConnectionForced) -> None:
+        with self.broker.model.guard:
+            for each in self.connections:
+                if each.protocol.model is not None:
+                    each.protocol.model.stop_deliveries()
+        for each in list(self.connections):
+            try:
+                each.protocol.fail(error)
+            except Exception as wrong:  # noqa: BLE001 -- it is told, and so are the others
+                self.broker.model.failed(f"closing the connection of {each.name}", wrong)
+                each.transport.abort()
+            self.mark(each)
 
     def _remove_paths(self) -> None:
         for path, family, *_ in self._places:
