@@ -293,7 +293,10 @@ class Broker:
         return Serving(self, Address(host, port, unix, tls, mqtt), settings)
 
     def on_close(self, callback: Callable[[], None]) -> None:
-        """Call back once when the broker closes, before its connections end; at once if it has."""
+        """Call back once when the broker closes, before its connections end; at once if it has.
+
+        Consumers get nothing more by then.
+        """
         with self._lock:
             if not self.closed:
                 self._on_close.append(callback)
