@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING
 
 import pytest
@@ -27,6 +28,8 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> dict[str, bytes]:
     path = tmp_path_factory.mktemp("running") / "log"
     fill(path)
     with opened(path) as broker:
+        # However long this takes, no segment is rewritten for the last acks: tests tear those off.
+        broker._durability.committer.upkeep._next_step = math.inf
         channel = broker.connect().channel()
         channel.declare_queue("new", durable=True)
         publish(channel, "new", 40)
