@@ -75,7 +75,7 @@ class Brokers:
 
 def require_rabbitmq() -> None:
     """Skip the benchmark where there is none."""
-    if not SERVERS.RABBITMQ.exists():
+    if not SERVERS.rabbitmq_command().exists():
         _missing("there is no RabbitMQ: apt-get install rabbitmq-server")
 
 

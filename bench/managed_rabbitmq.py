@@ -22,7 +22,7 @@ class ManagedRabbitMQ:
         self.api = int(self._server.api.rpartition(":")[2])
         self.amqp: int = self._server.port
         self.vhosts = VirtualHosts(self.api, self.amqp)
-        self.command = str(SERVERS.RABBITMQ.with_name("rabbitmqctl"))
+        self.command = str(SERVERS.rabbitmq_command("rabbitmqctl"))
         self.environment: dict[str, str] = self._server._environment()
         """Where the command finds the server."""
 

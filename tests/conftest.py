@@ -31,7 +31,7 @@ from . import sharing_out
 from .external.servers import SERVERS
 from .hanging import Watch
 from .interop.needed import missing
-from .interop.servers import RABBITMQ, AmqpServer, MiniBrokerServer, RabbitMQServer
+from .interop.servers import AmqpServer, MiniBrokerServer, RabbitMQServer, rabbitmq_command
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
@@ -170,7 +170,7 @@ def amqp_servers(
     """
     servers: dict[str, AmqpServer] = {}
     wanted = _wanted(request.session)
-    if "rabbitmq" in wanted and RABBITMQ.exists():
+    if "rabbitmq" in wanted and rabbitmq_command().exists():
         servers["rabbitmq"] = RabbitMQServer(tmp_path_factory.mktemp("rabbitmq"))
         servers["rabbitmq"].begin()
     if "minibroker" in wanted:
@@ -180,7 +180,7 @@ def amqp_servers(
     def ready(kind: str) -> AmqpServer:
         server = servers.get(kind)
         if server is None:
-            missing(f"{RABBITMQ}, of Debian's package rabbitmq-server,")
+            missing(f"RabbitMQ ({rabbitmq_command()})")
         server.wait()
         return server
 

@@ -1,25 +1,43 @@
 """The two AMQP servers that the clients talk to: MiniBroker as its command starts it, and a real
 RabbitMQ. Each has a directory and free loopback ports of its own.
+
+Both are of the version that MINIBROKER_TEST_RABBITMQ names, where a test names none.
 """
 
 from __future__ import annotations
 
 import os
-import shutil
 import socket
 import sys
 from itertools import count, islice
 from pathlib import Path
-from typing import Literal
+from typing import Literal, NoReturn
 
+import pytest
+
+from .needed import missing
 from .processes import ServerProcess
-
-__all__ = ["RABBITMQ", "AmqpServer", "MiniBrokerServer", "RabbitMQServer", "RabbitMQWithMQTT"]
 
 PATIENCE = 180
 """Seconds for a server to be ready: a busy machine takes long. One that ends is not waited for."""
-# Not the one on the PATH of Debian: that changes to another user.
-RABBITMQ = Path("/usr/lib/rabbitmq/bin/rabbitmq-server")
+EXTERNAL = Path(__file__).parents[2] / ".venv" / "external"
+"""Where .ci/external-servers installs."""
+INSTALLED = {"3.10": Path("/usr"), **{v: EXTERNAL / f"rabbitmq-{v}" for v in ("3.13", "4.2")}}
+"""Where each RabbitMQ is, with its Erlang: Debian's, and those of conda-forge."""
+VERSION = os.environ.get("MINIBROKER_TEST_RABBITMQ", "3.10")
+
+
+def rabbitmq_command(name: str = "rabbitmq-server", version: str = VERSION) -> Path:
+    """One of RabbitMQ's commands, installed or not. Those on the PATH change user or directory."""
+    return INSTALLED[version] / "lib/rabbitmq" / ("bin" if version == "3.10" else "sbin") / name
+
+
+def not_installed(directory: Path, what: str) -> NoReturn:
+    """End a test whose program is missing; it is skipped where .ci/external-servers said why."""
+    without = directory / "without"
+    if without.exists():
+        pytest.skip(without.read_text(encoding="utf-8"))
+    missing(what)
 
 
 class AmqpServer:
@@ -28,8 +46,9 @@ class AmqpServer:
     kind: Literal["minibroker", "rabbitmq"]
     host = "127.0.0.1"
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, version: str) -> None:
         self.directory = directory
+        self.version = version
         self.port = 0
         self.running: ServerProcess | None = None
         self._ready = False
@@ -106,9 +125,9 @@ class MiniBrokerServer(AmqpServer):
 
     kind = "minibroker"
 
-    def __init__(self, directory: Path, *options: str) -> None:
-        super().__init__(directory)
-        self.options = ("--profile", "rabbitmq-3.10", *options)
+    def __init__(self, directory: Path, *options: str, version: str = VERSION) -> None:
+        super().__init__(directory, version)
+        self.options = ("--profile", f"rabbitmq-{version}", *options)
 
     def _launch(self) -> ServerProcess:
         self.port = self.port or free_ports(1)[0]
@@ -125,15 +144,18 @@ class MiniBrokerServer(AmqpServer):
 
 
 class RabbitMQServer(AmqpServer):
-    """Debian's RabbitMQ, with a port mapper (epmd) of its own, and with plugins.
+    """A RabbitMQ with a port mapper (epmd) of its own, and with plugins. Skips without one.
 
     With `rabbitmq_management` it has its HTTP API at `api`.
     """
 
     kind = "rabbitmq"
 
-    def __init__(self, directory: Path, *plugins: str) -> None:
-        super().__init__(directory)
+    def __init__(self, directory: Path, *plugins: str, version: str = VERSION) -> None:
+        super().__init__(directory, version)
+        self.program = rabbitmq_command(version=version)
+        if not self.program.exists():
+            not_installed(INSTALLED[version], f"RabbitMQ {version} ({self.program})")
         self.plugins = plugins
         self.api_port = 0
         self._mapper: ServerProcess | None = None
@@ -153,16 +175,14 @@ class RabbitMQServer(AmqpServer):
             self._mapper = self._start_mapper()
             self._write_settings()
         return ServerProcess(
-            [RABBITMQ], self.directory / "errors.log", {**os.environ, **self._environment()}
+            [self.program], self.directory / "errors.log", {**os.environ, **self._environment()}
         )
 
     def _await_ready(self, running: ServerProcess) -> None:
         running.wait_for("Server startup complete", PATIENCE)
 
     def _start_mapper(self) -> ServerProcess:
-        epmd = shutil.which("epmd")
-        if epmd is None:
-            raise RuntimeError("epmd is missing: it belongs to Erlang")
+        epmd = INSTALLED[self.version] / "bin/epmd"
         command = [epmd, "-debug", "-port", str(self._mapper_port), "-address", self.host]
         # It says that it runs on its standard error.
         mapper = ServerProcess(
@@ -190,6 +210,7 @@ class RabbitMQServer(AmqpServer):
         home = str(self.directory)
         return {
             "HOME": home,
+            "PATH": os.pathsep.join([str(INSTALLED[self.version] / "bin"), os.environ["PATH"]]),
             "RABBITMQ_NODENAME": "interop@localhost",
             "RABBITMQ_NODE_IP_ADDRESS": self.host,
             "RABBITMQ_NODE_PORT": str(self.port),
@@ -210,8 +231,8 @@ class RabbitMQServer(AmqpServer):
 class RabbitMQWithMQTT(RabbitMQServer):
     """The same with its plugin for MQTT, at `mqtt_port`."""
 
-    def __init__(self, directory: Path) -> None:
-        super().__init__(directory, "rabbitmq_mqtt")
+    def __init__(self, directory: Path, version: str = VERSION) -> None:
+        super().__init__(directory, "rabbitmq_mqtt", version=version)
         self.mqtt_port = 0
 
     def _write_settings(self) -> None:

@@ -11,8 +11,7 @@ import pytest
 from minibroker import Broker
 from minibroker.management.definitions import export_definitions
 
-from .needed import missing
-from .servers import RABBITMQ, RabbitMQServer
+from .servers import RabbitMQServer
 
 
 def shop() -> Broker:
@@ -37,8 +36,6 @@ def shop() -> Broker:
 
 @pytest.mark.parametrize("users", [True, False], ids=["with users", "without users"])
 def test_rabbitmq_starts_with_what_we_export(tmp_path: Path, users: bool) -> None:
-    if not RABBITMQ.exists():
-        missing("RabbitMQ")
     with shop() as broker:
         if not users:
             broker.delete_user("ann")

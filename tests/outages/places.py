@@ -15,8 +15,7 @@ from minibroker_client import Connection
 from ..client.bridge.mqtt.conftest import Roomy, Stranger
 from ..client.remote.places import url_of
 from ..external.servers import SERVERS
-from ..interop.needed import missing
-from ..interop.servers import RABBITMQ, MiniBrokerServer, RabbitMQServer
+from ..interop.servers import MiniBrokerServer, RabbitMQServer
 from .device import number_in
 
 if TYPE_CHECKING:
@@ -50,8 +49,6 @@ class Place:
 
     def _made(self, kind: str, directory: Path) -> Any:
         if kind == "rabbitmq":
-            if not RABBITMQ.exists():
-                missing(f"{RABBITMQ}, of Debian's package rabbitmq-server,")
             return RabbitMQServer(directory)
         return MiniBrokerServer(directory, "--data", str(directory / "data"))
 

@@ -12,8 +12,7 @@ from minibroker import Broker
 from minibroker.cli import main
 from minibroker.management import serve
 
-from ...interop.needed import missing
-from ...interop.servers import RABBITMQ, RabbitMQServer
+from ...interop.servers import RabbitMQServer
 
 
 class Command:
@@ -48,8 +47,6 @@ def _rabbitmq(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[],
 
     def url() -> str:
         if not servers:
-            if not RABBITMQ.exists():
-                missing(f"{RABBITMQ}, of Debian's package rabbitmq-server,")
             directory = tmp_path_factory.mktemp("managed")
             plugins = "rabbitmq_management", "rabbitmq_shovel"
             servers.append(RabbitMQServer(directory, *plugins))

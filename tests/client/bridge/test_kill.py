@@ -14,8 +14,7 @@ from minibroker.wire.amqp.spec import ConfirmSelect, QueueDeclare
 from minibroker_client import Connection
 from minibroker_client.bridge import Bridge, BridgeLink
 
-from ...interop.needed import missing
-from ...interop.servers import RABBITMQ, AmqpServer, MiniBrokerServer, RabbitMQServer
+from ...interop.servers import AmqpServer, MiniBrokerServer, RabbitMQServer
 from .conftest import SECONDS, Side, until
 
 pytestmark = pytest.mark.integration
@@ -66,8 +65,6 @@ def check(messages: list[Any]) -> None:
 @pytest.fixture(params=KINDS)
 def server(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[AmqpServer]:
     """A server of this test's own, which keeps what is durable."""
-    if request.param == "rabbitmq" and not RABBITMQ.exists():
-        missing(f"{RABBITMQ}, of Debian's package rabbitmq-server,")
     made: AmqpServer
     if request.param == "rabbitmq":
         made = RabbitMQServer(tmp_path)

@@ -7,8 +7,7 @@ import pytest
 
 from minibroker import Broker
 
-from ...interop.needed import missing
-from ...interop.servers import RABBITMQ, AmqpServer, MiniBrokerServer, RabbitMQServer
+from ...interop.servers import AmqpServer, MiniBrokerServer, RabbitMQServer
 from ...proxy import Proxy
 
 if TYPE_CHECKING:
@@ -55,8 +54,6 @@ def fresh_amqp_server(tmp_path: Path) -> Iterator[AmqpServer]:
 @pytest.fixture
 def own_rabbitmq(tmp_path: Path) -> Iterator[AmqpServer]:
     """A RabbitMQ for one test, which may end it and start it again."""
-    if not RABBITMQ.exists():
-        missing(f"{RABBITMQ}, of Debian's package rabbitmq-server,")
     server = RabbitMQServer(tmp_path)
     try:
         server.start()

@@ -10,8 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from ...management.api_client import ApiClient
-from ..needed import missing
-from ..servers import RABBITMQ, AmqpServer, MiniBrokerServer, RabbitMQServer
+from ..servers import AmqpServer, MiniBrokerServer, RabbitMQServer
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -33,8 +32,6 @@ class Managed:
 
 @pytest.fixture(scope="session")
 def real(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Managed]:
-    if not RABBITMQ.exists():
-        missing("RabbitMQ")
     server = RabbitMQServer(tmp_path_factory.mktemp("rabbitmq"), "rabbitmq_management")
     try:
         server.start()
