@@ -92,8 +92,8 @@ def _look_up(found: SalvagedLog, report: Report) -> None:
     """Whether the log has the message of each entry."""
     known = {(problem.file, problem.offset) for problem in report.problems}
     with closing(found.scanner.log()) as log:
-        for number, place in found.state.places.items():
-            for entry in stored_entries(number, place, log):
+        for number in found.state.places:
+            for entry in stored_entries(found.state, number, log):
                 report.messages += 1
                 if entry.problem is not None and entry.problem[:2] not in known:
                     what = f"{entry.problem.what} ({name_of_place(found.state, number)})"

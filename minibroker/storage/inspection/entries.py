@@ -40,15 +40,16 @@ class StoredEntry(NamedTuple):
     """Why it cannot be read; None: it can."""
 
 
-def stored_entries(number: int, place: PlaceState, log: Log) -> Iterator[StoredEntry]:
+def stored_entries(state: State, number: int, log: Log) -> Iterator[StoredEntry]:
     """The entries of a place that are not settled. Raises OSError."""
-    for entry in _unsettled(place):
+    renumbers = number in state.queues and state.queues[number].kind == "quorum"
+    for entry in _unsettled(state.places[number]):
         try:
             ((kind, payload),) = log.read([entry.position])
         except LogDamaged as error:
             yield entry._replace(problem=Problem.of(error))
         else:
-            yield _checked(entry, kind, payload, number, log)
+            yield _checked(entry, (kind, payload), number, log, renumbers)
 
 
 def entries_in(place: PlaceState) -> Iterator[StoredEntry]:
@@ -68,14 +69,20 @@ def _unsettled(place: PlaceState) -> Iterator[StoredEntry]:
             yield entry
 
 
-def _checked(entry: StoredEntry, kind: int, payload: bytes, number: int, log: Log) -> StoredEntry:
-    """The entry with what its record says, or with what is wrong with that."""
+def _checked(
+    entry: StoredEntry, read: tuple[int, bytes], number: int, log: Log, renumbers: bool
+) -> StoredEntry:
+    """The entry with what its record says, or with what is wrong with that.
+
+    `renumbers`: what came back has a higher number than its record, with or without a row.
+    """
+    kind, payload = read
     try:
         what = None if kind == kinds.MESSAGE else "the record is no message"
         if what is None:
             message, seq, time = decode(payload, entry.position, number)
             entry = entry._replace(share=message.share, size=len(message.body), time=time)
-            if seq != entry.seq and not entry.is_row:
+            if seq != entry.seq and not entry.is_row and not (renumbers and seq < entry.seq):
                 what = f"the message is number {seq} of its place, not {entry.seq}"
     except NONSENSE as error:
         what = f"the record makes no sense: {error}"

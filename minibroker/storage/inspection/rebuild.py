@@ -36,11 +36,12 @@ class RemainingEntries:
 
 def left_of(state: State, log: Log) -> dict[int, RemainingEntries]:
     """What can be read of each place, by its number. Raises OSError."""
-    return {number: _left_in(number, place, log) for number, place in state.places.items()}
+    return {number: _left_in(state, number, log) for number in state.places}
 
 
-def _left_in(number: int, place: PlaceState, log: Log) -> RemainingEntries:
-    stored = list(stored_entries(number, place, log))
+def _left_in(state: State, number: int, log: Log) -> RemainingEntries:
+    place = state.places[number]
+    stored = list(stored_entries(state, number, log))
     entries = sorted((each for each in stored if each.problem is None), key=attrgetter("seq"))
     left = RemainingEntries(entries, len(stored) - len(entries))
     # Known already, unless the record that says so is lost.

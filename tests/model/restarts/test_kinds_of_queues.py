@@ -121,6 +121,7 @@ def test_what_came_back_unseen_is_not_lost_where_a_checkpoint_has_no_row_for_it(
     ready = world.broker.vhosts["/"].queues["q"].ready
     ready.append(ready.take())  # so it is written as earlier versions did
     world.checkpoint()
+    assert check(world.files).problems == []  # or a repair would drop it
     restart()
     assert world.drained("q") == ["b", "c", "a"]
     restart()

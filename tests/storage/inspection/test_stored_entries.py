@@ -35,7 +35,7 @@ def test_every_entry_of_a_whole_log_is_found_in_its_place(whole: Contents) -> No
     found = salvaged(whole)
     log = found.scanner.log()
     for number, place in found.state.places.items():
-        entries = list(stored_entries(number, place, log))
+        entries = list(stored_entries(found.state, number, log))
         assert [entry.problem for entry in entries] == [None] * len(entries)
         assert not any(entry.seq in place.settled for entry in entries)
         assert all(entry.share > entry.size > 0 for entry in entries)
@@ -47,7 +47,7 @@ def test_an_entry_whose_record_is_damaged_is_named_and_the_others_are_not(whole:
     number = number_of(before, "jobs")
     found = salvaged(damaged(whole, sparse_of(whole), len(whole[sparse_of(whole)]) // 2))
     log = found.scanner.log()
-    problems = [each.problem for each in stored_entries(number, found.state.places[number], log)]
+    problems = [each.problem for each in stored_entries(found.state, number, log)]
     log.close()
     (problem,) = (each for each in problems if each is not None)
     assert (problem.file, problem.what) == (sparse_of(whole), "the record is damaged")
@@ -59,11 +59,12 @@ def test_an_entry_of_another_place_or_number_is_a_problem(whole: Contents) -> No
     number = number_of(found, "jobs")
     place = found.state.places[number]
     log = found.scanner.log()
-    assert all(each.problem for each in stored_entries(99, place, log))
+    found.state.places[99] = place
+    assert all(each.problem for each in stored_entries(found.state, 99, log))
     for level in place.levels.values():
         level.pages.clear()
         level.seqs = array("Q", [seq + 1000 for seq in level.seqs])
-    whats = {each.problem.what for each in stored_entries(number, place, log) if each.problem}
+    whats = {each.problem.what for each in stored_entries(found.state, number, log) if each.problem}
     log.close()
     assert any(what.startswith("the message is number ") for what in whats)
 
