@@ -225,8 +225,7 @@ class Broker:
         found = [each for each in self.connections() if name in {each.address, each.name}]
         if not found:
             raise KeyError(f"no connection {name!r}")
-        for each in found:
-            each.close(ConnectionForced(reason))
+        self.model.close_connections(found, ConnectionForced(reason))
 
     # -- on sockets
 
@@ -407,8 +406,7 @@ class Broker:
                 raise PreconditionFailed(f"vhost '{name}' is protected from deletion")
             connections, queues = list(host.connections), list(host.queues.values())
         gone = ConnectionForced(f"vhost '{name}' is deleted")
-        for connection in connections:
-            connection.close(gone)
+        self.model.close_connections(connections, gone)
 
         def remove_next() -> bool:
             queue = queues.pop() if queues else None
@@ -544,12 +542,8 @@ class Broker:
             self._keep(facts.fact(kinds.USER_REMOVED, name))
             if (None, USER_LIMITS, name) in self.model.parameters:
                 self._set_parameter(None, USER_LIMITS, name, None)
-            gone = ConnectionForced(f"user '{name}' is deleted")
             connections = [each for each in self.model.connections() if each.user == name]
-            for connection in connections:
-                connection.stop_deliveries()
-            for connection in connections:
-                connection.close(gone)
+            self.model.close_connections(connections, ConnectionForced(f"user '{name}' is deleted"))
 
     def set_permissions(
         self,
@@ -819,24 +813,19 @@ class Broker:
         if self.model.elsewhere:
             self.closed = True
             return
-        self._stop_deliveries()
+        self.model.stop_deliveries(self.model.connections())
         self._call_back()
         with self._lock:
             if self.closed:
                 return
-            self._stop_deliveries()  # to who came meanwhile
-            for connection in list(self.model.connections()):
+            # Once more, for who came meanwhile.
+            for connection in self.model.stop_deliveries(self.model.connections()):
                 self._attempt(f"closing {connection.name or 'a connection'}", connection.close)
             self.closed = True
         self._call_back()  # what another thread has begun meanwhile
         self._stop_clock()
         if self._durability is not None:
             self._durability.close()
-
-    def _stop_deliveries(self) -> None:
-        with self._lock:
-            for connection in self.model.connections():
-                connection.stop_deliveries()
 
     def _call_back(self) -> None:
         with suppress(IndexError):  # none is left, whoever else takes some meanwhile

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import sys
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import count
 from typing import TYPE_CHECKING
 
-from ..errors import ConnectionForced, NotAllowed
+from ..errors import AMQPError, ConnectionForced, NotAllowed
 from ..events import Blocked, Unblocked
 from .access import Access
 from .alarm import Alarm
@@ -127,8 +127,7 @@ class BrokerModel:
 
     def remove_vhost(self, vhost: VHost, gone: ConnectionForced) -> None:
         """Delete a virtual host with all that is in it; its connections are told `gone`."""
-        for connection in list(vhost.connections):
-            connection.close(gone)
+        self.close_connections(vhost.connections, gone)
         for queue in list(vhost.queues.values()):
             vhost.remove_queue(queue)
         for exchange in list(vhost.exchanges.values()):
@@ -155,6 +154,23 @@ class BrokerModel:
         """Those of all virtual hosts."""
         for vhost in self.vhosts.values():
             yield from vhost.connections
+
+    def stop_deliveries(self, connections: Iterable[Connection]) -> list[Connection]:
+        """Deliver no more to connections that are to end together, and list them. Takes the lock.
+
+        Else each gets what those before it give back: a quorum queue would count every time, and
+        what needs no ack would be lost.
+        """
+        with self.guard:
+            ending = list(connections)
+            for connection in ending:
+                connection.stop_deliveries()
+        return ending
+
+    def close_connections(self, connections: Iterable[Connection], error: AMQPError) -> None:
+        """Close several connections together; their clients are told `error`."""
+        for connection in self.stop_deliveries(connections):
+            connection.close(error)
 
     def leave_to_parent(self, guard: ParentsGuard) -> None:
         """In a forked child: nothing here works any more, and every call says so.

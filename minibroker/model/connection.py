@@ -97,11 +97,7 @@ class Connection:
                 channel.resume()
 
     def stop_deliveries(self) -> None:
-        """Pause the consumers for good, before several connections are closed. Under the lock.
-
-        Else each gets what those before it give back: a quorum queue would count every time, and
-        what needs no ack would be lost.
-        """
+        """Pause the consumers for good: see `BrokerModel.stop_deliveries`. Under the lock."""
         self._ending = True
         self.congest()
 

@@ -246,10 +246,8 @@ class Server:
             await asyncio.sleep(0)
 
     def _fail_all(self, error: ConnectionForced) -> None:
-        with self.broker.model.guard:
-            for each in self.connections:
-                if each.protocol.model is not None:
-                    each.protocol.model.stop_deliveries()
+        opened = (each.protocol.model for each in self.connections)
+        self.broker.model.stop_deliveries(filter(None, opened))
         for each in list(self.connections):
             try:
                 each.protocol.fail(error)

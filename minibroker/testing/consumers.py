@@ -63,9 +63,9 @@ class OwnClients:
     def end(self, connections: Collection[Hashable]) -> None:
         """Close these with 320."""
         with self._model.guard:
-            for connection in self._open():
-                if connection in connections:
-                    connection.close(ConnectionForced("the test has stopped its consumer"))
+            ending = [each for each in self._open() if each in connections]
+            gone = ConnectionForced("the test has stopped its consumer")
+            self._model.close_connections(ending, gone)
 
 
 class Consumers:

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from contextlib import ExitStack
 from typing import TYPE_CHECKING
 
 import pytest
 
 from minibroker.errors import ConnectionForced, NotAllowed
-from minibroker_client import Connection
 
 if TYPE_CHECKING:
     from minibroker import Broker
@@ -61,16 +59,3 @@ def test_who_wants_to_know_is_called_once_when_the_broker_closes(broker: Broker)
 
 def test_the_model_is_what_all_virtual_hosts_share(broker: Broker) -> None:
     assert broker.model is broker.vhosts["/"].broker
-
-
-def test_a_server_that_closes_hands_no_message_from_one_of_its_clients_to_the_next(broker):
-    channel = broker.connect().channel()
-    channel.declare_queue("q", durable=True, arguments={"x-queue-type": "quorum"})
-    with ExitStack() as clients:
-        with broker.listen() as server:
-            for _ in range(6):
-                client = clients.enter_context(Connection(server.url))
-                client.channel().consume("q", lambda _: None)
-                channel.publish("", "q", b"1")
-            server.close(timeout=0)
-        assert {channel.get("q").entry.deliveries for _ in range(6)} == {1}

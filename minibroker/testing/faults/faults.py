@@ -385,13 +385,13 @@ class ChosenConnections:
         """Close them with a reply code. Raises ValueError for a code that closes no connection."""
         error = error_of("connection", code, text)
         with self._faults._by_now():
-            for each in self._connections(f"close_connection({code})"):
-                each.close(error)
+            chosen = self._connections(f"close_connection({code})")
+            self._faults.model.close_connections(chosen, error)
 
     def abort(self) -> None:
         """Cut their sockets without a goodbye."""
         with self._faults._by_now():
-            for each in self._connections("abort()"):
+            for each in self._faults.model.stop_deliveries(self._connections("abort()")):
                 cut(each)
 
     def half_open(self) -> None:

@@ -222,7 +222,7 @@ def _quorum_entry(queue: QuorumQueue, row: Row, now: int) -> QuorumEntry:
 
 def close_all(model: BrokerModel, gone: ConnectionForced) -> None:
     """Close all connections. What their ends leave in queues, such as wills, is there at once."""
-    for connection in list(model.connections()):
+    for connection in model.stop_deliveries(model.connections()):
         connection.close(gone)
         if connection.served is not None:
             connection.served.notice()
