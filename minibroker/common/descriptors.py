@@ -24,7 +24,8 @@ class TooManyFiles(OSError):
         super().__init__(errno.EMFILE, os.strerror(errno.EMFILE))
 
 
-def _limit() -> int | None:
+def max_open_files() -> int | None:
+    """How many files and sockets may be open; None for any number."""
     if resource is None:  # pragma: no cover -- not a POSIX system
         return None
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
@@ -36,7 +37,7 @@ def ensure_some_are_left(descriptor: int) -> None:
 
     `descriptor` is any that is open: a copy of it shows which number comes next.
     """
-    limit = _limit()
+    limit = max_open_files()
     if limit is None:
         return
     following = os.dup(descriptor)
@@ -52,4 +53,4 @@ def explained(error: Exception) -> str:
         return f"{error}: the whole system has so many; raise `sysctl fs.file-max`"
     if number != errno.EMFILE:
         return str(error)
-    return f"{error}: the limit is {_limit()} (RLIMIT_NOFILE); raise it with `ulimit -n`"
+    return f"{error}: the limit is {max_open_files()} (RLIMIT_NOFILE); raise it with `ulimit -n`"

@@ -36,6 +36,7 @@ from .routes import (
     metrics,
     nodes,
     overview,
+    parameters,
     policies,
     queues,
     users,
@@ -46,8 +47,8 @@ from .routes.mqtt_websocket import MQTTWebSocket, subprotocol_of
 from .routes.page_files import is_open, page_routes, reference
 
 MODULES = (
-    overview, health, vhosts, queues, exchanges, messages, connections, users, policies, nodes,
-    cluster, definitions,
+    overview, health, vhosts, queues, exchanges, messages, connections, users, policies,
+    parameters, nodes, cluster, definitions,
 )  # fmt: skip
 """They have the `RESOURCES` below `/api`. Of two paths that match, the first one counts."""
 MAX_BODY = 20_000_000

@@ -116,10 +116,12 @@ def test_the_last_descriptors_are_left_to_the_log(monkeypatch: pytest.MonkeyPatc
         ensure_some_are_left(made.fileno())
         free = os.dup(made.fileno())
         os.close(free)
-        monkeypatch.setattr(descriptors, "_limit", lambda: free + 1)  # there would be one more
+        monkeypatch.setattr(
+            descriptors, "max_open_files", lambda: free + 1
+        )  # there would be one more
         with pytest.raises(TooManyFiles):
             ensure_some_are_left(made.fileno())
-        monkeypatch.setattr(descriptors, "_limit", lambda: None)
+        monkeypatch.setattr(descriptors, "max_open_files", lambda: None)
         ensure_some_are_left(made.fileno())
 
 

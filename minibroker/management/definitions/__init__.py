@@ -6,7 +6,8 @@ what is in them in each version.
 
 from __future__ import annotations
 
-from .exporting import Changes, export_definitions
+from .changes import Changes
+from .exporting import export_definitions
 from .importing import import_definitions
 from .reading import DefinitionsError, read_definitions
 

@@ -1,9 +1,8 @@
-"""What is declared in a broker, in the words of RabbitMQ's definitions; how two exports differ."""
+"""What is declared in a broker, in the words of RabbitMQ's definitions."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from ...model.vhost import VHost
@@ -114,64 +113,3 @@ def _bindings(vhost: VHost, transient: bool) -> Iterator[Row]:
             to = binding.destination
             if binding.lasting or (transient and getattr(to, "owner", None) is None):
                 yield binding_row(vhost, binding)
-
-
-# -- what an import changes: the difference between the exports before and after it
-
-SECTIONS = {
-    "vhosts": "vhost {name!r}",
-    "users": "user {name!r}",
-    "permissions": "permissions of {user!r} in vhost {vhost!r}",
-    "topic_permissions": "topic permissions of {user!r} for {exchange!r} in vhost {vhost!r}",
-    "global_parameters": "global parameter {name!r}",
-    "parameters": "{component} {name!r} in vhost {vhost!r}",
-    "policies": "policy {name!r} in vhost {vhost!r}",
-    "exchanges": "exchange {name!r} in vhost {vhost!r}",
-    "queues": "queue {name!r} in vhost {vhost!r}",
-    "bindings": "binding of {destination_type} {destination!r} to {source!r} by {routing_key!r}"
-    "{with_arguments} in vhost {vhost!r}",
-}
-"""The lists of a file, and what a thing in each is called, which also tells them apart."""
-
-
-@dataclass
-class Changes:
-    """What an import changes, each thing in words that name it. False if that is nothing."""
-
-    created: list[str] = field(default_factory=list)
-    changed: list[str] = field(default_factory=list)
-    removed: list[str] = field(default_factory=list)
-    """Only `guest`, who is there as long as there is no user."""
-    left_out: list[str] = field(default_factory=list)
-    """What the file has and the broker does not take over, with the reason."""
-
-    def __bool__(self) -> bool:
-        return bool(self.created or self.changed or self.removed)
-
-    def __str__(self) -> str:
-        parts = {"created": self.created, "changed": self.changed, "removed": self.removed}
-        said = [f"{len(things)} {what}" for what, things in parts.items() if things]
-        return ", ".join(said) or "nothing changed"
-
-    def lines(self) -> Iterator[str]:
-        """All of it, for people: a line for each thing."""
-        for what in ("created", "changed", "removed", "left_out"):
-            for thing in getattr(self, what):
-                yield f"{what.replace('_', ' ')}: {thing}"
-
-
-def difference(before: Mapping[str, Any], after: Mapping[str, Any]) -> Changes:
-    """What has to happen for one export to become another."""
-    changes = Changes()
-    for section, words in SECTIONS.items():
-        old = {_named(words, item): item for item in before[section]}
-        new = {_named(words, item): item for item in after[section]}
-        changes.created += [name for name in new if name not in old]
-        changes.changed += [name for name in new if name in old and new[name] != old[name]]
-        changes.removed += [name for name in old if name not in new]
-    return changes
-
-
-def _named(words: str, item: Mapping[str, Any]) -> str:
-    arguments = item.get("arguments")
-    return words.format(**item, with_arguments=f" and {arguments}" if arguments else "")

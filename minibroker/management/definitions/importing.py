@@ -22,7 +22,8 @@ from ...model.users import GUEST
 from ...model.vhost import VHost
 from ..from_json import JsonObject
 from ..to_json import VERBS
-from .exporting import SECTIONS, Changes, difference, export_definitions
+from .changes import SECTIONS, Changes, difference
+from .exporting import export_definitions
 from .reading import DefinitionsError, checked, items, misspelled
 
 if TYPE_CHECKING:

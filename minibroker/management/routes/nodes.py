@@ -10,18 +10,15 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from ...common.descriptors import max_open_files
 from ...model.exchanges import TYPES
 from ...model.gate import DISK, MEMORY
 from ...version import __version__
 from ..lists import detailed, listed
 from ..node import Node
+from ..process import machine_memory, memory_used, open_files
 from ..request import ApiRequest, Handler, Resource
 from ..to_json import Row
-
-try:
-    import resource
-except ImportError:  # pragma: no cover -- not a POSIX system
-    resource = None  # type: ignore[assignment]  # asked for below
 
 if TYPE_CHECKING:
     from ...broker.broker import Broker
@@ -40,12 +37,12 @@ MEMORY_PARTS = (
 
 def node_row(node: Node) -> Row:
     """How the node is shown."""
-    broker, max_files = node.broker, _max_open_files()
+    broker, max_files = node.broker, max_open_files() or 0
     alarm, alarms = broker.model.alarm, broker.model.gate.words or ""
     numbers = {
-        "mem_used": _memory_used(),
+        "mem_used": memory_used(),
         "disk_free": shutil.disk_usage(broker.directory or Path.cwd()).free,
-        "fd_used": _open_files(),
+        "fd_used": open_files(),
         "sockets_used": sum(each.served is not None for each in broker.connections()),
         "proc_used": threading.active_count(),
         **asdict(broker.model.churn),
@@ -63,7 +60,7 @@ def node_row(node: Node) -> Row:
         "run_queue": 0,
         **with_rates,
         "mem_calculation_strategy": "rss",
-        "mem_limit": _machine_memory() if alarm is None else alarm.limit,
+        "mem_limit": machine_memory() if alarm is None else alarm.limit,
         "mem_alarm": MEMORY in alarms,
         "disk_free_limit": DISK_FREE_LIMIT,
         "disk_free_alarm": DISK in alarms,
@@ -92,41 +89,6 @@ def node_row(node: Node) -> Row:
     }
 
 
-def _memory_used() -> int:
-    """Bytes of memory that the process has; where only that is known, the most that it ever had."""
-    try:
-        pages = Path("/proc/self/statm").read_text(encoding="ascii").split()[1]
-    except OSError:
-        if resource is None:  # pragma: no cover -- not a POSIX system
-            return 0
-        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-    return int(pages) * os.sysconf("SC_PAGE_SIZE")
-
-
-def _machine_memory() -> int:
-    """Bytes of memory of the machine; 0 where that is not known."""
-    try:
-        return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    except (AttributeError, ValueError, OSError):  # pragma: no cover -- not a POSIX system
-        return 0
-
-
-def _open_files() -> int:
-    """How many files and sockets are open; 0 where that is not known."""
-    try:
-        return len(list(Path("/proc/self/fd").iterdir()))
-    except OSError:
-        return 0
-
-
-def _max_open_files() -> int:
-    """How many may be open; 0 for any number."""
-    if resource is None:  # pragma: no cover -- not a POSIX system
-        return 0
-    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    return 0 if limit == resource.RLIM_INFINITY else limit
-
-
 def exchange_types() -> list[Row]:
     """The types that an exchange may have."""
     return [
@@ -144,7 +106,7 @@ def _node(request: ApiRequest) -> object:
 
 def _memory(_: ApiRequest) -> object:
     """The memory of the process. Python does not say which part is for what."""
-    used = _memory_used()
+    used = memory_used()
     total = {"rss": used, "allocated": used, "erlang": used}
     parts = {**dict.fromkeys(MEMORY_PARTS, 0), "other_proc": used}
     return {"memory": {**parts, "strategy": "rss", "total": total}}

@@ -1,0 +1,64 @@
+"""How many bytes the bodies in a queue have, estimated from its first messages."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from itertools import islice
+
+from ..model.message import Message
+from ..model.queues import BaseQueue, Queue, Stream
+from ..model.queues.paged import Page, PagedFifo
+from ..model.queues.ready import Levels
+
+SAMPLE = 250
+"""Messages that are looked at; where there are more, the others count as these do."""
+
+
+@dataclass(slots=True)
+class BodySizes:
+    """What a queue holds: bytes of bodies, and two counts of messages."""
+
+    ready: int
+    unacked: int
+    persistent: int
+    persistent_count: int
+    paged_out_count: int
+    """Ready messages that are on the disk alone."""
+
+    @property
+    def total(self) -> int:
+        """Bytes of all bodies."""
+        return self.ready + self.unacked
+
+
+def body_sizes(queue: BaseQueue) -> BodySizes:
+    """What a queue holds; exact up to `SAMPLE` messages, and for streams."""
+    if isinstance(queue, Stream):
+        return BodySizes(queue.size, 0, queue.size, queue.message_count, 0)
+    assert isinstance(queue, Queue)
+    in_memory = (piece for _, _, piece in queue.ready.pieces() if not isinstance(piece, Page))
+    ready, persistent_ready = _estimate(map(queue.original, in_memory), queue.message_count)
+    unacked, persistent_unacked = _estimate(_unacked(queue), queue.unacked)
+    count = persistent_ready + persistent_unacked
+    persistent = (ready + unacked) * count // max(queue.message_count + queue.unacked, 1)
+    fifos = queue.ready.levels.values() if isinstance(queue.ready, Levels) else [queue.ready]
+    paged_out = sum(fifo.paged for fifo in fifos if isinstance(fifo, PagedFifo))
+    return BodySizes(ready, unacked, persistent, count, paged_out)
+
+
+def _estimate(messages: Iterable[Message], count: int) -> tuple[int, int]:
+    """Bytes of so many messages, of which these are some, and how many are persistent."""
+    sample = list(islice(messages, SAMPLE))
+    if not sample:
+        return 0, 0
+    size = sum(len(each.body) for each in sample)
+    persistent = sum(each.properties.persistent for each in sample)
+    return size * count // len(sample), persistent * count // len(sample)
+
+
+def _unacked(queue: BaseQueue) -> Iterator[Message]:
+    for channel in dict.fromkeys(consumer.channel for consumer in queue.consumers.all):
+        for entry in channel.unacked.values():
+            if entry.queue is queue:
+                yield queue.original(entry)

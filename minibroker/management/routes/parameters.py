@@ -1,0 +1,109 @@
+"""`/api/parameters` and `/api/global-parameters`, one of which is the cluster's name."""
+
+from __future__ import annotations
+
+from ..lists import detailed, listed
+from ..refusals import bad_request, or_not_found
+from ..request import ApiRequest, Resource, put_response
+from ..to_json import Row, parameter_rows
+
+# -- those of virtual hosts
+
+
+def _parameter_rows(request: ApiRequest) -> list[Row]:
+    rows = [row for vhost in request.vhosts() for row in parameter_rows(request.broker, vhost)]
+    return [row for row in rows if request.names.get("component") in {None, row["component"]}]
+
+
+def _find_parameter(request: ApiRequest) -> Row | None:
+    return next(
+        (row for row in _parameter_rows(request) if row["name"] == request.names["name"]), None
+    )
+
+
+def _parameters(request: ApiRequest) -> object:
+    return listed(request, _parameter_rows(request))
+
+
+def _parameter(request: ApiRequest) -> object:
+    return detailed(request, or_not_found(_find_parameter(request)))
+
+
+def _put_parameter(request: ApiRequest) -> object:
+    component = request.names["component"]
+    if component != "vhost-limits":
+        # Kept in silence, a shovel would be believed to work.
+        raise bad_request(f"Validation failed\n\ncomponent {component} not found\n")
+    was_there, limits = _find_parameter(request) is not None, request.body.table("value")
+    vhost = request.vhost()
+    request.broker.set_limits(
+        vhost.name,
+        queues=limits.get("max-queues"),
+        exchanges=vhost.limits.exchanges,
+        connections=limits.get("max-connections"),
+    )
+    return put_response(was_there)
+
+
+def _delete_parameter(request: ApiRequest) -> None:
+    row, vhost = or_not_found(_find_parameter(request)), request.vhost()
+    if row["component"] == "vhost-limits":
+        request.broker.set_limits(vhost.name, exchanges=vhost.limits.exchanges)
+    elif row["component"] == "operator_policy":
+        request.broker.delete_policy(row["name"], vhost=vhost.name, operator=True)
+    else:
+        request.broker.set_parameter(row["component"], row["name"], None, vhost=vhost.name)
+
+
+# -- those of the broker
+
+
+def _globals(request: ApiRequest) -> dict[str, object]:
+    node = request.node
+    always = {"cluster_name": node.cluster_name, "internal_cluster_id": node.cluster_id}
+    found = {name: value for (_, name), value in request.broker.parameters("", vhost=None).items()}
+    return dict(sorted((always | found).items()))
+
+
+def _global_parameters(request: ApiRequest) -> object:
+    return [{"name": name, "value": value} for name, value in _globals(request).items()]
+
+
+def _global_parameter(request: ApiRequest) -> object:
+    name = request.names["name"]
+    return {"name": name, "value": or_not_found(_globals(request).get(name))}
+
+
+def _put_global(request: ApiRequest) -> object:
+    request.body.ensure_keys("value")
+    name = request.names["name"]
+    was_there = name in _globals(request)
+    request.broker.set_parameter("", name, request.body.fields["value"], vhost=None)
+    return put_response(was_there)
+
+
+def _delete_global(request: ApiRequest) -> None:
+    _global_parameter(request)  # 404 without one
+    request.broker.set_parameter("", request.names["name"], None, vhost=None)
+
+
+def _cluster_name(request: ApiRequest) -> object:
+    return {"name": request.node.cluster_name}
+
+
+def _rename_cluster(request: ApiRequest) -> None:
+    request.login.ensure("administrator")
+    request.broker.set_parameter("", "cluster_name", request.body.text("name"), vhost=None)
+
+
+PARAMETER = {"GET": _parameter, "PUT": _put_parameter, "DELETE": _delete_parameter}
+GLOBAL_PARAMETER = {"GET": _global_parameter, "PUT": _put_global, "DELETE": _delete_global}
+RESOURCES = (
+    Resource("/parameters", {"GET": _parameters}, "policymaker"),
+    Resource("/parameters/{component}", {"GET": _parameters}, "policymaker"),
+    Resource("/parameters/{component}/{vhost}", {"GET": _parameters}, "policymaker"),
+    Resource("/parameters/{component}/{vhost}/{name}", PARAMETER, "policymaker"),
+    Resource("/global-parameters", {"GET": _global_parameters}, "policymaker"),
+    Resource("/global-parameters/{name}", GLOBAL_PARAMETER, "policymaker"),
+    Resource("/cluster-name", {"GET": _cluster_name, "PUT": _rename_cluster}),
+)
