@@ -960,7 +960,7 @@ class Channel:
         else:
             queue.came_back += len(entries)
         able: Consumer | None = None
-        if consumer is not None:
+        if consumer is not None and not consumer.credited:
             # Not all are its own after one of the same name that has ended.
             consumer.credit += sum(entry.consumer is consumer for entry in entries)
             if self.may_go_on(consumer):

@@ -18,10 +18,15 @@ if TYPE_CHECKING:
     from .channel import Channel
 
 
-def grant(consumer: Consumer, credit: int) -> None:
-    """Let a consumer have so many deliveries from here on, whatever it had left."""
+def grant(consumer: Consumer, credit: int, drain: bool = False) -> None:
+    """Let a consumer have so many deliveries from here on, whatever it had left.
+
+    With `drain` it is about to ask whether it `has_all`: nothing may be on its way back then.
+    """
     channel = consumer.channel
     with channel.guard:
+        while drain and channel.vhost.unsettled.go_on():
+            pass
         consumer.credit = credit
         if not credit:
             consumer.queue.consumers.pause(consumer)
@@ -29,14 +34,18 @@ def grant(consumer: Consumer, credit: int) -> None:
             channel.resume((consumer,))
 
 
+def available(consumer: Consumer) -> int:
+    """How many messages its queue has that it has not got."""
+    queue = consumer.queue
+    if isinstance(queue, Stream):
+        first, end = queue.offsets.first, queue.offsets.next
+        return max(end - max(queue.positions.get(consumer, end), first), 0)
+    return queue.message_count
+
+
 def has_all(consumer: Consumer) -> bool:
     """Whether its queue has nothing that it could have now."""
-    queue = consumer.queue
-    if not consumer.active:
-        return True
-    if isinstance(queue, Stream):
-        return queue.positions[consumer] >= queue.offsets.next
-    return not queue.message_count
+    return not consumer.active or not available(consumer)
 
 
 def annotate(channel: Channel, tags: Iterable[int], added: Callable[[Message], Message]) -> None:
@@ -60,9 +69,6 @@ def settle(channel: Channel, tags: Iterable[int], cause: str, requeue: bool = Fa
     with channel.guard:
         unacked = channel.unacked
         entries = [unacked.pop(tag) for tag in tags if tag in unacked]
-        for entry in entries:
-            if entry.consumer is not None:
-                entry.consumer.credit -= 1  # which settling gives back
         if entries:
             channel.settle(Settlement(entries, cause, requeue))
     channel.finish()

@@ -64,3 +64,18 @@ def test_what_goes_back_is_delivered_only_to_who_has_credit(channel: Channel) ->
     grant(other, 1)
     assert tags(channel) == [2]
     assert channel.unacked[2].consumer is other
+
+
+def test_much_that_is_settled_adds_nothing_to_a_later_grant(channel: Channel) -> None:
+    channel.declare_queue("q", durable=True)
+    for _ in range(9):
+        channel.publish("", "q", b"")
+    consumer = channel.consumers[channel.consume("q", credited=True)]
+    grant(consumer, 4)
+    channel.vhost.most = 3  # of more than that the queue hears later
+    channel.connection.finish = lambda _: None  # as on a server, where no thread waits
+    settle(channel, tags(channel), "ack")
+    grant(consumer, 1)
+    while channel.vhost.unsettled.go_on():
+        pass
+    assert tags(channel) == [5]
