@@ -22,6 +22,8 @@ def timeout_of(queue: BaseQueue, consumer: Consumer | None) -> int | None:
     profile = queue.vhost.profile
     if profile.consumer_timeout_cancels and queue.kind != "quorum":
         return None
+    if consumer is not None and consumer.credited and not profile.consumer_timeout_cancels:
+        return None  # channels keep the time, and a session of AMQP 1.0 is none
     if consumer is not None and consumer.settings.timeout is not None:
         return consumer.settings.timeout
     own = queue.settings.consumer_timeout

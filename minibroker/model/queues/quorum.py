@@ -30,10 +30,17 @@ TOP_PRIORITY = 31
 class QuorumEntry(MarkedEntry):
     """An entry of a quorum queue, which knows its message without the headers of its delivery."""
 
-    __slots__ = ("acquired", "published")
+    __slots__ = ("acquired", "published", "released")
 
     published: Message
     acquired: int
+    released: int
+    """Those of its `deliveries` that were given back as not failed. Not in the log."""
+
+    @property
+    def failed(self) -> int:
+        """How many of its deliveries failed, as AMQP 1.0 counts them."""
+        return self.deliveries - getattr(self, "released", 0)  # only who came back has it
 
 
 class QuorumQueue(Queue):
@@ -158,6 +165,7 @@ class QuorumQueue(Queue):
                 entry.deliveries + counts,
                 entry.acquired + seen,
             )
+            older.released = older.deliveries - entry.failed - (seen and cause != "nack")
             delay = self._delay_of(older, cause) if seen else 0
             due = self.vhost.now() + delay if delay else None
             if self.place is not None:
@@ -185,6 +193,7 @@ class QuorumQueue(Queue):
         self.annotated += 1
         new = self.revive(message, self.seq, entry.expires, entry.deliveries, entry.acquired)
         new.consumer, new.tag = entry.consumer, entry.tag
+        new.released = entry.deliveries - entry.failed
         if place is not None:
             place.entered(new)
             place.handed(new)
