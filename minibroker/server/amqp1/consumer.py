@@ -69,7 +69,7 @@ class ConsumerLink(OutgoingLink):
             self.take_credit(said)
             self._draining = bool(said.drain)
             if not self.consumer.no_ack:
-                credit.grant(self.consumer, self._credit)
+                credit.grant(self.consumer, self._credit, self._draining)
             self.session.connection.drain()
         if said.echo and not self._draining:
             self.report(self.consumer.queue.message_count)
@@ -78,8 +78,7 @@ class ConsumerLink(OutgoingLink):
         """Ack what needs no answer. A link that is drained uses up the credit that is left."""
         if self._sent:
             sent, self._sent = self._sent, []
-            for piece in self.session.in_pieces(sent):
-                credit.settle(self.session.model, piece, "ack")
+            credit.settle(self.session.model, sent, "ack")
         if self._passed:
             self._passed = False
             credit.grant(self.consumer, self._credit)
@@ -141,7 +140,8 @@ class ConsumerLink(OutgoingLink):
             or message.exchange != last.message.exchange
             or len(message.body) != len(last.message.body)
             or entry.redelivered is not last.redelivered
-            or entry.deliveries != last.deliveries
+            or entry.deliveries
+            or last.deliveries
         ):
             self._wrapping = wrapping(entry)
             self._last = entry

@@ -18,6 +18,7 @@ from uuid import UUID
 
 from ...model.message import Message, copied
 from ...model.queues import Entry
+from ...model.queues.quorum import QuorumEntry
 from ...wire.amqp import encoded_once
 from ...wire.amqp.table import EPOCH, timestamp_of
 from ...wire.amqp1 import sections
@@ -211,7 +212,7 @@ def wrapping(entry: Entry) -> DeliverySections:
         properties.priority,
         None if expiration is None else min(int(expiration), LONGEST),
         not entry.redelivered,
-        entry.deliveries or None,
+        entry.failed if isinstance(entry, QuorumEntry) else 0,
     )
     kept, notes = _kept_sections(message)
     written = properties.headers
@@ -228,7 +229,7 @@ def wrapping(entry: Entry) -> DeliverySections:
 
 @lru_cache(MEMO)
 def _header(
-    durable: bool, priority: int | None, ttl: int | None, is_first: bool, deliveries: int | None
+    durable: bool, priority: int | None, ttl: int | None, is_first: bool, deliveries: int
 ) -> bytes:
     return Header(durable, priority, ttl, is_first, deliveries).encoded()
 

@@ -191,18 +191,12 @@ class Session:
         cause, requeue = _settlement(outcome)
         if isinstance(outcome, records.Modified) and outcome.message_annotations:
             self._annotate(tags, outcome.message_annotations)
-        for piece in self.in_pieces(tags):
-            if cause == "ack":
-                self.model.accept(piece)
-            else:
-                credit.settle(self.model, piece, cause, requeue)
+        if cause == "ack":
+            self.model.accept(tags)
+        else:
+            credit.settle(self.model, tags, cause, requeue)
         if not said.settled:
             self.say(Disposition(False, first, said.last, True, said.state))
-
-    def in_pieces(self, tags: list[int]) -> list[list[int]]:
-        """Of more at once the queues would hear later, and add them to credit granted meanwhile."""
-        most = self.model.vhost.most
-        return [tags[at : at + most] for at in range(0, len(tags), most)]
 
     def _annotate(self, tags: list[int], added: dict[Any, Any]) -> None:
         if other := [name for name in added if not str(name).startswith("x-")]:

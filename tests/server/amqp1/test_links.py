@@ -466,3 +466,28 @@ def test_a_link_that_is_only_detached_is_answered_in_kind(client, channel):
     client.receiver("/queues/q")
     client.ask(Detach(1))
     assert not client.heard(Detach).closed
+
+
+def test_draining_finds_much_that_was_released_just_before(broker, client, channel):
+    for _ in range(4):
+        channel.publish("", "q", b"1")
+    client.receiver("/queues/q", credit=4)
+    client.said.clear()
+    channel.vhost.most = 3
+    client.ask(
+        Disposition(role=True, first=0, last=3, settled=True, state=Released()),
+        Flow(4, 1000, 0, 1000, 1, 4, 10, drain=True),
+    )
+    broker.clock.advance(1)
+    client.look()
+    assert len(client.bodies()) == 4
+
+
+def test_a_consumer_may_take_as_long_as_it_likes(broker, client, channel):
+    channel.publish("", "q", b"1")
+    client.receiver("/queues/q")
+    client.said.clear()
+    for _ in range(100):
+        broker.clock.advance(60_000)
+    client.look()
+    assert not client.said

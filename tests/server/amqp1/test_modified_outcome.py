@@ -11,7 +11,7 @@ import pytest
 
 from minibroker import Broker, Properties
 from minibroker.testing import TestBroker
-from minibroker.wire.amqp1.records import Accepted, End, MessageProperties, Modified
+from minibroker.wire.amqp1.records import Accepted, End, MessageProperties, Modified, Released
 from minibroker.wire.amqp1.sections import ANNOTATIONS, read, section
 from minibroker.wire.amqp1.values import Symbol
 
@@ -150,3 +150,19 @@ def test_an_annotation_of_another_name_ends_the_session(
     client.settle(0, Modified(message_annotations={Symbol(name): 1}))
     assert condition(client.heard(End).error) == "amqp:invalid-field"
     assert channel.get("jobs") is not None
+
+
+def test_the_header_counts_only_deliveries_that_failed(broker, client, channel):
+    declare(channel)
+    channel.publish("", "jobs", b"1")
+    client.receiver("/queues/jobs")
+    client.said.clear()
+    outcomes = Released(), Modified(True), Modified(message_annotations=ADDED), Modified(True)
+    for number, outcome in enumerate(outcomes):
+        client.settle(number, outcome)
+    client.ask(End())
+    other = Client(broker).login()
+    other.receiver("/queues/jobs")
+    messages = [read(each) for each in client.bodies() + other.bodies()]
+    assert [each.header.delivery_count for each in messages] == [0, 1, 1, 2, 3]
+    assert [each.annotations["x-delivery-count"] for each in messages] == [1, 2, 3, 4, 5]
