@@ -1,4 +1,7 @@
-"""Shares the longest tests out among the processes of pytest-xdist.
+"""Shares work out among the processes of pytest-xdist.
+
+Each process reads all test files, and pytest compiles what no other has compiled before. So each
+reads them in another order: in the same one all would compile everything, side by side.
 
 With `--dist worksteal` each process gets one part of the tests and goes through it in order. What
 takes long comes first in each part: at the end one process would have it alone, and the others
@@ -9,6 +12,7 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
+from random import Random
 
 import pytest
 
@@ -20,8 +24,18 @@ LONG = {
 }
 
 
-@pytest.hookimpl(trylast=True)  # when it is clear which tests will run
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector: pytest.Collector):
+    report = yield
+    if isinstance(collector, pytest.Directory):
+        Random(os.environ["PYTEST_XDIST_WORKER"]).shuffle(report.result)
+    return report
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]):
+    items.sort(key=lambda item: item.path)  # all processes must have the same order
+    yield  # until it is clear which tests will run
     processes = int(os.environ["PYTEST_XDIST_WORKER_COUNT"])
     long = [item for item in items if item.path in LONG]
     others = iter([item for item in items if item.path not in LONG])
