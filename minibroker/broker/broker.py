@@ -822,6 +822,7 @@ class Broker:
             for connection in self.model.stop_deliveries(self.model.connections()):
                 self._attempt(f"closing {connection.name or 'a connection'}", connection.close)
             self.closed = True
+            self.model.gate.interrupt()  # a move may wait there, without a connection
         self._call_back()  # what another thread has begun meanwhile
         self._stop_clock()
         if self._durability is not None:

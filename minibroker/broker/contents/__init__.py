@@ -214,9 +214,13 @@ class Contents:
                 )
             move = Move(host, queue, target, numbers, limit, stays)
 
+        def is_over() -> bool:
+            self._ensure_open()
+            return queue.deleted
+
         def step() -> bool:
             if DISK in (host.gate.words or ""):  # else all of it would be held in memory
-                host.gate.wait(None, lambda: queue.deleted)
+                host.gate.wait(None, is_over)
             self._ensure_open()  # else it would tell of moves that no log has
             return move.step()
 

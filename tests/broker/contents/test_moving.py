@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from threading import Event
 from typing import TYPE_CHECKING
 
 import pytest
@@ -10,6 +12,7 @@ import pytest
 from faulty import FaultyFiles, PowerCut
 from minibroker import Broker, ManualClock, Properties
 from minibroker.errors import ConnectionForced, NotFound, NotImplementedByBroker
+from minibroker.model.gate import DISK
 from minibroker.model.queues import Entry
 from minibroker.model.queues.paged import PAGE
 from minibroker.wire.amqp import encode_properties
@@ -447,3 +450,21 @@ def test_all_of_a_quorum_queue_moves_that_another_profile_has_written(clock: Man
     world.options["profile"] = "rabbitmq-4.3"
     assert world.restart().contents.move("from", "to").count == 3
     world.close()
+
+
+def test_a_move_that_waits_for_the_disk_ends_with_the_broker() -> None:
+    with Broker(blocked_timeout=120) as broker, ThreadPoolExecutor(1) as thread:
+        with broker.connect() as connection:
+            channel = connection.channel()
+            for name in ("from", "to"):
+                channel.declare_queue(name)
+            fill(channel, "from", 3)
+        gate, waits = broker.model.gate, Event()
+        gate._make_room = waits.set  # under the lock, which is free again when it waits
+        with broker.model.guard:
+            gate.shut(DISK, lambda: "the disk is full")
+        moving = thread.submit(broker.contents.move, "from", "to")
+        assert waits.wait(60)
+        broker.close()
+        with pytest.raises(ConnectionForced, match="the broker is closed"):
+            moving.result(60)
