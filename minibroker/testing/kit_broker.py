@@ -134,7 +134,7 @@ class TestBroker(Broker, Questions):
         """Held by whoever kills it, or starts it again."""
         self.kept_ports: list[socket.socket] = []
         """What keeps the ports of its servers while it is killed."""
-        self.faults = Faults(self, self.model)
+        self.faults = Faults(self)
         """What goes wrong on purpose, and what has gone wrong so far."""
         self.model.users = RefusingUsers(self.faults.refuses)
 

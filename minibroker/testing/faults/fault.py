@@ -221,7 +221,7 @@ class Fault:
 
         Raises ValueError for a broker with a log.
         """
-        if self._faults.model.journal is not None:
+        if self._faults.broker.model.journal is not None:
             raise ValueError(
                 "out_of_order() is not possible with a log (data=...), which knows each message by "
                 "its place in the queue: use a broker in memory"

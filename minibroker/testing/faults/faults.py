@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING
 
 from ...clock import Duration
 from ...common.advice import line_of_caller
-from ...model.broker_model import BrokerModel
 from ...model.connection import Connection
 from ...model.guard import Guard
 from ...model.message import Message
@@ -74,14 +73,13 @@ class Faults:
     and its filters say what of it counts; see `Filters`.
     """
 
-    def __init__(self, broker: TestBroker, model: BrokerModel) -> None:
+    def __init__(self, broker: TestBroker) -> None:
         self.broker = broker
-        self.model = model
-        self.guard = model.guard
+        self.guard = broker.model.guard
         self.at: dict[Kind, list[Fault]] = {kind: [] for kind in KINDS}
         """Those that may still happen."""
         self.clients = ClientSockets()
-        self.late_confirms = LateConfirms(model)
+        self.late_confirms = LateConfirms(broker.model)
         self.copies: set[tuple[BaseQueue, Message]] = set()
         """Messages that are there because they were to be delivered twice."""
         self.caller: int | None = None
@@ -92,7 +90,7 @@ class Faults:
         self.awaited: dict[Fault | Refusal, None] = {}
         """Those that were asked for, and have not happened."""
         self._refusals: list[Refusal] = []
-        self._block = Block(model)
+        self._block = Block(broker.model)
 
     def _by_now(self) -> Guard:
         """The lock, once the broker has what the test has sent: a publish or ack has no answer."""
@@ -296,7 +294,7 @@ class Faults:
             return f"{awaited} changed nothing: it needs {needs[0]}"
         if trigger.chance < 1 and trigger.seen:
             return ""  # it had its chances
-        return f"{awaited} never happened: {why_unused(trigger, self.model.vhosts)}"
+        return f"{awaited} never happened: {why_unused(trigger, self.broker.model.vhosts)}"
 
     def forget(self) -> None:
         """Empty `happened`."""
@@ -306,7 +304,7 @@ class Faults:
 
     def note(self, what: str, text: str) -> None:
         """Add to `happened`. Called under the broker's lock."""
-        self._happened.append(FaultRecord(self.model.now(), what, text))
+        self._happened.append(FaultRecord(self.broker.model.now(), what, text))
         self.count += 1
 
     def __str__(self) -> str:
@@ -386,12 +384,12 @@ class ChosenConnections:
         error = error_of("connection", code, text)
         with self._faults._by_now():
             chosen = self._connections(f"close_connection({code})")
-            self._faults.model.close_connections(chosen, error)
+            self._faults.broker.model.close_connections(chosen, error)
 
     def abort(self) -> None:
         """Cut their sockets without a goodbye."""
         with self._faults._by_now():
-            for each in self._faults.model.stop_deliveries(self._connections("abort()")):
+            for each in self._faults.broker.model.stop_deliveries(self._connections("abort()")):
                 cut(each)
 
     def half_open(self) -> None:
