@@ -140,7 +140,8 @@ class Assertions(ABC):
         everything = self._all_published()
         found = [each for each in everything if not _missed(asked, each)]
         if times == 0 and not found:
-            found = [each for each in everything if _is_undeclared(asked, each)]
+            like = self._published_as({**asked, "body": ANYTHING})
+            found = [each for each in like if _is_undeclared(asked["body"], each)]
         gap, said = self._gap(), wanted(asked)
         if _is_as_often(found, times, gap):
             return found[0] if found else None
@@ -274,6 +275,9 @@ class Assertions(ABC):
             __tracebackhide__ = True
             self._catch_up_with(lambda: len(given_up()) >= (1 if times is None else times))
             found = [each for each in given_up() if each.dead_lettered]
+            if times == 0 and not found:
+                like = self._given_up_as(queue, reason, ANYTHING, to)
+                found = [each for each in like if each.dead_lettered and _is_undeclared(body, each)]
             gap = self._gap()
             if _is_as_often(found, times, gap):
                 return found[0] if found else None
@@ -358,12 +362,11 @@ def _missed(asked: Mapping[str, object], message: MessageView) -> list[str]:
     return [name for name in asked if name == "body" or name in missed]
 
 
-def _is_undeclared(asked: Mapping[str, object], message: MessageView) -> bool:
-    """Whether it is as asked for, in JSON, and only lacks the content type that says so."""
-    body = asked["body"]
+def _is_undeclared(body: object, message: MessageView) -> bool:
+    """Whether it has this body, in JSON, and only lacks the content type that says so."""
     if not isinstance(body, Mapping | list) or message.properties.content_type is not None:
         return False
-    return _missed(asked, message) == ["body"] and matches(body, decoded(message.raw, JSON))
+    return matches(body, decoded(message.raw, JSON))
 
 
 def _has(name: str, value: object, message: MessageView) -> bool:

@@ -102,3 +102,14 @@ def test_json_without_a_content_type_does_not_pass_for_not_published(
     broker.assert_not_published(routing_key="bills", body={"id": 7})
     with pytest.raises(AssertionError, match="a message was published"):
         broker.assert_not_published(body={"id": 7})
+
+
+def test_json_without_a_content_type_does_not_pass_for_not_dead_lettered(
+    broker: TestBroker, channel: Channel
+) -> None:
+    channel.declare_queue("brief", arguments={"x-max-length": 0, "x-dead-letter-exchange": ""})
+    channel.publish("", "brief", b'{"id": 7}')
+    broker.assert_dead_lettered(body={"id": 8}, times=0)
+    broker.assert_dead_lettered("bills", body={"id": 7}, times=0)
+    with pytest.raises(AssertionError, match="1 message was dead-lettered .*, not 0"):
+        broker.assert_dead_lettered(body={"id": 7}, times=0)
