@@ -167,13 +167,13 @@ class Questions(Assertions):
         For an application that is started once for many tests: its consumers, queues, exchanges and
         bindings are left alone, and the clock stays where it is. What consumers are at work with
         they may finish within `timeout` seconds, as of `settle`; raises NotSettled, with who holds
-        what, if they do not. Warns of faults that never happened. Messages that a worker of Celery
-        keeps for their time stay with it.
+        what, if they do not. Warns of faults that never happened; those that name another virtual
+        host stay. Messages that a worker of Celery keeps for their time stay with it.
         """
         __tracebackhide__ = True
         broker = self._broker
-        unused = broker.faults.take_unused()
-        broker.faults.clear()
+        unused = broker.faults.take_unused(self._vhost_name)
+        broker.faults.clear(self._vhost_name)
         self._purge()
         self.settle(timeout)
         self._purge()  # what they have published meanwhile
@@ -253,7 +253,9 @@ class TestVHost(Questions):
 
     @property
     def faults(self) -> Faults:
-        """Those of the whole broker; they are taken back when the virtual host is deleted."""
+        """Those of the whole broker; they are taken back when the virtual host is deleted, but for
+        those that name another one.
+        """
         return self.broker.faults
 
     def connect(self, user: str = "guest") -> LocalConnection:
@@ -262,7 +264,7 @@ class TestVHost(Questions):
 
     def close(self) -> None:
         """Delete the virtual host with all that is in it; its connections are closed."""
-        self.faults.clear()
+        self.faults.clear(self.name)
         with suppress(KeyError):
             self.broker.delete_vhost(self.name)
             with self.broker.model.guard:

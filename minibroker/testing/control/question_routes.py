@@ -110,7 +110,7 @@ def _settle(target: Target, request: Request) -> object:
 
 def _empty(target: Target, request: Request) -> object:
     where = target.at(request.vhost)
-    unused = target.take_unused_faults()
+    unused = target.take_unused_faults(request.vhost)
     where.empty(request.number("timeout", 5.0))
     return {"vhost": request.vhost, "never_happened": unused}
 

@@ -146,9 +146,9 @@ class Target:
         """Whose name a message is published in, if nobody says: the first user, or the guest."""
         return next(iter(self.broker.users.by_name), GUEST)
 
-    def take_unused_faults(self) -> list[str]:
+    def take_unused_faults(self, vhost: str | None = None) -> list[str]:
         """The faults that were asked for and never happened, each with what came nearest."""
-        return [each.text for each in self.broker.faults.take_unused()]
+        return [each.text for each in self.broker.faults.take_unused(vhost)]
 
     def reset(self) -> None:
         """Make the broker as it was at the start, but for its time: see `TestBroker.reset`."""

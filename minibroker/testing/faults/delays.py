@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Container
+
 from ...clock import Duration, parse_duration
 from ...events import Confirmed
 from ...model.broker_model import BrokerModel
 from ...model.gate import DISK, MEMORY
 from ...model.naming import name_of_channel
 from ...model.timers import Timer
+from ...model.vhost import VHost
 from ..texts import shown_time
 
 
 class LateConfirms:
-    """The held confirms of one broker. All is called under its lock, but for `reasons`, which takes
-    it.
-    """
+    """The held confirms of one broker. Called under its lock."""
 
     def __init__(self, model: BrokerModel) -> None:
         self._model = model
@@ -28,22 +29,25 @@ class LateConfirms:
         if delay is not None:
             timer.set(self._model.now() + delay)
 
-    def release(self) -> None:
-        """Tell all of them, in the order of their publishes."""
-        for timer in list(self._held):
-            timer.clear()
-            self._tell(timer)
+    def release(self, but: Container[str] = ()) -> None:
+        """Tell them in the order of their publishes, `but` for those of these virtual hosts."""
+        for timer, event in list(self._held.items()):
+            if event.channel.connection.vhost.name not in but:
+                timer.clear()
+                self._tell(timer)
 
     def _tell(self, timer: Timer) -> None:
         event = self._held.pop(timer)
         if not event.channel.closed:
             event.channel.connection.send(event)
 
-    def reasons(self) -> list[str]:
-        """Which are held for a channel that is open, each in a sentence."""
-        with self._model.guard:
-            held = self._held.items()
-            return [_shown(event, timer) for timer, event in held if not event.channel.closed]
+    def reasons(self, vhosts: Container[VHost]) -> list[str]:
+        """Which are held for an open channel of these virtual hosts, each in a sentence."""
+        return [
+            _shown(event, timer)
+            for timer, event in self._held.items()
+            if not event.channel.closed and event.channel.connection.vhost in vhosts
+        ]
 
 
 def _shown(event: Confirmed, timer: Timer) -> str:

@@ -241,17 +241,24 @@ class Faults:
         with self.guard:
             self.clients.split = Split(size, seed)
 
-    def clear(self) -> None:
+    def clear(self, vhost: str | None = None) -> None:
         """Take all faults back, and release what is held. What has happened stays in `happened`;
         what is half open stays so.
+
+        With `vhost` the other virtual hosts keep their late confirms, and faults that name them.
         """
         with self._by_now():
+            others = self._others(vhost)
             for faults in self.at.values():
-                faults.clear()
+                faults[:] = [each for each in faults if _vhost_of(each) in others]
             self._refusals.clear()
-            self.copies.clear()
+            self.copies = {each for each in self.copies if each[0].vhost.name in others}
             self.clients.split = None
-            self.release()
+            self.late_confirms.release(but=others)
+            self._block.end()
+
+    def _others(self, vhost: str | None) -> set[str]:
+        return set() if vhost is None else self.broker.vhosts.keys() - {vhost}
 
     # -- what has happened
 
@@ -266,20 +273,20 @@ class Faults:
         """Faults that were asked for and have not happened so far, each with what came nearest;
         also those that have been taken back since.
         """
-        return [each.text for each in self._unused()]
-
-    def take_unused(self) -> list[UnusedFault]:
-        """The same with where they were asked for; from now on they are not told of any more."""
         with self._by_now():
-            unused = self._unused()
-            self.awaited.clear()
-            return unused
+            return [text for each in self.awaited if (text := self._why(each))]
 
-    def _unused(self) -> list[UnusedFault]:
+    def take_unused(self, vhost: str | None = None) -> list[UnusedFault]:
+        """The same with where they were asked for; from now on they are not told of any more.
+
+        With `vhost` without those that name another virtual host.
+        """
         with self._by_now():
-            return [
-                UnusedFault(text, each.line) for each in self.awaited if (text := self._why(each))
-            ]
+            others = self._others(vhost)
+            taken = [each for each in self.awaited if _vhost_of(each) not in others]
+            for each in taken:
+                del self.awaited[each]
+            return [UnusedFault(text, each.line) for each in taken if (text := self._why(each))]
 
     def _why(self, awaited: Fault | Refusal) -> str:
         if isinstance(awaited, Refusal):
@@ -423,6 +430,12 @@ class RefusingUsers(Users):
     def verify(self, name: str, password: bytes) -> bool:
         """Whether somebody may log in with this name and password."""
         return not self._refuses(name) and super().verify(name, password)
+
+
+def _vhost_of(asked: Fault | Refusal) -> str | None:
+    """The virtual host that it names, if it names one."""
+    wanted = asked.trigger.filters.vhost if isinstance(asked, Fault) else None
+    return wanted if isinstance(wanted, str) else None
 
 
 def _only_one(*numbers: int | None) -> tuple[Kind, int]:

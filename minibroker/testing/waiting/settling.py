@@ -51,7 +51,7 @@ class Settler:
 
     def __init__(self, broker: TestBroker) -> None:
         self.broker = broker
-        self._extra: list[Callable[[], list[str]]] = [broker.faults.late_confirms.reasons]
+        self._extra: list[Callable[[], list[str]]] = []
         self._parked: list[Callable[[Entry], bool]] = []
         self._patience = BUSY
         self._changed = broker.recorder.activity
@@ -161,6 +161,7 @@ class Settler:
         """
         with self._changed:
             held = [reason for vhost in vhosts for reason in in_flight(vhost, self._is_parked)]
+            held += self.broker.faults.late_confirms.reasons(vhosts)
             queues = [queue for vhost in vhosts for queue in vhost.queues.values()]
             busy = {queue.name for queue in queues if queue.consumers} if consumed else ()
         held += [f"nobody consumes queue {name!r}" for name in consumed if name not in busy]

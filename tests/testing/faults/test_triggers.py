@@ -380,3 +380,26 @@ def test_a_fault_counts_from_when_it_is_told_what_to_do(faults: Faults, channel:
     fault.nack()
     channel.publish("", "q", b"2")
     assert confirms(channel) == [(1, True), (2, False)]
+
+
+@pytest.mark.parametrize("end", ["close", "empty"])
+def test_the_end_of_a_test_leaves_the_faults_of_other_virtual_hosts(
+    broker: TestBroker, faults: Faults, channel: Channel, end: str
+) -> None:
+    theirs = broker.at("theirs")
+    faults.on("publish", vhost="theirs").drop_message().optional()
+    faults.on("publish").drop_message().optional()
+    faults.on("get", vhost="/").abort()
+    faults.after(publish=2, vhost="/").nack()
+    faults.after(publish=1, vhost="/").delay_confirm()
+    channel.publish("", "q", b"1")
+    getattr(theirs, end)()
+    assert confirms(channel) == []
+    channel.publish("", "q", b"2")
+    channel.publish("", "q", b"3")
+    assert confirms(channel) == [(2, False), (3, True)]
+    assert [each.text[:15] for each in faults.take_unused()] == ["faults.on('get'"]
+    other = broker.at("theirs").connect().channel()
+    other.declare_queue("q")
+    other.publish("", "q", b"4")
+    assert [each.body for each in theirs.messages("q")] == [b"4"]
