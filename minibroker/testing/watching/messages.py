@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from ...model.message import Message
 from ...model.naming import exchange_name
 from ...model.queues import BaseQueue, Entry, Queue
+from ...model.queues.ready import TwoLevels
 from ...model.queues.stream import Stream
 from ...wire.properties import Properties
 from ..texts import requeued_text, shown
@@ -193,11 +194,21 @@ class DeadMessage(MessageView):
 def ready_entries(queue: BaseQueue) -> list[Entry]:
     """What is ready, in the order in which it goes out; of a stream everything that it has."""
     if isinstance(queue, Queue):
-        return list(queue.ready)
+        return _in_turns(queue.ready) if isinstance(queue.ready, TwoLevels) else list(queue.ready)
     if isinstance(queue, Stream):
         offsets = queue.offsets
         return [offsets.at(offset) for offset in range(offsets.first, offsets.next)]
     return []
+
+
+def _in_turns(ready: TwoLevels) -> list[Entry]:
+    """The two priorities of a quorum queue take turns, behind what has come back."""
+    entries, back = list(ready), len(ready.returned or ())
+    copy = TwoLevels()
+    copy.turn = ready.turn
+    for entry in entries[back:]:
+        copy.append(entry)
+    return [*entries[:back], *iter(copy.take, None)]
 
 
 def original_of(entry: Entry) -> Message:

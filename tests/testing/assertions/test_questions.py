@@ -86,3 +86,13 @@ def test_a_journey_is_that_of_one_virtual_host() -> None:
         assert shop.journey("7").what == ["published"]
         with pytest.raises(LookupError, match="no message with message_id '7'"):
             broker.journey("7")
+
+
+def test_messages_of_two_priorities_are_in_the_order_in_which_they_go_out(broker) -> None:
+    channel = broker.connect().channel()
+    channel.declare_queue("q", durable=True, arguments={"x-queue-type": "quorum"})
+    for number, priority in enumerate((0, 0, 0, 9, 9, 9, 9, 9, 9)):
+        channel.publish("", "q", b"%d" % number, Properties(priority=priority))
+    channel.reject(channel.get("q").entry.tag, requeue=True)
+    there = [each.body for each in broker.messages("q")]
+    assert there == [channel.get("q").entry.message.body for _ in range(9)]
