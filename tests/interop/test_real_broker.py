@@ -51,6 +51,20 @@ def test_a_rejected_order_is_dead_lettered(kind, broker, channel):
     broker.assert_queue("orders", bodies=[b"2", b"3"])
 
 
+def test_quorum_queues_are_none_the_worse_for_being_looked_into(broker, channel):
+    quorum, bodies = {"x-queue-type": "quorum"}, [b"%d" % number for number in range(50)]
+    channel.queue_declare("dead", durable=True, arguments=quorum)
+    channel.queue_declare("orders", durable=True, arguments={**quorum, **LETTERS})
+    channel.confirm_delivery()
+    for body in (b"first", *bodies):
+        channel.basic_publish("", "orders", body)
+    channel.basic_reject(channel.basic_get("orders")[0].delivery_tag, requeue=False)
+    for _ in range(22):
+        broker.assert_dead_lettered("orders", body=b"first", times=1, within=20)
+        broker.assert_queue("orders", bodies=bodies)
+    assert [channel.basic_get("orders", auto_ack=True)[2] for _ in bodies] == bodies
+
+
 def test_a_message_goes_round(broker, channel):
     wait = {"x-dead-letter-routing-key": "work", "x-message-ttl": 10}
     work = {"x-dead-letter-routing-key": "wait"}
@@ -111,10 +125,10 @@ def test_a_suite_passes_skips_and_fails_as_it_says(
     pytester.makefile(".ini", pytest=CONFIG)
     pytester.makepyfile(dedent(SUITE))
     result = pytester.runpytest_subprocess(f"--minibroker-real={amqp_server.url}", "-rs")
-    result.assert_outcomes(passed=4, skipped=3, failed=2)
+    result.assert_outcomes(passed=5, skipped=3, failed=2)
     result.stdout.fnmatch_lines(
         [
-            "minibroker: the tests run on RabbitMQ 3.*",
+            f"minibroker: the tests run on RabbitMQ {amqp_server.version}.*",
             "E * queue 'orders' is not as expected",
             "E *  ready: 0, not 1",
             "*what broker saw*",

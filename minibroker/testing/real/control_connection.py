@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
 from minibroker_client import Connection
 from minibroker_client.exceptions import (
+    AccessRefused,
     ChannelException,
     ConnectionException,
     MiniBrokerClientError,
@@ -26,6 +27,10 @@ from .skips import FetchedMessage
 
 PATIENCE = 10.0
 """Seconds that the broker has to let go of a queue whose connection was cut."""
+AT_ONCE = 16
+"""Messages that go back to a quorum queue together: beyond 32 on their way it loses their order."""
+BACK = 2.0
+"""Seconds that they have for it; what has expired, or goes to a consumer, does not come."""
 DECLARE = {"queue": spec.QueueDeclare, "exchange": spec.ExchangeDeclare}
 DELETE = {"queue": spec.QueueDelete, "exchange": spec.ExchangeDelete}
 
@@ -96,24 +101,42 @@ class ControlConnection:
             return False
         return True
 
-    def look(self, queue: str) -> list[QueuedMessage]:
-        """What is ready, in order. It is fetched and given back, which makes it redelivered.
+    def look(
+        self,
+        queue: str,
+        seen: Callable[[list[QueuedMessage]], object] = lambda _: None,
+        is_quorum: bool = False,
+    ) -> list[QueuedMessage]:
+        """What is ready, in order. It is fetched and given back, which makes it redelivered; `seen`
+        gets it in between.
 
         Raises as `state`, and what else the broker has against `basic.get`.
         """
         with self._asking() as channel:
             there = self.state(queue).message_count
-            found: list[QueuedMessage] = []
-            last = 0
+            found: dict[int, QueuedMessage] = {}
             try:
                 while len(found) < there and (fetched := channel.get(queue)) is not None:
-                    last = fetched.delivery.tag
-                    found.append(_queued(fetched.delivery))
+                    found[fetched.delivery.tag] = _queued(fetched.delivery)
+                seen(list(found.values()))
             finally:
-                if last and not channel.closed:
-                    channel.nack(last, multiple=True, requeue=True)
-                    self.state(queue)  # now they are back
-            return found
+                if found and not channel.closed:
+                    self._give_back(channel, queue, list(found), is_quorum)
+            return list(found.values())
+
+    def _give_back(
+        self, channel: TransportChannel, queue: str, tags: list[int], slowly: bool
+    ) -> None:
+        while slowly and tags:
+            some, tags = tags[:AT_ONCE], tags[AT_ONCE:]
+            all_back = self.state(queue).message_count + len(some)
+            channel.nack(some[-1], multiple=True, requeue=True)
+            deadline = Deadline(BACK)
+            while slowly and self.state(queue).message_count < all_back:
+                slowly = deadline.pause()
+        if tags:
+            channel.nack(tags[-1], multiple=True, requeue=True)
+            self.state(queue)  # now they are back
 
     def delete(self, kind: Kind, name: str) -> None:
         """Delete a queue or exchange, if it is there.
@@ -124,7 +147,7 @@ class ControlConnection:
         deadline = Deadline(PATIENCE)
         while True:
             try:
-                with suppress(NotFound):
+                with suppress(NotFound, AccessRefused):  # who may not, has not made it
                     self.call(DELETE[kind](name))
                 return
             except ResourceLocked:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection
 from contextlib import suppress
+from functools import partial
 from typing import Any, NoReturn, Self
 
 from minibroker_client.exceptions import ChannelException, NotFound, ResourceLocked
@@ -23,6 +24,7 @@ from ..waiting.pika_connections import close_loops, track_connections
 from ..waiting.settling import blocked_loop_hint, not_settled
 from ..watching.messages import DeadMessage, PublishedMessage, QueuedMessage
 from .dead_letters import given_up
+from .looks import Looks
 from .real_proxy import RealProxy
 from .server import RealServer
 from .skips import RealClock, skip
@@ -58,7 +60,7 @@ class RealBroker(Assertions):
         self._control = server.control
         self._proxy = RealProxy(server)
         self._traffic = self._proxy.traffic
-        self._looked: dict[str, tuple[int, int]] = {}
+        self._looks = Looks(self._control, self._traffic)
 
     @property
     def url(self) -> str:
@@ -79,8 +81,9 @@ class RealBroker(Assertions):
         return [*self._traffic.published]
 
     def _all_given_up(self) -> list[DeadMessage]:
-        self._look_for_dead_letters()
-        return given_up(list(self._traffic.arrivals), self.name)
+        self._proxy.catch_up()
+        self._looks.into_all()
+        return given_up(list(self._traffic.letters.arrivals), self.name)
 
     def _state(self, queue: str) -> QueueState:
         __tracebackhide__ = True
@@ -88,7 +91,10 @@ class RealBroker(Assertions):
         state = self._ask(queue, self._control.state)
         held = len(self._traffic.unacked(queue))
         return QueueState(
-            state.message_count, held, state.consumer_count, lambda: self._look(queue)
+            state.message_count,
+            held,
+            state.consumer_count,
+            partial(self._ask, queue, self._looks.into),
         )
 
     def _ask(self, queue: str, ask: Callable[[str], Any]) -> Any:
@@ -99,32 +105,10 @@ class RealBroker(Assertions):
         except NotFound:
             these = "the queues that this test declared or consumed are"
             raise AssertionError(no_queue(queue, self._traffic.queues, these)) from None
-        except ResourceLocked:
-            skip(
-                f"queue {queue!r}", "it is exclusive, and only its own connection may look into it"
-            )
         except ChannelException as error:
-            skip(f"queue {queue!r}", f"the broker says {error}")
-
-    def _look(self, queue: str) -> list[QueuedMessage]:
-        __tracebackhide__ = True
-        if self._traffic.is_stream(queue):
-            skip(f"messages of stream {queue!r}", "nothing is fetched from a stream")
-        there: list[QueuedMessage] = self._ask(queue, self._control.look)
-        self._traffic.looked(queue, there)
-        return there
-
-    def _look_for_dead_letters(self) -> None:
-        """Look into the queues in which something may have changed since the last time."""
-        self._proxy.catch_up()
-        traffic = self._traffic
-        queues = [name for name in list(traffic.queues) if not traffic.is_stream(name)]
-        for name, state in self._control.states(queues).items():
-            now = state.message_count, traffic.changes
-            if state.message_count and now != self._looked.get(name):
-                with suppress(ChannelException):  # it is gone by now
-                    traffic.looked(name, self._control.look(name))
-                    self._looked[name] = now
+            locked = "it is exclusive, and only its own connection may look into it"
+            is_locked = isinstance(error, ResourceLocked) and "exclusive" in str(error)
+            skip(f"queue {queue!r}", locked if is_locked else f"the broker says {error}")
 
     def _summary(self) -> str:
         self._proxy.catch_up()
@@ -201,7 +185,7 @@ class RealBroker(Assertions):
         reasons = self._traffic.in_flight()
         reasons += [
             f"queue {name!r} has {state.message_count} ready and {state.consumer_count} consumers"
-            for name, state in self._control.states(self._traffic.queues).items()
+            for name, state in self._control.states(self._traffic.without_streams()).items()
             if state.message_count and state.consumer_count
         ]
         unconsumed = self._proxy.unconsumed(a_list("consumed", consumed))
@@ -224,6 +208,7 @@ class RealBroker(Assertions):
         self._purge()
         self._proxy.catch_up()
         self._traffic.forget()
+        self._looks.forget()
 
     def _purge(self) -> None:
         self._proxy.catch_up()

@@ -7,6 +7,7 @@ from typing import Any, NoReturn
 import pytest
 
 from ...clock import ManualClock, SystemClock
+from ...model.message import Message
 from ..watching.messages import QueuedMessage
 
 OPTION = "--minibroker-real"
@@ -61,6 +62,16 @@ class FetchedMessage(QueuedMessage):
     """A message in a queue, as somebody sees it who fetches it."""
 
     __slots__ = ()
+
+    def __init__(self, message: Message, redelivered: bool) -> None:
+        """It is without the headers that its queue adds on the way out."""
+        headers = dict(message.headers)
+        count = headers.pop("x-delivery-count", None)
+        headers.pop("x-stream-offset", None)
+        if len(headers) != len(message.headers):
+            properties = message.properties.replace(headers=headers or None)
+            message = Message(message.exchange, message.routing_key, properties, message.body)
+        super().__init__(message, redelivered, None, count if isinstance(count, int) else None)
 
     def __getattribute__(self, name: str) -> Any:
         __tracebackhide__ = True

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import threading
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, TypeVar
 
 from ...common.real_time import monotonic
 from ...model.message import Message
@@ -19,16 +20,20 @@ from ...recording.events import (
     Published,
     QueueDeclared,
     QueueDeleted,
+    QueuePurged,
     Recovered,
     Selected,
     Settled,
     Transacted,
 )
+from ...wire.fields import Table
 from ...wire.properties import PLAIN
 from ..texts import samples
 from ..watching.messages import PublishedMessage, QueuedMessage
-from .dead_letters import Arrival
+from .dead_letters import Letters
 from .skips import FetchedMessage, skip
+
+T = TypeVar("T")
 
 
 class SentMessage(PublishedMessage):
@@ -66,14 +71,15 @@ class Traffic:
     def __init__(self, vhost: str) -> None:
         self._vhost = vhost
         self.published: list[SentMessage] = []
-        self.arrivals: list[Arrival] = []
-        """Each time that a message was handed out for the first time by a queue."""
+        self.letters = Letters()
         self.queues: dict[str, QueueDeclared | None] = {}
         """Those that clients declared or consumed, None where only the latter."""
         self.consuming: set[int] = set()
         """The numbers of connections that have consumed something."""
         self.changes = 0
         """Grows with everything that happens."""
+        self.touched: Counter[str] = Counter()
+        """The same for each queue: when it hands something out, is purged or deleted."""
         self._last = monotonic()
         self._channels: dict[tuple[int, int], _Channel] = {}
         self._changed = threading.Condition()
@@ -85,6 +91,8 @@ class Traffic:
         with self._changed:
             self.changes += 1
             self._last = monotonic()
+            if isinstance(event, Delivered | QueuePurged | QueueDeleted):
+                self.touched[event.queue] += 1
             key = event.connection, event.channel
             channel = self._channels.setdefault(key, _Channel(_name_of_channel(event)))
             if channel.transaction is not None and isinstance(event, Published | Settled):
@@ -97,21 +105,28 @@ class Traffic:
         match event:
             case Published():
                 self.published.append(SentMessage(event))
+                self.letters.published(self.published[-1].message)
                 if event.number:
                     channel.unconfirmed[event.number] = event
             case Confirmed():
                 _settle(channel.unconfirmed, event.number, event.multiple)
             case Delivered():
-                if not event.no_ack:
-                    channel.unacked[event.delivery_tag] = event
-                if not event.redelivered:
-                    self.arrivals.append(Arrival(event.queue, _message_of(event)))
+                self._delivered(event, channel)
             case Settled():
-                _settle(channel.unacked, event.delivery_tag, event.multiple)
+                for each in _settle(channel.unacked, event.delivery_tag, event.multiple):
+                    if not event.requeue:
+                        self.letters.gone(each.queue, _message_of(each))
             case Recovered():
                 channel.unacked.clear()
             case _:
                 self._take_other(event, channel)
+
+    def _delivered(self, event: Delivered, channel: _Channel) -> None:
+        self.letters.seen(event.queue, [_fetched(event)])
+        if event.no_ack:
+            self.letters.gone(event.queue, _message_of(event))
+        else:
+            channel.unacked[event.delivery_tag] = event
 
     def _take_other(self, event: Event, channel: _Channel) -> None:
         """An event that is about no single message."""
@@ -137,22 +152,29 @@ class Traffic:
             if key[0] == event.connection and event.channel in (0, key[1]):
                 del self._channels[key]
 
-    def is_stream(self, queue: str) -> bool:
-        """Whether a client has declared this queue as a stream."""
+    def arguments(self, queue: str) -> Table:
+        """Those with which a client has declared a queue; none where nobody has."""
         declared = self.queues.get(queue)
-        return declared is not None and declared.arguments.get("x-queue-type") == "stream"
+        return {} if declared is None else declared.arguments
+
+    def without_streams(self) -> list[str]:
+        """The queues but for streams, whose messages stay when they are read."""
+        return [name for name in list(self.queues) if self.kind(name) != "stream"]
+
+    def kind(self, queue: str) -> object:
+        """The type that a client has declared a queue with, or None."""
+        return self.arguments(queue).get("x-queue-type")
 
     def looked(self, queue: str, there: Iterable[QueuedMessage]) -> None:
-        """Somebody looked into a queue: next time the same messages will be redelivered."""
+        """Somebody has fetched all that is ready in a queue, and is about to give it back."""
         with self._changed:
-            new = (each.message for each in there if not each.redelivered)
-            self.arrivals += [Arrival(queue, message) for message in new]
+            self.letters.seen(queue, there)
 
     def forget(self) -> None:
         """Forget what was published and handed out so far; who holds something is known still."""
         with self._changed:
             self.published.clear()
-            self.arrivals.clear()
+            self.letters = Letters()
 
     # -- who waits for what
 
@@ -170,7 +192,7 @@ class Traffic:
         """What clients hold of a queue."""
         with self._changed:
             return [
-                FetchedMessage(_message_of(each), each.redelivered)
+                _fetched(each)
                 for channel in self._channels.values()
                 for each in channel.unacked.values()
                 if each.queue == queue
@@ -186,13 +208,14 @@ def _name_of_channel(event: Event) -> str:
     return f"channel {event.channel} of connection {event.connection}"
 
 
-def _settle(waiting: dict[int, Any], number: int, multiple: bool) -> None:
-    """Forget one; with `multiple` all up to it, and all for 0."""
-    if not multiple:
-        waiting.pop(number, None)
-        return
-    for each in [each for each in waiting if not number or each <= number]:
-        del waiting[each]
+def _settle(waiting: dict[int, T], number: int, multiple: bool) -> list[T]:
+    """Take one out; with `multiple` all up to it, and all for 0."""
+    numbers = [each for each in waiting if not number or each <= number] if multiple else [number]
+    return [waiting.pop(each) for each in numbers if each in waiting]
+
+
+def _fetched(event: Delivered) -> FetchedMessage:
+    return FetchedMessage(_message_of(event), event.redelivered)
 
 
 def _message_of(event: Delivered | Published) -> Message:

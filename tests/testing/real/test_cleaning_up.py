@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
+
 from minibroker import Broker
 from minibroker.testing.real import RealBroker, RealServer
 from minibroker.wire.amqp.spec import ExchangeDeclare, ExchangeDelete, QueueDeclare, QueueDelete
 from minibroker_client import Connection
+from minibroker_client.exceptions import AccessRefused
 
 
 def names(there: Broker) -> tuple[list[str], list[str]]:
@@ -67,3 +70,10 @@ def test_another_virtual_host_is_left_alone(there: Broker, server: RealServer) -
             connection.channel().raw.call(QueueDeclare("q"))
         assert broker._summary() == ""
     assert list(there.vhosts["other"].queues) == ["q"]
+
+
+def test_what_the_broker_would_not_make_is_not_deleted(server: RealServer) -> None:
+    with RealBroker(server) as broker, Connection(broker.url) as connection:
+        raw = connection.channel().raw
+        with pytest.raises(AccessRefused):
+            raw.call(ExchangeDeclare("amq.mine", "direct"))

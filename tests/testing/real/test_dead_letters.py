@@ -61,6 +61,12 @@ def test_two_messages_are_two_though_they_may_be_equal(body: bytes) -> None:
     assert len(deaths(arrival("dead", dead), arrival("dead", dead, body=body))) == 2
 
 
+def test_equal_messages_that_died_at_different_times_are_two() -> None:
+    first, second = (arrival("dead", ("q", "rejected", 1)) for _ in range(2))
+    second.message.headers["x-death"][0]["time"] = datetime(2026, 1, 2, tzinfo=UTC)
+    assert len(deaths(first, second)) == 2
+
+
 def test_a_letter_to_two_queues_is_one_death() -> None:
     dead = ("q", "rejected", 1)
     assert deaths(arrival("a", dead), arrival("b", dead)) == [("q", "rejected", ("a", "b"))]

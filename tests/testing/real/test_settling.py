@@ -111,3 +111,12 @@ def test_one_name_is_refused_where_a_list_is_wanted(broker: RealBroker) -> None:
         broker.settle(0, consumed="jobs")
     with pytest.raises(TypeError, match="one text where a list is wanted"):
         asyncio.run(broker.settle_async(0, consumed="jobs"))
+
+
+def test_a_stream_that_is_read_to_its_end_is_settled(broker: RealBroker, connect: Connect) -> None:
+    raw = connect().channel().raw
+    raw.call(QueueDeclare("s", durable=True, arguments={"x-queue-type": "stream"}))
+    raw.publish("", "s", b"1", raw.properties({}))
+    raw.call(BasicQos(0, 1))
+    raw.consume("s", lambda _: None)
+    broker.settle(30)

@@ -1,0 +1,74 @@
+"""To look into a queue of a real broker changes it, a quorum queue most of all."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from minibroker.testing.real import RealBroker
+from minibroker.wire.amqp.spec import QueueDeclare
+
+from .conftest import Connect
+
+LETTERS = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+QUORUM = {"x-queue-type": "quorum"}
+
+
+@pytest.fixture
+def raw(connect: Connect) -> Any:
+    raw = connect().channel().raw
+    raw.call(QueueDeclare("dead"))
+    raw.call(QueueDeclare("orders", arguments=LETTERS))
+    return raw
+
+
+def test_a_quorum_queue_that_has_not_changed_is_looked_into_once(broker: RealBroker, raw) -> None:
+    raw.call(QueueDeclare("q", durable=True, arguments=QUORUM | {"x-delivery-limit": 3}))
+    raw.publish("", "q", b"1", raw.properties({"headers": {"a": 1}}))
+    for _ in range(5):
+        raw.publish("", "orders", b"other", raw.properties({}))
+        broker.assert_dead_lettered(times=0)
+        assert [(each.body, each.headers) for each in broker.messages("q")] == [(b"1", {"a": 1})]
+    fetched = raw.get("q")
+    assert [each.headers for each in broker.unacked("q")] == [{"a": 1}]
+    raw.ack(fetched.delivery.tag)
+    raw.publish("", "q", b"2", raw.properties({}))
+    broker.assert_queue("q", bodies=[b"2"])
+    broker.empty()
+    raw.publish("", "q", b"3", raw.properties({}))
+    broker.assert_queue("q", bodies=[b"3"])
+
+
+def test_a_look_that_has_used_up_the_delivery_limit_skips(
+    broker: RealBroker, raw, monkeypatch
+) -> None:
+    monkeypatch.setattr("minibroker.testing.real.control_connection.BACK", 0)
+    raw.call(QueueDeclare("q", durable=True, arguments=QUORUM | {"x-delivery-limit": 0}))
+    raw.publish("", "q", b"1", raw.properties({}))
+    with pytest.raises(pytest.skip.Exception, match="queue 'q': .* delivery limit"):
+        broker.assert_dead_lettered(times=0)
+
+
+def test_a_dead_letter_that_a_client_publishes_again_is_none(broker: RealBroker, raw) -> None:
+    raw.publish("", "orders", b"1", raw.properties({"expiration": "60000"}))
+    raw.reject(raw.get("orders").delivery.tag, requeue=False)
+    letter = raw.get("dead").delivery.message
+    raw.publish("", "orders", b"1", letter.properties)
+    broker.assert_queue("orders", bodies=[b"1"])
+    (death,) = broker.dead_letters()
+    assert (death.to, death.properties.expiration) == (("dead",), "60000")
+
+
+def test_a_dead_letter_counts_once_also_if_it_is_redelivered_when_first_seen(
+    broker: RealBroker, raw, there
+) -> None:
+    """So is one that goes from a quorum queue to a quorum queue of RabbitMQ 4."""
+    raw.publish("", "orders", b"1", raw.properties({}))
+    raw.reject(raw.get("orders").delivery.tag, requeue=False)
+    broker.assert_queue("dead", ready=1)
+    with there.connect(user="bob") as unseen:
+        unseen.channel().get("dead")
+    broker.assert_dead_lettered(times=1)
+    raw.reject(raw.get("dead").delivery.tag, requeue=True)
+    broker.assert_dead_lettered(times=1)
