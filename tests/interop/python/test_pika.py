@@ -128,7 +128,8 @@ def test_both_sides_agree_on_limits_and_heartbeats(amqp_server: AmqpServer) -> N
 def test_the_server_tells_its_product_and_what_it_can(amqp_server: AmqpServer) -> None:
     with pika.BlockingConnection(pika.URLParameters(amqp_server.url)) as connection:
         said = connection._impl.server_properties
-        assert (said["product"], said["version"]) == ("RabbitMQ", "3.10.8")
+        assert said["product"] == "RabbitMQ"
+        assert said["version"].startswith(f"{amqp_server.version}.")
         assert sorted(said["capabilities"]) == [
             "authentication_failure_close",
             "basic.nack",

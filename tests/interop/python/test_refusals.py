@@ -85,14 +85,15 @@ def test_a_delivery_that_was_not_made_cannot_be_acknowledged(
     assert caught.value.code == 406
 
 
-def test_an_unknown_type_of_exchange_ends_the_connection(
+def test_an_unknown_type_of_exchange_ends_the_channel_or_in_3_10_the_connection(
     connect: Connect, amqp_server: AmqpServer, name: Name
 ) -> None:
     unharmed = connect(amqp_server.url).channel()
     channel = connect(amqp_server.url).channel()
-    with pytest.raises(ConnectionLost, match="unknown exchange type 'odd'") as caught:
+    error, code = (ConnectionLost, 503) if amqp_server.version == "3.10" else (ChannelClosed, 406)
+    with pytest.raises(error, match="unknown exchange type 'odd'") as caught:
         channel.declare_exchange(name("exchange"), "odd", None)
-    assert caught.value.code == 503
+    assert caught.value.code == code
     assert unharmed.declare_queue("", exclusive=True).messages == 0
 
 
