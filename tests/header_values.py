@@ -1,6 +1,6 @@
 """Values of every type that a field table has, and which of them a headers exchange takes for one.
 
-Found with RabbitMQ 3.10.8; `tests/interop/test_header_values.py` compares them again.
+Found with RabbitMQ 3.10.8, 3.13.7 and 4.2.5; `tests/interop/test_header_values.py` compares them.
 """
 
 from __future__ import annotations
@@ -33,6 +33,7 @@ VALUES: dict[str, FieldValue] = {
     "float": Float(1),
     "double": 1.0,
     "timestamp": datetime(1970, 1, 1, 0, 0, 1, tzinfo=UTC),
+    "thousand": 1000,
     "longstr": "1",
     "binary": b"1",
     "array": [],
@@ -46,16 +47,19 @@ VALUES: dict[str, FieldValue] = {
     "table ba": {"b": 2, "a": 1},
     "void": None,
 }
-EQUAL = (
-    "byte unsignedbyte short unsignedshort signedint unsignedint long float double timestamp",
-    "longstr binary",
-    "array table",
-)
-"""Those that are equal; any other is equal to itself alone."""
+INTEGERS = "byte unsignedbyte short unsignedshort signedint unsignedint long"
+EQUAL = ("longstr binary", "array table")
+"""Those that are equal in each version. Any other but a number is equal to itself alone."""
 
 
-def matching(wanted: str) -> set[str]:
+def matching(wanted: str, version: str) -> set[str]:
     """The headers that satisfy a binding with the value of this name."""
     if wanted == "void":
         return set(VALUES)
-    return next((set(names.split()) for names in EQUAL if wanted in names.split()), {wanted})
+    if version == "3.10":
+        numbers = [f"{INTEGERS} float double timestamp"]
+    else:  # the time of a message is in milliseconds, that of a binding in seconds
+        numbers = [INTEGERS, "float double", "thousand timestamp"]
+        wanted = "long" if wanted == "timestamp" else wanted
+    equal = (set(names.split()) for names in (*EQUAL, *numbers))
+    return next((names for names in equal if wanted in names), {wanted})

@@ -68,6 +68,9 @@ class Profile:
     """Whether `x-queue-master-locator` is refused, with 541, instead of ignored (44)."""
     max_topic_hashes: int | None
     """How many words `#` a binding key of a topic exchange may have, None for any number (45)."""
+    exact_header_numbers: bool
+    """Whether a headers exchange tells 1 from 1.0, and reads the timestamps of a message, but not
+    those of a binding, as milliseconds (49)."""
     direct_reply_bindings_refused: bool
     """Whether binding a direct reply-to address is refused as such, with 403 (55)."""
 
@@ -141,6 +144,7 @@ _V3_10 = Profile(
     queue_mode_refused=False,
     master_locator_refused=False,
     max_topic_hashes=None,
+    exact_header_numbers=False,
     direct_reply_bindings_refused=False,
     global_qos=True,
     recover_without_requeue=False,
@@ -168,6 +172,7 @@ _V3_13 = replace(
     name="rabbitmq-3.13",
     version="3.13.7",
     delivery_mode_above_2=True,
+    exact_header_numbers=True,
     unknown_exchange_type_error=PreconditionFailed,
     queue_consumer_timeout=True,
     stream_filters=True,

@@ -39,7 +39,7 @@ def test_each_type_of_header_matches_those_of_the_same_content(
             properties = Properties(headers={header: value})
             caller.send(publishing(1, there.encode(), exchange=exchange, properties=properties))
         for wanted, queue in queues.items():
-            assert taken(caller, queue) == matching(wanted), wanted
+            assert taken(caller, queue) == matching(wanted, amqp_server.version), wanted
         caller.ask(1, spec.ExchangeDelete(exchange), spec.ExchangeDeleteOk)
         caller.goodbye()
 

@@ -70,6 +70,7 @@ DIFFERENCES: list[tuple[str, tuple[object, ...]]] = [
     ("queue_mode_refused", (False, False, False, True)),
     ("master_locator_refused", (False, False, False, True)),
     ("max_topic_hashes", (None, None, None, 2)),
+    ("exact_header_numbers", (False, True, True, True)),
     ("direct_reply_bindings_refused", (False, False, False, True)),
     ("global_qos", (True, True, True, False)),
     ("recover_without_requeue", (False, False, False, False)),

@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from decimal import Decimal
-from typing import TYPE_CHECKING, ClassVar, TypeAlias
+from typing import TYPE_CHECKING, Any, ClassVar, TypeAlias
 
 from ...errors import PreconditionFailed
 from ...wire.fields import FarTimestamp, FieldValue, Table, scaled, type_name
@@ -29,6 +29,7 @@ X_MATCH = "x-match"
 SCALARS = frozenset({str, int, bool, bytes})
 PLAIN = frozenset({int, float, bytes, FarTimestamp, *LETTERED.values()})
 """Types whose values are their own content."""
+TIMES = frozenset({datetime, FarTimestamp})
 MODES = ("all", "any", "all-with-x", "any-with-x")
 
 
@@ -43,15 +44,31 @@ class Pattern:
     destination: Destination
     wants_all: bool
     wanted: tuple[WantedHeader, ...]
+    exact: bool
+    """See `Profile.exact_header_numbers`."""
 
     def matches(self, headers: Table) -> bool:
         """Whether these headers satisfy the binding."""
         wants_all = self.wants_all
         for name, value, content in self.wanted:
-            is_there = name in headers and (value is None or _is(headers[name], value, content))
+            is_there = name in headers and (
+                value is None or self._is(headers[name], value, content)
+            )
             if is_there is not wants_all:
                 return is_there
         return wants_all
+
+    def _is(self, there: FieldValue, wanted: FieldValue, content: object) -> bool:
+        # Nearly all headers are of these types, and their content takes four times as long.
+        kind = type(there)
+        if kind is type(wanted) and kind in SCALARS:
+            return there == wanted
+        found: Any = there if kind in PLAIN else _content(there)
+        if kind in TIMES and self.exact:
+            found *= 1000
+        if found != content:
+            return False
+        return not self.exact or isinstance(there, float) == isinstance(wanted, float)
 
 
 class HeadersExchange(Exchange):
@@ -61,13 +78,14 @@ class HeadersExchange(Exchange):
     `x-` count only for `all-with-x` and `any-with-x`. Matching is O(binding arguments).
     """
 
-    __slots__ = ("_patterns",)
+    __slots__ = ("_patterns", "exact")
 
     type: ClassVar[str] = "headers"
 
     def __init__(self, declaration: ExchangeDeclaration, vhost: VHost) -> None:
         super().__init__(declaration, vhost)
         self.routes_by_key = False
+        self.exact = vhost.profile.exact_header_numbers
         self._patterns: dict[Identity, Pattern] = {}
 
     def match(self, message: Message, keys: tuple[str, ...]) -> Sequence[Destination]:
@@ -94,7 +112,8 @@ class HeadersExchange(Exchange):
     def _add(self, binding: Binding) -> None:
         wants_all = str(binding.arguments.get(X_MATCH, "all")).startswith("all")
         wanted = wanted_by(binding.arguments)
-        self._patterns[binding.identity] = Pattern(binding.destination, wants_all, wanted)
+        pattern = Pattern(binding.destination, wants_all, wanted, self.exact)
+        self._patterns[binding.identity] = pattern
 
     def _remove(self, binding: Binding) -> None:
         del self._patterns[binding.identity]
@@ -112,14 +131,6 @@ def wanted_by(arguments: Table) -> tuple[WantedHeader, ...]:
         for name, value in arguments.items()
         if name != X_MATCH and (with_x or not name.startswith("x-"))
     )
-
-
-def _is(there: FieldValue, wanted: FieldValue, content: object) -> bool:
-    # Nearly all headers are of these types, and their content takes four times as long.
-    kind = type(there)
-    if kind is type(wanted) and kind in SCALARS:
-        return there == wanted
-    return (there if kind in PLAIN else _content(there)) == content
 
 
 def _content(value: object) -> object:

@@ -76,7 +76,8 @@ def matches_of(exchange: Exchange, question: Question) -> list[BindingMatch]:
         case TopicExchange():
             return [_by_pattern(binding, question.keys) for binding in bindings]
         case HeadersExchange():
-            return [_by_headers(binding, question.message.headers) for binding in bindings]
+            headers = question.message.headers
+            return [_by_headers(binding, headers, exchange.exact) for binding in bindings]
         case _:
             assert isinstance(exchange, FanoutExchange)
             return [BindingMatch(binding, "fanout takes everything", [0]) for binding in bindings]
@@ -113,7 +114,7 @@ def _by_pattern(binding: Binding, keys: list[Key]) -> BindingMatch:
     return BindingMatch(binding, "; ".join(hits or misses), by)
 
 
-def _by_headers(binding: Binding, headers: Table) -> BindingMatch:
+def _by_headers(binding: Binding, headers: Table, exact: bool) -> BindingMatch:
     arguments = binding.arguments
     mode = str(arguments.get(X_MATCH, "all"))
     counted = {wanted[0]: wanted for wanted in wanted_by(arguments)}
@@ -122,7 +123,7 @@ def _by_headers(binding: Binding, headers: Table) -> BindingMatch:
     misses: list[str] = []
     for name, wanted in counted.items():
         # The exchange's own pattern, of one header: what is equal is for it to say.
-        is_there = Pattern(binding.destination, True, (wanted,)).matches(headers)
+        is_there = Pattern(binding.destination, True, (wanted,), exact).matches(headers)
         (hits if is_there else misses).append(_header(name, arguments[name], headers, is_there))
     if mode.startswith("all"):
         matched, said = not misses, misses or hits

@@ -11,6 +11,7 @@ import pytest
 from minibroker import Properties
 from minibroker.errors import PreconditionFailed
 from minibroker.model.exchanges import Binding
+from minibroker.model.profile import get_profile
 from minibroker.wire.fields import FarTimestamp
 from minibroker.wire.lettered import OddText
 
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
 
     from minibroker.model.channel import Channel
     from minibroker.model.exchanges import Exchange
+    from minibroker.model.vhost import VHost
     from minibroker.wire.fields import FieldValue, Table
 
 
@@ -74,16 +76,20 @@ def test_a_binding_asks_for_all_or_any_of_its_arguments(
 
 @pytest.mark.semantics(49)
 @pytest.mark.parametrize("wanted", VALUES)
+@pytest.mark.parametrize("version", ["3.10", "3.13", "4.2"])
 def test_header_values_are_equal_by_content(
+    vhost: VHost,
     declare: Callable[..., Exchange],
     bind: Callable[..., bool],
     matched: Callable[..., list[str]],
     wanted: str,
+    version: str,
 ) -> None:
+    vhost.profile = get_profile(f"rabbitmq-{version}")
     exchange = declare("headers")
     bind(exchange, declare(name="a"), "", {"h": VALUES[wanted]})
     found = {name for name, value in VALUES.items() if matched(exchange, "", headers={"h": value})}
-    assert found == matching(wanted)
+    assert found == matching(wanted, version)
 
 
 @pytest.mark.semantics(49)
@@ -106,6 +112,7 @@ def test_header_values_are_equal_by_content(
     ],
 )
 def test_header_values_at_the_edges_of_their_types(
+    vhost: VHost,
     declare: Callable[..., Exchange],
     bind: Callable[..., bool],
     matched: Callable[..., list[str]],
@@ -114,6 +121,7 @@ def test_header_values_at_the_edges_of_their_types(
     *,
     does: bool,
 ) -> None:
+    vhost.profile = get_profile("rabbitmq-3.10")
     exchange = declare("headers")
     for one, other in ((wanted, there), (there, wanted)):
         bind(exchange, declare(name="a"), "", {"h": one})
@@ -238,16 +246,16 @@ SAME: list[tuple[FieldValue, FieldValue]] = [
     (1, 1),
     ("1", "1"),
     (1.5, 1.5),
-    (1, 1.0),
     (True, True),
     (b"a", b"a"),
     ("a", b"a"),
-    (NOON, NOON + timedelta(milliseconds=999)),
+    ([NOON], [NOON + timedelta(milliseconds=999)]),
     ([1, "a"], (1, "a")),
     ({"a": [None]}, {"a": [None]}),
     (Decimal("1.5"), Decimal("1.5")),
 ]
 OTHER: list[tuple[FieldValue, FieldValue]] = [
+    (1, 1.0),
     (1, "1"),
     ("1", 1),
     (1, True),
