@@ -5,6 +5,7 @@ A new transport adds a row to `TRANSPORTS` in `rows.py`: how to connect to it.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -324,9 +325,10 @@ def test_closing_a_connection_deletes_its_exclusive_queues(side: Side, other: Si
         other.channel.get("mine")
     side.connection.close()
     side.connection.close()
-    again = other.connection.channel(Listener(print, print))
-    with pytest.raises(exceptions.NotFound):
-        again.get("mine")
+    with pytest.raises(exceptions.NotFound):  # noqa: PT012 -- RabbitMQ deletes it a moment later
+        while True:
+            with suppress(exceptions.ResourceLocked):
+                assert other.connection.channel(Listener(print, print)).get("mine"), "it is free"
 
 
 def test_heartbeats_may_be_checked_at_any_time(side: Side) -> None:
