@@ -31,7 +31,7 @@ from minibroker.wire.properties import PLAIN, Properties
 
 from .. import exceptions
 from ..transport.base import Address, Fetched, Listener
-from .core import MOST_CHANNELS, ProtocolChannel, ProtocolConnection
+from .core import MOST_CHANNELS, ProtocolChannel, ProtocolConnection, asker_of
 from .deliveries import Route, SocketDelivery, Subscription, remember
 from .login import check_offered, client_properties, sasl_response
 from .method_fields import check_names, content
@@ -142,6 +142,8 @@ class AMQPChannel(ProtocolChannel):
         if self.closed or self.base:
             self.ensure_open()
             tag = self.own(tag)
+        if multiple:
+            self.settled = tag or self.last_tag
         connection = self.connection
         data = _pack_ack(METHOD, self.number, 13, ACK, tag, multiple, 0xCE)
         with connection.guard:
@@ -355,7 +357,7 @@ class AMQPConnection(ProtocolConnection):
             if came.consumer is not None:
                 self.inbox.append(came)
         elif channel.waiting:
-            channel.waiting.popleft().succeed(Fetched(came, method.message_count))
+            asker_of(channel.waiting, method).succeed(Fetched(came, method.message_count))
 
     # -- the handshake
 

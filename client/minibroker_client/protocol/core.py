@@ -64,7 +64,7 @@ class ProtocolChannel(ReleasedMethods):
         self.error: Exception | None = None
         """Why the broker closed it, until somebody was told."""
         self.waiting: deque[PendingAnswer] = deque()
-        """The answers that are to come, in order."""
+        """The answers that are to come, as they were asked for."""
         self.consumers: dict[str, Subscription] = {}
         self.confirms = Confirms()
         self.confirming = False
@@ -73,6 +73,9 @@ class ProtocolChannel(ReleasedMethods):
         that this one stands for after a reconnect, so that a late ack cannot mean another."""
         self.last_tag = 0
         """The highest delivery tag so far."""
+        self.settled = self._committed = 0
+        """The broker's tag up to which all are settled, by `multiple` or `recover`; and the same
+        after a rollback."""
 
     @property
     def channel_id(self) -> int:
@@ -105,7 +108,7 @@ class ProtocolChannel(ReleasedMethods):
         """Send a method that is answered."""
         self.ensure_open()
         method = told(method)
-        pending = PendingAnswer(name_of(method), convert)
+        pending = PendingAnswer(name_of(method), convert, getattr(method, "consumer_tag", ""))
         self.connection.put(self.connection.encode(self.number, method), pending, self.waiting)
         return pending
 
@@ -272,9 +275,13 @@ class ProtocolChannel(ReleasedMethods):
             return False
         return OFFSET in (delivery.properties.headers or {})
 
+    def unsettled(self, tags: Sequence[int]) -> list[int]:
+        """Those that did not go with others, or a lost channel: the broker would close this one."""
+        return [tag for tag in tags if tag > self.base + self.settled]
+
     def give_back(self, tags: Sequence[int]) -> Any:
         """basic.nack of each, and an answer that comes behind them."""
-        mine = [tag for tag in tags if tag > self.base]
+        mine = self.unsettled(tags)
         if self.closed or not mine:
             return self.connection.shell.perform(answered("basic.nack"))
         self._return(mine)
@@ -293,7 +300,10 @@ class ProtocolChannel(ReleasedMethods):
 
     def nack(self, tag: int, multiple: bool = False, requeue: bool = True) -> None:
         """basic.nack. Errors as `ack`."""
-        self.tell(spec.BasicNack(self.own(tag), multiple, requeue))
+        tag = self.own(tag)
+        self.tell(spec.BasicNack(tag, multiple, requeue))
+        if multiple:
+            self.settled = tag or self.last_tag
 
     def reject(self, tag: int, requeue: bool = True) -> None:
         """basic.reject. Errors as `ack`."""
@@ -314,7 +324,7 @@ class ProtocolChannel(ReleasedMethods):
     # -- what comes
 
     def receive(self, method: MethodRecord) -> None:
-        """A method came: unasked, or as the answer to the first that waits."""
+        """A method came: unasked, or as an answer."""
         connection = self.connection
         match method:
             case spec.BasicAck() | spec.BasicNack():
@@ -337,7 +347,7 @@ class ProtocolChannel(ReleasedMethods):
             case spec.ChannelCloseOk():
                 self._closed_from_here()
             case _:
-                _first_of(self.waiting, method).succeed(self._noted(method))
+                asker_of(self.waiting, method).succeed(self._noted(method))
 
     def _noted(self, answer: MethodRecord) -> MethodRecord | None:
         """Some answers change what comes behind them. Returns what the caller gets."""
@@ -350,6 +360,11 @@ class ProtocolChannel(ReleasedMethods):
                 self.connection.cancelled += 1
             case spec.BasicRecoverOk():
                 self._withdraw()  # it comes again, behind the answer
+                self.settled = self._committed = self.last_tag
+            case spec.TxSelectOk() | spec.TxCommitOk():
+                self._committed = self.settled
+            case spec.TxRollbackOk():
+                self.settled = self._committed
         return answer
 
     def returned(self, route: Route, code: int, text: str, body: bytes) -> None:
@@ -547,7 +562,7 @@ class ProtocolConnection:
         elif isinstance(method, spec.ConnectionUnblocked):
             self._block(None)
         else:
-            _first_of(self.waiting, method).succeed(method)
+            asker_of(self.waiting, method).succeed(method)
 
     def _block(self, reason: str | None) -> None:
         self.blocked = reason
@@ -677,11 +692,20 @@ class ProtocolConnection:
             )  # fmt: skip
 
 
-def _first_of(waiting: deque[PendingAnswer], answer: MethodRecord) -> PendingAnswer:
-    """Take out who waits for the answer that came. Raises UnexpectedFrame."""
-    if not waiting:
-        raise exceptions.UnexpectedFrame(f"nobody waits for {name_of(answer)}")
-    return waiting.popleft()
+def asker_of(waiting: deque[PendingAnswer], answer: MethodRecord) -> PendingAnswer:
+    """Take out who waits for the answer that came. Raises UnexpectedFrame.
+
+    RabbitMQ answers some methods later than those behind them: consume, cancel and commit.
+    """
+    if len(waiting) == 1:
+        return waiting.popleft()
+    asked, tag = name_of(answer).rpartition("-")[0], getattr(answer, "consumer_tag", "")
+    for place in range(len(waiting)):  # a signal handler may add to them
+        pending = waiting[place]
+        if pending.method == asked and pending.tag in {tag, ""}:
+            del waiting[place]
+            return pending
+    raise exceptions.UnexpectedFrame(f"nobody waits for {name_of(answer)}")
 
 
 def _error_of(

@@ -191,6 +191,7 @@ class NativeChannel(ProtocolChannel):
             self.ensure_open()
             tag = self.own(tag)
         if multiple:
+            self.settled = tag or self.last_tag
             self.tell(BasicAck(tag, multiple=True))
             return
         connection = self.connection

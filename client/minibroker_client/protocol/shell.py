@@ -10,11 +10,15 @@ from typing import Any, Protocol
 class PendingAnswer:
     """One answer: `done` once there is a value or an error."""
 
-    __slots__ = ("callback", "convert", "done", "error", "method", "value")
+    __slots__ = ("callback", "convert", "done", "error", "method", "tag", "value")
 
-    def __init__(self, method: str, convert: Callable[[Any], Any] | None = None) -> None:
+    def __init__(
+        self, method: str, convert: Callable[[Any], Any] | None = None, tag: str = ""
+    ) -> None:
         self.method = method
         """What is answered, by its name in AMQP."""
+        self.tag = tag
+        """The consumer that it names, if any."""
         self.convert = convert
         """Makes the value of the answer, as soon as that is read: what comes behind it in the same
         bytes may depend on it."""

@@ -164,3 +164,18 @@ def test_nothing_is_read_behind_the_end(pair: Pair) -> None:
     pair.client.receive(close + b"\xff" * 20)
     assert isinstance(pair.client.error, Exception)
     assert "bye" in str(pair.client.error)
+
+
+def test_answers_that_overtake_others_go_to_who_asked(pair: Pair, channel: ProtocolChannel) -> None:
+    methods = [
+        spec.BasicConsume("q", "a"), spec.BasicConsume("q", "b"), spec.BasicCancel("t"),
+        spec.BasicCancel(""), spec.TxCommit(), spec.BasicGet("q"), spec.BasicQos(0, 1),
+    ]  # fmt: skip
+    answers = [
+        spec.BasicConsumeOk("a"), spec.BasicConsumeOk("b"), spec.BasicCancelOk("t"),
+        spec.BasicCancelOk(""), spec.TxCommitOk(), None, spec.BasicQosOk(),
+    ]  # fmt: skip
+    asked = [channel.request(each) for each in methods]
+    for answer in reversed(answers):
+        pair.client.receive(method_frame(1, spec.BasicGetEmpty() if answer is None else answer))
+    assert [repr(each.result()) for each in asked] == [repr(each) for each in answers]
