@@ -12,13 +12,12 @@ import threading
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractContextManager, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple, Self
+from typing import TYPE_CHECKING, Any, Self
 
 from minibroker.wire.amqp import spec
 from minibroker.wire.properties import FIELDS
 
 from .exceptions import (
-    ConnectionLost,
     MessageNacked,
     MessageReturned,
     NotImplementedByBroker,
@@ -26,15 +25,10 @@ from .exceptions import (
 )
 from .message import Message, ReceivedMessage, SettledMessage, returned_error
 from .queue_arguments import to_rabbitmq_queue_arguments
-from .resilience.recovery import (
-    give_back_again,
-    nothing,
-    reopen_channel,
-    run,
-    select_modes,
-    stop_consumer,
-)
-from .resilience.topology import Topology
+from .resilience.channel_state import ChannelState, StartedConsumer
+from .resilience.leaving import nothing
+from .resilience.recovery import reopen_channel, select_modes
+from .resilience.steps import run
 from .transport.base import Arguments, Declared, Delivery, Listener, Returned, TransportChannel
 from .transport.base import Connection as TransportConnection
 from .transport.property_records import table_of
@@ -49,28 +43,7 @@ _BOUND = ("ack", "nack", "reject")
 """What a channel takes from the transport's as it is."""
 
 
-class StartedConsumer(NamedTuple):
-    """A consumer that was started, to be started again on a new connection."""
-
-    queue: str
-    callback: Callable[[Delivery], None]
-    no_ack: bool
-    exclusive: bool
-    arguments: Arguments
-    prefetch: spec.BasicQos | None
-    """The `qos` that was set before, which counts for it."""
-
-    def left(self, topology: Topology, is_consumed: Callable[[str], bool]) -> None:
-        """It has ended: an auto-delete queue goes with its last consumer.
-
-        `is_consumed` looks at all consumers of the connection, so it is asked of no other queue.
-        """
-        declared = topology.queues.get(self.queue)
-        if declared is not None and declared.auto_delete and not is_consumed(self.queue):
-            topology.consumer_left(self.queue)
-
-
-class Channel:
+class Channel(ChannelState):
     """One channel of a connection. Several threads may use it, but one for each is faster.
 
     As in AMQP an error closes the channel that caused it: `closed` is true, and what was unacked is
@@ -80,10 +53,9 @@ class Channel:
     """
 
     __slots__ = (
-        "__weakref__", "_batches", "_holder", "_unheard_returns", "_window", "ack", "busy",
-        "cancel_callbacks", "confirming", "connection", "consumers", "current", "ended", "events",
-        "given_back", "nack", "pool", "prefetch", "reject", "returned", "returning", "send",
-        "topology", "transactional", "unanswered",
+        "__weakref__", "_batches", "_unheard_returns", "_window", "ack", "busy", "connection",
+        "current", "ended", "events", "nack", "pool", "reject", "returned", "returning", "send",
+        "unanswered",
     )  # fmt: skip
 
     ack: Callable[..., None]
@@ -96,37 +68,25 @@ class Channel:
         self, connection: Connection, transport: TransportConnection, confirm: bool = False
     ) -> None:
         """Open a channel of a transport's connection; with `confirm` in confirm mode."""
+        super().__init__(connection.topology)
         self.connection = connection
-        self.topology: Topology = connection.topology
-        """Where it is noted what comes back after a reconnect."""
         self.pool: ChannelPool | None = None
         """The pool that it goes back to."""
         self.events: dict[str, set[Callable[..., object]]] = {"basic_return": set()}
         """Callbacks `(exception, exchange, routing_key, message)` for messages that come back."""
-        self.cancel_callbacks: dict[str, Callable[[str], object]] = {}
         self.returned: list[MessageReturned] = []
         self.returning: AbstractContextManager[object] = threading.RLock()
         """Held by the one thread that waits for the confirm of a mandatory message, where nobody
         listens to returns: what comes back has no number, and is that one."""
         self._unheard_returns = False
         """Whether a message may come back whose publisher waits no more."""
-        self.confirming = False
         self._batches: list[int] = []
         """The sizes of the batches that are open: those of several threads end in any order."""
         self._window = connection.confirm_window
         self.unanswered = 0
         """How many publishes had no confirm when an error or a loss closed the channel."""
-        self.transactional = False
-        self._holder: TransportChannel | None = None
-        """With `recover`, the transport's channel that has publishes of the transaction."""
-        self.prefetch: spec.BasicQos | None = None
-        """The last `qos`."""
-        self.consumers: dict[str, StartedConsumer] = {}
-        """Those that were started, by their tags."""
         self.busy = False
         """Whether a consumer has a message in its callbacks."""
-        self.given_back: list[int] = []
-        """What the transaction holds of deliveries that nobody has seen."""
         self.ended = False
         """Whether an error has closed `current`. The next call opens another."""
         self.current: TransportChannel
@@ -149,7 +109,7 @@ class Channel:
                 self._on_ended()
 
         old: TransportChannel | None = getattr(self, "current", None)
-        raw = transport.channel(Listener(self._on_returned, self.on_cancelled, ended=ended))
+        raw = transport.channel(Listener(self._on_returned, self._on_cancelled, ended=ended))
         if old is not None:
             raw.go_on_from(old)
             run(select_modes(self, raw))
@@ -210,6 +170,7 @@ class Channel:
                 # A closed channel says why, once, or else that it is closed.
                 self.current.call(spec.BasicRecover(requeue=True))
             run(reopen_channel(self, self.connection.link))
+            self._tell_missed()
 
     def Producer(self, *args: Any, **kwargs: Any) -> Producer:  # noqa: N802 -- Kombu's name
         """A `Producer` on this channel; arguments as there."""
@@ -225,6 +186,8 @@ class Channel:
         """Call the broker, and note what comes back after a reconnect."""
         answer = self.raw.call(method)
         self.topology.note(method, answer)
+        if isinstance(method, spec.QueueDelete | spec.ExchangeDelete):
+            self.connection.declared_entities.clear()
         return answer
 
     def declare_exchange(  # noqa: PLR0913 -- the fields of exchange.declare
@@ -336,17 +299,22 @@ class Channel:
             return buffer.send
         if self.ended:
             return partial(self._call_anew, "send")
-        if self.transactional and self.connection.recovers:
+        if self.transactional:
             return self._send_into_transaction
         if not self.confirming:
             return self.current.publish
         return self.send_windowed if self._window else self.send_confirmed
 
     def _send_into_transaction(self, *message: Any) -> None:
-        raw, holder = self.current, self._holder
-        self._holder = None  # whoever hears of an error here begins anew
-        raw.publish(*message)
-        self._holder = holder if holder is not None and holder.lost else raw
+        raw = self.current
+        try:
+            raw.publish(*message)
+        except BaseException:
+            if raw.lost and not self.connection._is_retrying():
+                self.holder = None  # who hears of it begins anew
+            raise
+        if self.holder is None or not self.holder.lost:
+            self.holder = raw
 
     def publish(  # noqa: PLR0913 -- the fields of basic.publish and the two times to wait
         self,
@@ -497,27 +465,20 @@ class Channel:
     def tx_commit(self) -> None:
         """Publish and settle what was held since the last commit (`tx.commit`).
 
-        With `recover` it rolls back and raises `ConnectionLost` if publishes of the transaction
-        went with a connection that `drain_events` has made anew.
+        It rolls back and raises `ConnectionLost` if publishes of the transaction went with a
+        connection that was made anew without an error: by `recover`, a retry or the outbox.
         """
-        holder, self._holder = self._holder, None
-        if holder is not None and holder.lost:
-            self.tx_rollback()
-            raise ConnectionLost("the connection was lost during the transaction", "tx.commit")
-        self.raw.call(spec.TxCommit())
-        self.given_back.clear()
+        run(self._end_transaction(lambda call: call(self.raw), commit=True))
 
     def tx_rollback(self) -> None:
         """Forget what was held since the last commit (`tx.rollback`)."""
-        self._holder = None
-        self.raw.call(spec.TxRollback())
-        run(give_back_again(self.raw, self.given_back))
+        run(self._end_transaction(lambda call: call(self.raw), commit=False))
 
     def qos(self, prefetch_count: int, global_: bool = False, prefetch_size: int = 0) -> None:
         """Limit unacked deliveries, per consumer started later or for the channel; 0: no limit."""
-        prefetch = spec.BasicQos(prefetch_size, prefetch_count, global_)
-        self.raw.call(prefetch)
-        self.prefetch = prefetch
+        qos = spec.BasicQos(prefetch_size, prefetch_count, global_)
+        self.raw.call(qos)
+        self._note_qos(qos)
 
     def recover(self, requeue: bool = True) -> None:
         """Put all unacked deliveries of the channel back in their places (`basic.recover`)."""
@@ -538,15 +499,13 @@ class Channel:
 
         `on_cancel` is called with the tag when the broker cancels the consumer.
         """
-        tag = self.raw.consume(
-            queue, callback, tag=tag, no_ack=no_ack, exclusive=exclusive, arguments=arguments
-        )
-        self.consumers[tag] = StartedConsumer(
-            queue, callback, no_ack, exclusive, arguments, self.prefetch
-        )
+        started = StartedConsumer(queue, callback, no_ack, exclusive, arguments, self.prefetch)
+        started.follow(self.topology)
+        given: str = started.start(self.raw, tag)
+        self.consumers[given] = started
         if on_cancel is not None:
-            self.cancel_callbacks[tag] = on_cancel
-        return tag
+            self.cancel_callbacks[given] = on_cancel
+        return given
 
     def cancel(self, tag: str) -> None:
         """Stop a consumer. What it has not settled yet stays unacked; unknown tags are fine.
@@ -567,24 +526,16 @@ class Channel:
 
         So is what `held` returns then: deliveries that its callback has kept for later. With
         `hand_over` the callback gets what came, as in any case what came without acks. See
-        `recovery.stop_consumer` for errors.
+        `leaving.stop_consumer` for errors.
         """
-        started = self.consumers.get(tag)
-        callback, no_ack = (None, False) if started is None else (started.callback, started.no_ack)
-        if not (hand_over or no_ack):
-            callback = None
-        back = run(
-            stop_consumer(self.current, tag, callback, no_ack, held, partial(self._ended, tag))
-        )
-        if self.transactional:
-            self.given_back += back
+        run(self._leave(self.current, tag, held, hand_over))
 
-    def _ended(self, tag: str) -> None:
-        """A consumer was cancelled from here, or ended with its connection."""
-        self.cancel_callbacks.pop(tag, None)
-        started = self.consumers.pop(tag, None)
-        if started is not None:
-            started.left(self.topology, self.connection.consumes_from)
+    def _is_consumed(self, queue: str) -> bool:
+        return any(
+            started.queue == queue
+            for channel in self.connection.open_channels()
+            for started in list(channel.consumers.values())
+        )
 
     def leave_all(self) -> None:
         """Stop its consumers, as `leave`: somebody else is going to use the channel."""
@@ -601,18 +552,18 @@ class Channel:
         message.left = fetched.message_count
         return message
 
-    def on_cancelled(self, tag: str) -> None:
-        """The broker ended a consumer."""
-        started = self.consumers.pop(tag, None)
-        if started is not None:
-            self.topology.forget_queue(started.queue)  # it is gone
-        callback = self.cancel_callbacks.pop(tag, None)
-        if callback is not None:
-            callback(tag)
+    def _queue_is_gone(self, tag: str) -> None:
+        super()._queue_is_gone(tag)
+        self.connection.declared_entities.clear()
 
     def missed(self, tag: str) -> None:
-        """A consumer did not come back after a reconnect."""
-        self.on_cancelled(tag)
+        """A consumer did not come back. That is told when all else has: see `_tell_missed`."""
+        self._queue_is_gone(tag)
+
+    def _tell_missed(self) -> None:
+        for tag in list(self.cancel_callbacks):
+            if tag not in self.consumers:
+                self._on_cancelled(tag)
 
     # -- the same by the names of Kombu and py-amqp
     #

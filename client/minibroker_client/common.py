@@ -108,7 +108,8 @@ def maybe_declare(
     """Declare an exchange or queue unless this connection has done so; True if it did now.
 
     Once means by name, as in Kombu. What may go by itself (auto-delete, expiring) and what has no
-    name yet is declared each time. With `retry`, `retry_policy` is that of `Connection.ensure`.
+    name yet is declared each time, and all once more when the connection knows that something was
+    deleted. With `retry`, `retry_policy` is that of `Connection.ensure`.
     """
     if isinstance(channel, Channel) and _is_declared(entity, channel):
         return False  # without the copy that binding makes

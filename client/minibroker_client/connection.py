@@ -32,11 +32,12 @@ from .queue import Queue
 from .resilience.buffering.buffer import Buffer
 from .resilience.buffering.offline import OFFLINE
 from .resilience.failover import FAILOVER_STRATEGIES
-from .resilience.recovery import restore, run
+from .resilience.recovery import restore
 from .resilience.retry import RetryPolicy, retry_over_time
+from .resilience.steps import run
 from .resilience.topology import Topology
 from .settings.options import checked_options
-from .settings.parameters import MASK, URL_PARTS, Parameters, Password, destinations
+from .settings.parameters import MASK, QUERY_PARTS, URL_PARTS, Parameters, Password, destinations
 from .settings.spelling import spelled
 from .simple import SimpleBuffer, SimpleQueue
 from .transport import get_transport
@@ -351,6 +352,10 @@ class Connection:
         finally:
             self._scope.policy, self._scope.end = before
 
+    def _is_retrying(self) -> bool:
+        """Whether the call of this thread is tried again when it fails."""
+        return self._scope.policy is not None
+
     def time_left(self) -> float | None:
         """Seconds that are left of the `timeout` of `retrying`; None without one."""
         return None if self._scope.end is None else max(0.0, self._scope.end - self.monotonic())
@@ -367,6 +372,9 @@ class Connection:
     def _open(self, most: float | None = None) -> None:
         """Connect, within so many seconds if they are less than `connect_timeout`."""
         lost = self._lost_channels()
+        if not (self.recovers or self.buffer is not None or self._is_retrying()):
+            for channel in lost:  # the application knows, and begins its transactions anew
+                channel.holder = None
         self.declared_entities.clear()
         options = self.transport_options
         if self.login_method is not None:
@@ -390,6 +398,8 @@ class Connection:
             self._restoring = False
         if self._default_channel not in lost:
             self._default_channel = None
+        for channel in lost:
+            channel._tell_missed()
 
     def _retry_options(self) -> dict[str, Any]:
         """What the transport options say of how often to try to connect."""
@@ -548,14 +558,6 @@ class Connection:
             self.go_on_with_next_event()
             raise
         self._drain(timeout)
-
-    def consumes_from(self, queue: str) -> bool:
-        """Whether any of its channels consumes from the queue."""
-        return any(
-            started.queue == queue
-            for channel in self.open_channels()
-            for started in list(channel.consumers.values())
-        )
 
     def wait_for_confirms(self, timeout: float | None = None) -> None:
         """Wait until all that was published is confirmed: see `confirm_window` and `buffer`.
@@ -807,9 +809,9 @@ class Connection:
         """A function that calls `fun` and tries again when the connection or channel fails.
 
         After a lost connection or closed channel `obj.revive(channel)` and `on_revive(channel)` get
-        the new one: the default channel, or `obj`'s own if that is in confirm mode. Errors in
-        `retry_errors` are retried, too. `errback(error, seconds)` is told of each. `max_retries` is
-        how often it tries again (None: for ever), the intervals are seconds as for
+        the new one: the default channel, or `obj`'s own if that has confirms or transactions.
+        Errors in `retry_errors` are retried, too. `errback(error, seconds)` is told of each.
+        `max_retries` is how often it tries again (None: for ever), the intervals are seconds as for
         `ensure_connection`, `jitter` is the random part of each wait, 0 to 1, and `timeout` ends it
         all. What remains is raised as `OperationalError` if it was a recoverable error, or else as
         it is.
@@ -884,8 +886,12 @@ class Connection:
         else:
             self.sleep(wait)
         channel, own = self.default_channel, getattr(obj, "_channel", None)
-        if isinstance(own, Channel) and own.confirming and own in self.channels:
-            channel = own  # the default one may wait for no confirms
+        if (
+            isinstance(own, Channel)
+            and own in self.channels
+            and (own.confirming or own.transactional)
+        ):
+            channel = own  # the default one may be in neither mode
         obj.revive(channel)
         if policy.on_revive is not None:
             policy.on_revive(channel)
@@ -973,8 +979,13 @@ class Connection:
         settings = {**self.settings(), **kwargs}
         if "hostname" in kwargs:
             return Connection(**settings)
-        base = {name: getattr(self.base, name) for name in URL_PARTS if name not in kwargs}
+        base = {name: value for name, value in self._overridden().items() if name not in kwargs}
         return _unpickled(settings, base, self.parameters.query)
+
+    def _overridden(self) -> dict[str, Any]:
+        """What the arguments and options have said where the URL in use says something else."""
+        base = {name: getattr(self.base, name) for name in (*URL_PARTS, *QUERY_PARTS)}
+        return {name: said for name, said in base.items() if said != getattr(self.parameters, name)}
 
     def release(self) -> None:
         """Close it, or give it back to its pool."""
@@ -1002,8 +1013,7 @@ class Connection:
         self.release()
 
     def __reduce__(self) -> tuple[Any, ...]:
-        base = {name: getattr(self.base, name) for name in URL_PARTS}
-        return _unpickled, (self.settings(), base, self.parameters.query)
+        return _unpickled, (self.settings(), self._overridden(), self.parameters.query)
 
     def __repr__(self) -> str:
         return f"<Connection: {self.as_uri()} at {id(self):#x}>"
@@ -1031,7 +1041,9 @@ def _unpickled(
         settings = {**settings, "hostname": [settings["hostname"]]}
     connection = Connection(**settings)
     connection.base = replace(connection.base, **base or {})
-    connection.parameters = connection._first = replace(connection.parameters, query=query)
+    connection.parameters = connection._first = replace(
+        connection.parameters, query=query, **{name: settings[name] for name in base or ()}
+    )
     return connection
 
 

@@ -15,7 +15,7 @@ from .exceptions import ContentDisallowed, NotBoundError, NotImplementedByBroker
 from .message import Message, ReceivedMessage, SettledMessage
 from .prefetching import FEW, acked_when_asked_for, counts_returns, patient, settled
 from .queue import Queue
-from .resilience.recovery import nothing
+from .resilience.leaving import nothing
 from .serialization import prepare_accept_content, registry
 from .settings.spelling import spelled
 from .transport.base import Arguments, Delivery
@@ -177,7 +177,7 @@ class Consumer:
         """
         channel = self.channel
         self._ahead &= {tag for tag, _ in self._active.values()}
-        if channel.prefetch is None and any(
+        if not channel.prefetch and any(
             counts_returns(each.queue_arguments) for each in self.queues
         ):
             channel.qos(min(most or FEW, FEW))
@@ -185,7 +185,7 @@ class Consumer:
                 self._consume_ahead(no_ack)
             finally:
                 channel.qos(0)
-                channel.prefetch = None
+                channel.prefetch = ()
             return
         no_ack = self.no_ack if no_ack is None else no_ack
         for queue in self._queues.values():

@@ -44,7 +44,7 @@ def counts_returns(arguments: Mapping[str, Any] | None) -> bool:
 def patient(arguments: Mapping[str, Any] | None) -> dict[str, Any]:
     """A consumer's arguments, with which the broker does not wait for acks.
 
-    RabbitMQ closes the channel after 30 minutes otherwise (its documentation, "Consumers").
+    RabbitMQ reads that from 4.3 on. Before, it closes the channel after 30 minutes all the same.
     """
     return {"x-consumer-timeout": NEVER, **(arguments or {})}
 

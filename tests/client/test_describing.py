@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pickle
 import sys
 from types import ModuleType, SimpleNamespace
 from urllib.parse import urlsplit
@@ -149,3 +150,12 @@ def test_a_url_that_cannot_be_used_changes_nothing(connection: Connection) -> No
 def test_connections_that_differ_in_tls_do_not_share_a_pool() -> None:
     ways = [False, True, {"certfile": "ann.pem"}, {"certfile": "bob.pem"}]
     assert len({Connection("amqp://there", ssl=each).identity() for each in ways}) == len(ways)
+
+
+@pytest.mark.parametrize("copy", [Connection.clone, lambda each: pickle.loads(pickle.dumps(each))])
+def test_a_copy_has_what_each_url_says_before_the_options(copy) -> None:
+    urls = ["amqp://a?heartbeat=7&connect_timeout=2", "amqp://b"]
+    copied = copy(Connection(urls, transport_options={"heartbeat": 30}))
+    assert (copied.heartbeat, copied.connect_timeout) == (7, 2)
+    copied.maybe_switch_next()
+    assert (copied.hostname, copied.heartbeat, copied.connect_timeout) == ("b", 30, 5)

@@ -40,7 +40,8 @@ def test_an_entity_is_declared_once_on_a_connection(connection: Connection) -> N
     assert maybe_declare(exchange, channel)
     assert declaration_cached(exchange, channel)
     assert not maybe_declare(exchange, connection.channel())
-    channel.delete_exchange("e")
+    with connection.clone() as other:
+        other.default_channel.delete_exchange("e")
     assert not maybe_declare(exchange(channel))
     connection.close()
     assert maybe_declare(exchange, connection)

@@ -6,13 +6,14 @@ after are all five, each once and in order: for each way of leaving, on each kin
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from minibroker import Broker
-from minibroker_client import Connection, Queue
+from minibroker_client import Connection, Queue, aio
 from minibroker_client.common import collect_replies, drain_consumer, itermessages
 from minibroker_client.exceptions import ContentDisallowed
 from minibroker_client.mixins import ConsumerMixin
@@ -386,6 +387,30 @@ def test_other_consumers_of_the_channel_keep_theirs(url: str, connection: Connec
     assert other(connection.channel()).get() is None
 
 
+@pytest.mark.parametrize("how", ["ack", "nack", "recover", "undone"])
+def test_what_was_settled_with_others_is_not_given_back(
+    url: str, connection: Connection, how: str
+) -> None:
+    fill(connection)
+    channel = connection.channel()
+    if how == "undone":
+        channel.tx_select()
+    with connection.Consumer(JOBS, channel, callbacks=[], accept=["msgpack"], prefetch_count=2):
+        for _ in range(2):
+            with pytest.raises(ContentDisallowed):
+                connection.drain_events(timeout=5)
+        if how == "recover":
+            channel.recover()
+        else:
+            getattr(channel, "nack" if how == "nack" else "ack")(2, multiple=True)
+        if how == "undone":
+            channel.tx_rollback()
+    if how == "undone":
+        channel.tx_commit()
+    assert sorted(left(url)) == (ALL[2:] if how == "ack" else ALL)
+    assert not channel.closed
+
+
 @pytest.mark.parametrize("end", ["tx_commit", "tx_rollback"])
 def test_a_transaction_holds_nothing_that_nobody_saw(
     url: str, connection: Connection, end: str
@@ -440,6 +465,38 @@ def test_a_quorum_queue_gives_up_nothing_that_nobody_saw(
         message.ack()
 
 
+@pytest.mark.parametrize("client", ["blocking", "asyncio"])
+@pytest.mark.parametrize("single", [False, True])
+def test_loops_that_ack_and_break_get_a_quorum_queue_in_its_order(
+    url: str, connection: Connection, client: str, single: bool
+) -> None:
+    arguments = {
+        "x-queue-type": "quorum", "x-delivery-limit": 20, "x-single-active-consumer": single,
+    }  # fmt: skip
+    queue = Queue("jobs", queue_arguments=arguments)
+    fill(connection, queue, range(16))
+    handled: list[int] = []
+
+    async def loops() -> None:
+        async with asyncio.timeout(100), aio.connect(url) as other:
+            jobs = await (await other.channel()).declare_queue(
+                "jobs", durable=True, arguments=arguments
+            )
+            for _ in ALL:
+                async for message in jobs:
+                    handling(handled)(message.payload, message)
+                    break
+
+    if client == "asyncio":
+        asyncio.run(loops())
+    else:
+        for _ in ALL:
+            for body, message in itermessages(connection, None, queue, limit=None, timeout=5):
+                handling(handled)(body, message)
+                break
+    assert handled == ALL
+
+
 def test_a_simple_queue_waits_for_a_quorum_queue(connection: Connection) -> None:
     queue = Queue("jobs", queue_arguments={"x-queue-type": "quorum"})
     with connection.SimpleQueue(queue, no_ack=True) as simple:
@@ -450,7 +507,7 @@ def test_a_simple_queue_waits_for_a_quorum_queue(connection: Connection) -> None
         connection.Producer().publish(1, routing_key="go")
         assert simple.get(timeout=5).payload == "came"
         assert simple.qsize() == 0
-        assert connection.default_channel.prefetch is None
+        assert not connection.default_channel.prefetch
 
 
 def test_a_consumer_of_a_stream_is_left(url: str, connection: Connection) -> None:
@@ -464,6 +521,24 @@ def test_a_consumer_of_a_stream_is_left(url: str, connection: Connection) -> Non
         with suppress(Wrong):
             fail_in_the_second(connection, handled, Wrong(), queue=queue, prefetch_count=10)
         assert handled == [0, 1]
+
+
+@pytest.mark.parametrize("begin", [None, {"x-stream-offset": "first"}])
+def test_a_consumer_of_a_stream_goes_on_with_what_may_be_unacked(
+    connection: Connection, begin: dict[str, str] | None
+) -> None:
+    queue = Queue("jobs", queue_arguments={"x-queue-type": "stream"}, consumer_arguments=begin)
+    handled: list[int] = []
+    with connection.Consumer(queue, callbacks=[handling(handled)], prefetch_count=2):
+        fill(connection, queue)
+        while handled != ALL:
+            connection.drain_events(timeout=100)
+        with pytest.raises(connection.channel_errors):
+            connection.default_channel.get("nothing")
+        fill(connection, queue, [5])
+        while handled[-1] != 5:
+            connection.drain_events(timeout=5)
+    assert handled == [*ALL, 3, 4, 5]
 
 
 def test_a_consumer_that_the_broker_cancelled_is_left(url: str, connection: Connection) -> None:
@@ -493,3 +568,21 @@ def test_a_buffer_that_ends_with_its_consumer_can_still_be_emptied(connection: C
         assert buffer.get(timeout=5).payload == 0
     assert [buffer.get_nowait().payload for _ in range(2)] == [1, 2]
     assert [buffer.get(timeout=0).payload for _ in range(2)] == [3, 4]
+
+
+@pytest.mark.parametrize("kind", ["classic", "quorum"])
+def test_tasks_that_call_one_channel_at_once_get_their_own_answers(url: str, kind: str) -> None:
+    async def main() -> None:
+        async with asyncio.timeout(100), aio.connect(url) as connection:
+            channel = await connection.channel()
+            await channel.declare_queue("jobs", durable=True, arguments={"x-queue-type": kind})
+            await channel.declare_queue("other", durable=True)
+            await channel.publish("", "other", b"1")
+            tag, message, purged = await asyncio.gather(
+                channel.consume("jobs", print, tag="t"),
+                channel.get("other"),
+                channel.purge_queue("other"),
+            )
+            assert (tag, message and message.body, purged) == ("t", b"1", 0)
+
+    asyncio.run(main())

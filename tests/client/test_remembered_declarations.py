@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from minibroker_client import Exchange, Queue
 from minibroker_client.exceptions import NotFound
 
 from ..counting import calls
@@ -72,3 +73,21 @@ def test_cancelling_a_consumer_of_a_lasting_queue_does_not_look_at_the_others(
     channel.declare_queue("q")
     tag = channel.consume("q", print)
     assert "Connection.consumes_from" not in calls(lambda: channel.cancel(tag))
+
+
+@pytest.mark.parametrize("how", ["queue", "exchange", "by another"])
+def test_what_is_known_to_be_deleted_is_declared_again(connection: Connection, how: str) -> None:
+    queue = Queue("q", Exchange("e"), "k")
+    producer, channel = connection.Producer(), connection.channel()
+    producer.maybe_declare(queue)
+    if how == "queue":
+        channel.delete_queue("q")
+    elif how == "exchange":
+        channel.delete_exchange("e")
+    else:
+        channel.consume("q", print)
+        with connection.clone() as other:
+            other.channel().delete_queue("q")
+        connection.drain_events(timeout=0)
+    producer.publish(1, "k", exchange="e", declare=[queue])
+    assert channel.purge_queue("q") == 1

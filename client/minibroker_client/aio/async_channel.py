@@ -13,11 +13,9 @@ from typing import TYPE_CHECKING, Any, Self
 
 from minibroker.wire.amqp import spec
 
-from ..channel import StartedConsumer
 from ..exceptions import (
     AMQPError,
     ChannelException,
-    ConnectionLost,
     MessageNacked,
     MessageReturned,
     PublisherBlocked,
@@ -28,8 +26,10 @@ from ..message import returned_error
 from ..prefetching import FEW
 from ..protocol.method_fields import content
 from ..resilience import recovery
-from ..resilience.recovery import nothing, resolve
+from ..resilience.channel_state import ChannelState, StartedConsumer
+from ..resilience.leaving import give_back, nothing, stop_consumer
 from ..resilience.retry import reconnect_intervals
+from ..resilience.steps import resolve
 from ..transport.base import (
     Arguments,
     Declared,
@@ -57,7 +57,7 @@ LOST = (RecoverableConnectionError, OSError)
 """What a call raises when the connection is lost, or cannot be made at present."""
 
 
-class Channel:
+class Channel(ChannelState):
     """One channel, of one event loop. `async with` closes it.
 
     An error closes the channel that caused it, as in AMQP. When the connection is lost and was made
@@ -71,26 +71,18 @@ class Channel:
 
     def __init__(self, connection: Connection, confirm: bool) -> None:
         """Use `Connection.channel`."""
+        super().__init__(connection.topology, confirm)
         self.connection = connection
-        self.confirming = confirm
-        self.transactional = False
-        self.prefetch: spec.BasicQos | None = None
         self.on_return: Callable[[MessageReturned], object] | None = None
         """Told of a mandatory message that came back, instead of `publish` raising it."""
         self.iterators: set[QueueIterator] = set()
-        self.consumers: dict[str, StartedConsumer] = {}
         self.paused: dict[str, StartedConsumer] = {}
         """Consumers that are cancelled at the broker until their backlogs have room again."""
         self._missing: dict[str, StartedConsumer] = {}
         """Consumers whose queues were not there after a reconnect."""
         self._awaiting_queues: asyncio.Task[None] | None = None
-        self._on_cancel: dict[str, Callable[[str], object]] = {}
         self._backlogs: dict[str, Backlog] = {}
         """Those of consumers with callbacks, by their tags."""
-        self._given_back: list[int] = []
-        """What the transaction holds of deliveries that nobody has seen."""
-        self._holder: TransportChannel | None = None
-        """The transport's channel that got the publishes of the transaction, if there are any."""
         self._returns = Returns()
         self._for_one_publish = False
         """Whether it was opened for a single publish, so that any error on it is about that."""
@@ -139,7 +131,7 @@ class Channel:
     async def call(self, method: spec.MethodRecord) -> Any:
         """Send a method and return its answer. What it declares comes back after a reconnect."""
         answer = await self._ask(lambda raw: raw.call(method))
-        self.connection.topology.note(method, answer)
+        self.topology.note(method, answer)
         return answer
 
     async def _ask(
@@ -384,8 +376,8 @@ class Channel:
                     continue
             if not self.confirming:
                 await shell.sent()
-                if self.transactional and not self._is_lost():
-                    self._holder = raw
+                if self.transactional and (self.holder is None or not self.holder.lost):
+                    self.holder = raw
                 return
             ok = await shell.confirmed(raw, number)
         finally:
@@ -461,8 +453,8 @@ class Channel:
         If this is cancelled they go back to the queue with the others. With `few` only a few
         messages come ahead where the channel has no prefetch limit.
         """
-        few = few and self.prefetch is None and not (no_ack or self.shell.at_once)
-        prefetch = spec.BasicQos(0, FEW, False) if few else self.prefetch
+        few = few and not (self.prefetch or no_ack or self.shell.at_once)
+        prefetch = (spec.BasicQos(0, FEW, False),) if few else self.prefetch
         build = SettledIncomingMessage if no_ack else IncomingMessage
         accept = self.connection.accept
         wanted = True
@@ -476,34 +468,31 @@ class Channel:
 
         async def undo(given: str) -> None:
             last = receive if no_ack else None
-            back = await recovery.stop_consumer(
+            back = await stop_consumer(
                 self.raw, given, last, no_ack, lambda: [*backlog.take_unacked(), *unwanted]
             )
             self._went_back(back)
 
         def ask(raw: Any) -> Any:
-            return raw.consume(
-                queue, receive, tag=tag, no_ack=no_ack, exclusive=exclusive, arguments=arguments
-            )
+            return started.start(raw, tag)
 
         async def ask_for_few(raw: Any) -> Any:
-            await resolve(raw.call(prefetch))
-            started = await resolve(ask(raw))
-            await resolve(raw.call(spec.BasicQos(0, 0, False)))
-            return started
+            # All three are sent at once, so that no other task's come between them.
+            calls = raw.call(*prefetch), ask(raw), raw.call(spec.BasicQos(0, 0, False))
+            return (await asyncio.gather(*calls))[1]
 
+        started = StartedConsumer(queue, receive, no_ack, exclusive, arguments, prefetch)
+        started.follow(self.topology)
         try:
             given: str = await self._ask(ask_for_few if few else ask, undo)
         except asyncio.CancelledError:
             wanted = no_ack
             raise
-        self.consumers[given] = StartedConsumer(
-            queue, receive, no_ack, exclusive, arguments, prefetch
-        )
+        self.consumers[given] = started
         backlog.tag = given
         self.connection.weigh()
         if on_cancel is not None:
-            self._on_cancel[given] = on_cancel
+            self.cancel_callbacks[given] = on_cancel
         return given
 
     async def cancel(self, tag: str) -> None:
@@ -513,7 +502,8 @@ class Channel:
         its queue when this returns.
         """
         backlog = self._backlogs.pop(tag, None)
-        await self.leave(tag, nothing if backlog is None else backlog.take_unacked, hand_over=True)
+        held = nothing if backlog is None else backlog.take_unacked
+        await self.leave(tag, held, hand_over=not backlog)  # else they would wait there, too
 
     async def leave(
         self,
@@ -526,28 +516,15 @@ class Channel:
 
         As `leave` of the blocking channel; it goes on to its end if it is cancelled.
         """
-        started = self.consumers.get(tag)
-        callback, no_ack = (None, False) if started is None else (started.callback, started.no_ack)
-        if not (hand_over or no_ack):
-            callback = None
-        leaving = recovery.stop_consumer(
-            self.raw, tag, callback, no_ack, held, partial(self._forget, tag)
-        )
-        self._went_back(await self.connection.undoing.finish(leaving))
+        await self.connection.undoing.finish(self._leave(self.raw, tag, held, hand_over))
 
     def _forget(self, tag: str) -> None:
-        """A consumer was cancelled from here, or ended with its connection."""
-        self._on_cancel.pop(tag, None)
-        started = (
-            self.consumers.pop(tag, None)
-            or self._missing.pop(tag, None)
-            or self.paused.pop(tag, None)
-        )
-        if started is not None:
-            started.left(self.connection.topology, self._is_consumed)
+        waiting = self._missing.pop(tag, None) or self.paused.pop(tag, None)
+        if waiting is not None:
+            self.consumers[tag] = waiting
+        super()._forget(tag)
 
     def _is_consumed(self, queue: str) -> bool:
-        """Whether any channel of the connection has a consumer of the queue."""
         return any(
             started.queue == queue
             for channel in self.connection.channels
@@ -555,16 +532,10 @@ class Channel:
             for started in consumers.values()
         )
 
-    def _on_cancelled(self, tag: str) -> None:
-        """The broker ended a consumer."""
-        started = self.consumers.pop(tag, None)
-        if started is not None:
-            self.connection.topology.forget_queue(started.queue)
+    def _queue_is_gone(self, tag: str) -> None:
+        super()._queue_is_gone(tag)
         if not self._backlogs.get(tag):  # else `cancel` may still give back what waits
             self._backlogs.pop(tag, None)
-        callback = self._on_cancel.pop(tag, None)
-        if callback is not None:
-            callback(tag)
 
     async def get(self, queue: str, no_ack: bool = False) -> IncomingMessage | None:
         """Fetch the first ready message of a queue, None when there is none.
@@ -595,12 +566,8 @@ class Channel:
 
     async def _unfetch(self, fetched: Fetched | None) -> None:
         if fetched is not None:
-            await recovery.give_back(self.raw, [fetched.delivery])
+            await give_back(self.raw, [fetched.delivery])
             self._went_back([fetched.delivery.tag])
-
-    def _went_back(self, tags: list[int]) -> None:
-        if self.transactional:
-            self._given_back += tags
 
     def ack(self, tag: int, multiple: bool = False) -> None:
         """Settle a delivery; what a message calls. A thread without a loop may do so, too."""
@@ -635,9 +602,9 @@ class Channel:
 
     async def qos(self, prefetch_count: int, global_: bool = False) -> None:
         """Limit unacked deliveries, per consumer started later or for the channel; 0: no limit."""
-        prefetch = spec.BasicQos(0, prefetch_count, global_)
-        await self.call(prefetch)
-        self.prefetch = prefetch
+        qos = spec.BasicQos(0, prefetch_count, global_)
+        await self.call(qos)
+        self._note_qos(qos)
 
     async def recover(self, requeue: bool = True) -> None:
         """Put all unacked deliveries of the channel back in their places."""
@@ -654,24 +621,11 @@ class Channel:
         With `recover`, `ConnectionLost` when its publishes went with the connection, or the answer
         to the commit did. What was held since then is rolled back.
         """
-        answer = await self._ask(
-            lambda raw: raw.call(spec.TxRollback() if self._is_lost() else spec.TxCommit())
-        )
-        self._holder = None
-        if isinstance(answer, spec.TxRollbackOk):
-            await recovery.give_back_again(self.raw, self._given_back)
-            raise ConnectionLost("the connection was lost during the transaction", "tx.commit")
-        self._given_back.clear()
-
-    def _is_lost(self) -> bool:
-        """Whether publishes of the transaction went with a connection."""
-        return self._holder is not None and self._holder.lost
+        await self._end_transaction(self._ask, commit=True)
 
     async def tx_rollback(self) -> None:
         """Forget what was held since the last commit."""
-        await self.call(spec.TxRollback())
-        self._holder = None
-        await recovery.give_back_again(self.raw, self._given_back)
+        await self._end_transaction(self._ask, commit=False)
 
     # -- consumers that get nothing for a while
 
@@ -680,13 +634,11 @@ class Channel:
         started = self.consumers.get(tag)
         if started is None or started.exclusive:
             return False
-        if _notices_a_pause(self.connection.topology.queues.get(started.queue)):
+        if _notices_a_pause(self.topology.queues.get(started.queue)):
             return False
         self.paused[tag] = self.consumers.pop(tag)
         # Its callback gets what is on its way.
-        self.connection.undoing.undo(
-            recovery.stop_consumer(self.raw, tag, started.callback, started.no_ack)
-        )
+        self.connection.undoing.undo(stop_consumer(self.raw, tag, started.callback, started.no_ack))
         return True
 
     def resume(self, tag: str) -> None:
@@ -715,7 +667,7 @@ class Channel:
             while self._missing:
                 await asyncio.sleep(next(pauses))
                 for tag, started in list(self._missing.items()):
-                    declarations = self.connection.topology.declarations_of(started.queue)
+                    declarations = self.topology.declarations_of(started.queue)
                     if await self._succeeds(*declarations) and tag in self._missing:
                         self.consumers[tag] = self._missing.pop(tag)
                         await self._restart(tag)
@@ -738,7 +690,7 @@ class Channel:
         raw, prefetch = self.raw, self.consumers[tag].prefetch
         self._watched = False  # an error is for this consumer alone
         try:
-            if await recovery.restart_consumer(self, tag, self.prefetch):
+            if await recovery.restart_consumer(self, raw, tag, self.prefetch):
                 await recovery.change_prefetch(raw, prefetch, self.prefetch)
             else:
                 await self._open_again()
@@ -784,7 +736,7 @@ class Channel:
         self.interrupted()
         self.consumers.clear()
         self._backlogs.clear()
-        callbacks, self._on_cancel = self._on_cancel, {}
+        callbacks, self.cancel_callbacks = self.cancel_callbacks, {}
         for tag, callback in callbacks.items():
             self.connection.loop.call_soon(callback, tag)
         self.tell_iterators(error)

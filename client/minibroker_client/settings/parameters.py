@@ -38,6 +38,8 @@ _TLS_QUERY: dict[str, Callable[[str], Any]] = {
 """What Kombu reads there of TLS: options as in the argument `ssl`."""
 URL_PARTS = ("port", "userid", "password", "virtual_host")
 """What a URL may say besides its scheme, its host and its query."""
+QUERY_PARTS = (*_QUERY, "ssl")
+"""The parameters that its query may say."""
 _AS_OPTIONS = {
     "socket_connect_timeout": "connect_timeout", "connect_timeout": "connect_timeout",
     "heartbeat": "heartbeat", "ssl": "ssl", "is_secure": "ssl",

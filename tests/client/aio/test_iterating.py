@@ -6,10 +6,12 @@ import asyncio
 
 import pytest
 
+from minibroker_client import aio
 from minibroker_client.aio import Connection
 from minibroker_client.exceptions import AMQPError, NotFound, RecoverableConnectionError
+from minibroker_client.prefetching import FEW
 
-from .running import Run
+from .running import Run, within
 
 
 def test_a_queue_is_iterated_over(run: Run) -> None:
@@ -199,3 +201,25 @@ def test_a_channel_that_is_closed_here_ends_its_iterators(run: Run) -> None:
             await waiting
 
     run(test)
+
+
+@pytest.mark.parametrize("turns", range(4))
+def test_iterators_that_begin_together_each_take_few_of_a_quorum_queue(real_broker, turns) -> None:
+    async def test() -> None:
+        async with aio.connect(server.url) as connection:
+            channel = await connection.channel()
+            quorum = {"x-queue-type": "quorum"}
+            queue = await channel.declare_queue("q", durable=True, arguments=quorum)
+            first = asyncio.ensure_future(queue.iterator().__aenter__())
+            if turns % 2:
+                await channel.declare_queue("other")
+            for _ in range(turns // 2):
+                await asyncio.sleep(0)
+            async with queue.iterator():
+                await first
+                for _ in range(3 * FEW):
+                    await channel.publish("", "q", b"")
+                assert await queue.purge() == FEW
+
+    with real_broker.listen() as server:
+        within(test)

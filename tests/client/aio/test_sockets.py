@@ -23,7 +23,7 @@ from minibroker_client.exceptions import (
     RecoverableConnectionError,
 )
 from minibroker_client.protocol.shell import PendingAnswer
-from minibroker_client.resilience.recovery import resolve
+from minibroker_client.resilience.steps import resolve
 
 from ...proxy import Proxy, answering
 from ..transport.test_giving_up import Stopping

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import threading
 from typing import TYPE_CHECKING, Any
 
@@ -259,6 +260,91 @@ def test_a_commit_fails_if_publishes_were_lost_in_a_reconnect_that_nobody_heard_
             channel.publish("", "q", b"anew")
         channel.tx_commit()
         assert channel.declare_queue("q", passive=True).message_count == 1
+
+
+@pytest.mark.parametrize("held", [0, 1])
+@pytest.mark.parametrize("options", [{}, {"recover": True}])
+def test_a_publish_that_is_tried_again_stays_in_its_transaction(proxy, options, held):
+    with Connection(proxy.url(), transport_options=options) as connection:
+        channel = connection.channel()
+        channel.declare_queue("q")
+        channel.tx_select()
+        producer = connection.Producer(channel, routing_key="q")
+        for _ in range(held):
+            producer.publish("lost")
+        connection.collect()
+        producer.publish("again", retry=True)
+        assert producer.channel is channel
+        if held:
+            with pytest.raises(RecoverableConnectionError, match="during the transaction"):
+                channel.tx_commit()
+        channel.tx_commit()
+        assert channel.purge_queue("q") == 1 - held
+
+
+@pytest.mark.parametrize("options", [{}, {"recover": True}])
+def test_who_has_heard_of_the_loss_begins_a_new_transaction(proxy, options):
+    with Connection(proxy.url(), transport_options=options) as connection:
+        channel = connection.channel()
+        channel.declare_queue("q")
+        channel.tx_select()
+        channel.publish("", "q", b"lost")
+        connection.collect()
+        with pytest.raises(RecoverableConnectionError):
+            channel.publish("", "q", b"lost") if options else channel.get("q")
+        connection.ensure_connection(max_retries=3)
+        channel.publish("", "q", b"anew")
+        channel.tx_commit()
+        assert channel.purge_queue("q") == 1
+
+
+@pytest.mark.parametrize(
+    ("calls", "ready"),
+    [([(3, False), (4, True)], [2, 4]), ([(4, True), (3, False)], [2, 2]), ([(4, True)], [1, 5])],
+)
+def test_the_limits_of_consumers_and_of_the_channel_both_come_back(broker, calls, ready):
+    with Connection(broker) as connection:
+        channel = connection.channel()
+        for call in calls:
+            channel.qos(*call)
+        for name in "ab":
+            channel.declare_queue(name)
+            for _ in range(5):
+                channel.publish("", name, b"")
+            channel.consume(name, print)
+        connection.collect()
+        connection.connect()
+        assert [channel.declare_queue(name).message_count for name in "ab"] == ready
+
+
+def test_any_number_of_consumers_may_be_missing(broker, caplog):
+    caplog.set_level("ERROR")
+    inside = broker.connect().channel()
+    with Connection(broker) as connection:
+        channel = connection.channel()
+        inside.declare_queue("gone")
+        for _ in range(sys.getrecursionlimit()):
+            channel.consume("gone", print)
+        connection.collect()
+        inside.delete_queue("gone")
+        connection.connect()
+        assert not channel.consumers
+
+
+def test_who_is_told_that_a_consumer_is_missing_may_start_another(broker):
+    def start(_: str = "") -> None:
+        channel.declare_queue("q")
+        channel.consume("q", print, exclusive=True, on_cancel=start)
+
+    inside = broker.connect().channel()
+    with Connection(broker) as connection:
+        channel = connection.channel()
+        inside.declare_queue("q")
+        channel.consume("q", print, on_cancel=start)
+        connection.collect()
+        inside.delete_queue("q")
+        connection.connect()
+        assert len(channel.consumers) == channel.declare_queue("q").consumer_count == 1
 
 
 def test_what_was_closed_from_here_does_not_come_back(proxy: Proxy, scheme: str) -> None:

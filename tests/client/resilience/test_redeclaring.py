@@ -20,8 +20,11 @@ from minibroker.wire.amqp.spec import (
     QueueUnbind,
 )
 from minibroker_client.exceptions import ConnectionLost, NotFound
-from minibroker_client.resilience.recovery import restore, run
+from minibroker_client.resilience.recovery import restore
+from minibroker_client.resilience.steps import run
 from minibroker_client.resilience.topology import Topology
+
+from ...counting import calls
 
 
 def filled() -> Topology:
@@ -83,18 +86,17 @@ def test_what_is_deleted_is_forgotten_with_its_bindings() -> None:
     assert list(topology.queues) == ["amq.gen-1"]
 
 
-def test_an_auto_delete_queue_goes_with_its_last_consumer() -> None:
-    topology = filled()
-    topology.consumer_left("amq.gen-1")
-    topology.consumer_left("q")
-    topology.consumer_left("unknown")
-    assert list(topology.queues) == ["amq.gen-1"]
+def test_forgetting_a_queue_does_not_look_at_the_bindings_of_others() -> None:
+    few, many = filled(), filled()
+    for number in range(100):
+        many.note(QueueBind(f"other {number}", "a"))
+    assert calls(lambda: many.forget_queue("q")) == calls(lambda: few.forget_queue("q"))
 
 
 def test_a_queue_that_gets_another_name_keeps_its_bindings() -> None:
     topology = filled()
     topology.rename("amq.gen-1", "amq.gen-2")
-    assert destinations(topology) == ["q", "amq.gen-2", "b"]
+    assert destinations(topology) == ["q", "b", "amq.gen-2"]
     assert topology.queues["amq.gen-2"] == QueueDeclare()
 
 

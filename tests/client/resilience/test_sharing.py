@@ -361,5 +361,5 @@ def test_a_channel_may_be_opened_while_the_connection_goes_through_its_own() -> 
         opened = [connection.channel() for _ in range(3)]
         for channel in opened:
             channel.consumers = Opening()
-        assert not connection.consumes_from("q")
+        assert not opened[0]._is_consumed("q")
         assert len(opened) == 6

@@ -37,8 +37,9 @@ from ...exceptions import (
 from ...message import copied
 from ...transport.background import background
 from ...transport.base import Listener, Returned, TransportChannel
-from ..recovery import restore, run
+from ..recovery import restore
 from ..retry import reconnect_intervals
+from ..steps import run
 from .refusals import Refusals, RefusedMessage
 from .spool import KeptMessage
 from .store import MessageStore

@@ -1,0 +1,193 @@
+"""What a channel of either client remembers: modes, prefetch, consumers, the open transaction.
+
+`recovery` puts it in place again on a new transport's channel.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, TypeAlias
+
+from minibroker.wire.amqp import spec
+
+from ..exceptions import ConnectionLost
+from ..prefetching import counts_returns
+from ..transport.base import Arguments, Delivery, TransportChannel
+from .leaving import ERRORS, catch_up, stop_consumer
+from .steps import resolve
+from .topology import Topology
+
+OFFSET = "x-stream-offset"
+Prefetch: TypeAlias = tuple[spec.BasicQos, ...]
+"""The calls of `qos` that count: the last one for each consumer, and a global one after it."""
+
+
+@dataclass(slots=True, eq=False)
+class StartedConsumer:
+    """A consumer, to be started again on a new channel."""
+
+    queue: str
+    callback: Callable[[Delivery], None]
+    no_ack: bool
+    exclusive: bool
+    arguments: Arguments
+    prefetch: Prefetch
+    """What was set before it, and counts for it."""
+    offsets: deque[int] | None = None
+    """Of a stream: those of its last deliveries, as many as may be unacked."""
+
+    @property
+    def limit(self) -> int:
+        """How many deliveries it may have unacked; 0 for any number."""
+        return next((each.prefetch_count for each in self.prefetch), 0)
+
+    def follow(self, topology: Topology) -> None:
+        """If it reads a stream, note how far it comes: the broker does not."""
+        declared = topology.queues.get(self.queue)
+        is_stream = declared is not None and declared.arguments.get("x-queue-type") == "stream"
+        if not (is_stream or OFFSET in (self.arguments or ())):
+            return
+        callback, offsets = self.callback, deque[int](maxlen=self.limit)
+
+        def note(delivery: Delivery) -> None:
+            offset = (delivery.message.properties.headers or {}).get(OFFSET)
+            if isinstance(offset, int):
+                offsets.append(offset)
+            callback(delivery)
+
+        self.callback, self.offsets = note, offsets
+
+    def start(self, raw: Any, tag: str) -> Any:
+        """`consume` on a transport's channel; in a stream with the oldest that may be unacked."""
+        arguments = self.arguments
+        if self.offsets:
+            arguments = {**(arguments or {}), OFFSET: min(self.offsets)}
+        return raw.consume(
+            self.queue, self.callback, tag=tag, no_ack=self.no_ack, exclusive=self.exclusive,
+            arguments=arguments,
+        )  # fmt: skip
+
+
+class ChannelState:
+    """The base of both clients' channels. Its coroutines are `steps`."""
+
+    __slots__ = (
+        "_given_back", "cancel_callbacks", "confirming", "consumers", "holder", "prefetch",
+        "topology", "transactional",
+    )  # fmt: skip
+
+    def __init__(self, topology: Topology, confirming: bool = False) -> None:
+        self.topology = topology
+        """Where it is noted what comes back after a reconnect."""
+        self.confirming = confirming
+        self.transactional = False
+        self.prefetch: Prefetch = ()
+        self.consumers: dict[str, StartedConsumer] = {}
+        """Those that were started, by their tags."""
+        self.cancel_callbacks: dict[str, Callable[[str], object]] = {}
+        """Who is told when the broker ends one."""
+        self.holder: TransportChannel | None = None
+        """The transport's channel that got the first publish of the transaction."""
+        self._given_back: list[int] = []
+        """What the transaction holds of deliveries that nobody has seen."""
+
+    def _note_qos(self, qos: spec.BasicQos) -> None:
+        """A limit for each consumer ends the global one, but not the other way round."""
+        self.prefetch = *(each for each in self.prefetch if qos.global_ and not each.global_), qos
+
+    # -- consumers
+
+    async def _leave(
+        self, raw: Any, tag: str, held: Callable[[], Iterable[Delivery]], hand_over: bool
+    ) -> None:
+        """`leave` of either channel."""
+        started = self.consumers.get(tag)
+        callback, no_ack, apart = None, False, None
+        if started is not None:
+            no_ack = started.no_ack
+            if hand_over or no_ack:
+                callback = started.callback
+            elif self._may_be_overtaken(raw, started):
+                apart = await catch_up(raw, started.queue)
+        try:
+            self._went_back(
+                await stop_consumer(raw, tag, callback, no_ack, held, partial(self._forget, tag))
+            )
+        finally:
+            if apart is not None:
+                with suppress(*ERRORS):
+                    await resolve(apart.close())
+
+    def _may_be_overtaken(self, raw: Any, started: StartedConsumer) -> bool:
+        """Whether what it gives back needs `catch_up`."""
+        declared = self.topology.queues.get(started.queue)
+        if declared is None or not counts_returns(declared.arguments):
+            return False
+        is_on_a_socket = hasattr(raw, "unsettled")
+        return is_on_a_socket and started.limit != 1 and not (self.transactional or raw.closed)
+
+    def _went_back(self, tags: list[int]) -> None:
+        if self.transactional:
+            self._given_back += tags
+
+    def _forget(self, tag: str) -> None:
+        """A consumer was cancelled from here, or ended with its connection.
+
+        An auto-delete queue goes with its last one.
+        """
+        self.cancel_callbacks.pop(tag, None)
+        started = self.consumers.pop(tag, None)
+        if started is None:
+            return
+        declared = self.topology.queues.get(started.queue)
+        if declared is not None and declared.auto_delete and not self._is_consumed(started.queue):
+            self.topology.forget_queue(started.queue)
+
+    def _is_consumed(self, queue: str) -> bool:
+        """Whether any channel of the connection has a consumer of the queue: looks at them all."""
+        raise NotImplementedError
+
+    def _on_cancelled(self, tag: str) -> None:
+        """The broker ended a consumer."""
+        self._queue_is_gone(tag)
+        callback = self.cancel_callbacks.pop(tag, None)
+        if callback is not None:
+            callback(tag)
+
+    def _queue_is_gone(self, tag: str) -> None:
+        started = self.consumers.pop(tag, None)
+        if started is not None:
+            self.topology.forget_queue(started.queue)
+
+    # -- the transaction
+
+    async def _end_transaction(
+        self, ask: Callable[[Callable[[Any], Any]], Any], commit: bool
+    ) -> None:
+        """Commit or roll back. `ask` calls a function with the transport's channel.
+
+        A commit rolls back and raises `ConnectionLost` if publishes went with a connection.
+        """
+
+        def end(raw: Any) -> Any:
+            is_lost = self.holder is not None and self.holder.lost
+            return raw.call(spec.TxCommit() if commit and not is_lost else spec.TxRollback())
+
+        try:
+            answer = await resolve(ask(end))
+        except ERRORS:
+            self.holder = None  # who hears of it begins anew
+            raise
+        self.holder = None
+        back, self._given_back = self._given_back, []
+        if not isinstance(answer, spec.TxRollbackOk):
+            return
+        if back:  # giving them back was undone, too
+            await resolve(ask(lambda raw: raw.give_back(back)))
+            await resolve(ask(lambda raw: raw.call(spec.TxCommit())))
+        if commit:
+            raise ConnectionLost("the connection was lost during the transaction", "tx.commit")
