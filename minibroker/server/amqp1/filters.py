@@ -7,12 +7,12 @@ documentation, "Stream Filtering", and its `rabbit_amqp_session` for what goes t
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import fields
 from typing import Any, NamedTuple, TypeAlias
+from uuid import UUID
 
 from ...wire.amqp1.records import MessageProperties
 from ...wire.amqp1.sections import Sections
-from ...wire.amqp1.values import Described
+from ...wire.amqp1.values import Described, Symbol, UnsignedLong
 from .conversion import to_field
 from .sql import BadExpression, compiled
 
@@ -30,7 +30,11 @@ SQL_NAME = "sql-filter"
 """What a filter in SQL has to be called."""
 MOST = 16
 """Fields of one filter."""
-FIELDS = {field.name.replace("_", "-"): field.name for field in fields(MessageProperties)}
+FIELDS: dict[str, tuple[object, ...]] = {
+    **{name.replace("_", "-"): (kind,) for name, _, kind in MessageProperties.layout},
+    **dict.fromkeys(("message-id", "correlation-id"), (UnsignedLong, UUID, bytes, str)),
+}
+"""The properties of a message, and the types in which they may be asked for."""
 
 
 def _is_offset(value: Any) -> bool:
@@ -40,7 +44,7 @@ def _is_offset(value: Any) -> bool:
 
 ARGUMENTS: dict[object, tuple[str, Callable[[Any], bool]]] = {
     "rabbitmq:stream-offset-spec": ("x-stream-offset", _is_offset),
-    "rabbitmq:stream-filter": ("x-stream-filter", lambda value: isinstance(value, str | list)),
+    "rabbitmq:stream-filter": ("x-stream-filter", lambda value: type(value) in {str, list}),
     "rabbitmq:stream-match-unfiltered": (
         "x-stream-match-unfiltered",
         lambda value: isinstance(value, bool),
@@ -79,7 +83,7 @@ def choose_filters(
                 arguments[argument] = to_field(asked)
                 names.add(name)
             continue
-        section = EXPRESSIONS.get(kind, "")
+        section = EXPRESSIONS.get(kind, "") if isinstance(value, Described) else ""
         if section in matches or SQL in matches or (section == SQL and matches):
             continue
         found = _sql(str(name), asked, now, log) if section == SQL else _fields(section, asked)
@@ -107,20 +111,19 @@ def _fields(section: str, wanted: Any) -> Matches | None:
     """The test that compares fields of a section with the wanted ones; None if they are invalid."""
     if not isinstance(wanted, dict) or not 0 < len(wanted) <= MOST:
         return None
-    if any(
-        not isinstance(name, str) or (isinstance(each, str) and _has_unknown_modifier(each))
-        for name, each in wanted.items()
-    ):
+    if any(type(each) is str and _has_unknown_modifier(each) for each in wanted.values()):
         return None
-    if section == APPLICATION:
+    if section == APPLICATION and all(type(name) is str for name in wanted):
         return lambda message: all(
             name in message.application and _matches(each, message.application[name])
             for name, each in wanted.items()
         )
-    if section == PROPERTIES and all(name in FIELDS for name in wanted):
+    if section == PROPERTIES and all(
+        type(name) is Symbol and type(each) in FIELDS.get(name, ()) for name, each in wanted.items()
+    ):
+        fields = {name.replace("-", "_"): each for name, each in wanted.items()}
         return lambda message: all(
-            _matches(each, getattr(message.properties, FIELDS[name]))
-            for name, each in wanted.items()
+            _matches(each, getattr(message.properties, name)) for name, each in fields.items()
         )
     return None
 
@@ -136,6 +139,8 @@ def _matches(wanted: Any, found: Any) -> bool:
         return isinstance(wanted, bool) is isinstance(found, bool) and bool(wanted == found)
     if not isinstance(found, str):
         return False
+    if isinstance(wanted, Symbol):
+        return found == wanted
     if wanted.startswith("&p:"):
         return found.startswith(wanted[3:])
     if wanted.startswith("&s:"):

@@ -15,7 +15,7 @@ from minibroker.wire.amqp1.records import (
     record_of,
 )
 from minibroker.wire.amqp1.sections import ANNOTATIONS, APPLICATION, section
-from minibroker.wire.amqp1.values import Described, Symbol
+from minibroker.wire.amqp1.values import Array, Described, Symbol
 from minibroker.wire.lettered import UnsignedByte
 
 if TYPE_CHECKING:
@@ -122,7 +122,13 @@ def test_messages_with_a_value_come_whatever_the_filter_is_called(
 
 @pytest.mark.parametrize(
     ("name", "value"),
-    [("offset-spec", -1), ("offset-spec", True), ("filter", 5), ("match-unfiltered", "yes")],
+    [
+        ("offset-spec", -1),
+        ("offset-spec", True),
+        ("filter", 5),
+        ("filter", Array(["red"])),
+        ("match-unfiltered", "yes"),
+    ],
 )
 def test_a_value_that_fits_no_filter_is_not_in_the_answer(
     stream: Client, name: str, value: object
@@ -140,3 +146,18 @@ def test_a_filter_passes_over_a_message_that_only_claims_to_have_sections(
     attached(client, "s", {**FIRST, Symbol("f"): red})
     (message,) = client.bodies()
     assert message.endswith(b"good")
+
+
+@pytest.mark.parametrize(
+    "wanted",
+    [
+        expression("properties", {"subject": "s"}),
+        expression("properties", {Symbol("subject"): None}),
+        expression("properties", {Symbol("content-type"): "text/plain"}),
+        expression("properties", {Symbol("message-id"): 1}),
+        expression("application-properties", {Symbol("colour"): "red"}),
+        {Symbol("subject"): "s"},
+    ],
+)
+def test_a_filter_of_fields_in_other_types_is_not_in_the_answer(stream, wanted):
+    assert attached(stream, "s", {Symbol("amqp:properties-filter"): wanted}) is None
