@@ -36,7 +36,7 @@ from ...wire.amqp1.values import (
     encode,
 )
 from ...wire.fields import MAX_KEY, FarTimestamp
-from ...wire.lettered import Long
+from ...wire.lettered import Long, OddText, UnsignedInt
 from ...wire.properties import FIELDS, MAX_TEXT, PERSISTENT, Properties
 from .addresses import QUEUES, address_of
 
@@ -55,6 +55,11 @@ BY_BROKER = (
     "x-stream-offset",
 )
 """What the headers begin with that the broker writes."""
+NO_HEADERS = ("x-death", "x-exchange", "x-routing-key")
+"""Annotations that become no headers."""
+NO_PROPERTIES = MessageProperties()
+LONGEST_TEXT = 4096
+"""Bytes of the longest header that is text in AMQP 1.0."""
 
 
 # -- from AMQP 1.0
@@ -63,12 +68,10 @@ BY_BROKER = (
 def to_properties(message: Sections) -> Properties:
     """The properties of a message that came, with its sections."""
     given, header, notes = message.properties, message.header, message.annotations
-    headers: dict[str, Any] = {}
-    for key, value in notes.items():
-        if isinstance(key, str) and key.startswith("x-") and not key.startswith("x-basic-"):
-            headers["CC" if key == "x-cc" else key] = to_field(value)
+    headers = _headers(notes) if notes else {}
     for key, value in message.application.items():
-        headers[str(key)] = to_field(value)
+        if type(key) is str and key not in {"CC", "BCC"}:  # as headers these would make copies
+            headers[key] = to_field(value)
     message_id = _id(given.message_id, "x-message-id", headers)
     correlation_id = _id(given.correlation_id, "x-correlation-id", headers)
     kind = notes.get("x-basic-type") if message.is_data else ENCODED
@@ -78,7 +81,7 @@ def to_properties(message: Sections) -> Properties:
         content_type=_short(given.content_type),
         content_encoding=_short(given.content_encoding),
         headers=_fields(headers) or None,
-        delivery_mode=1 if header.durable is False else PERSISTENT,
+        delivery_mode=PERSISTENT if header.durable else None,
         priority=header.priority,
         correlation_id=correlation_id,
         reply_to=_short(_queue_of(given.reply_to)),
@@ -91,6 +94,26 @@ def to_properties(message: Sections) -> Properties:
     )
     properties.checked = True
     return KeptProperties.of(properties, message.kept.packed())
+
+
+def _headers(notes: dict[str, Any]) -> dict[str, Any]:
+    """The headers that stand for annotations."""
+    headers: dict[str, Any] = {}
+    for key, value in notes.items():
+        if key == "x-opt-deaths" and isinstance(value, Array):
+            headers["x-death"] = [_row(each) for each in to_field(value) if isinstance(each, dict)]
+        elif key == "x-opt-rabbitmq-received-time" and isinstance(value, Timestamp):
+            headers["timestamp_in_ms"] = Long(value)
+        elif key not in NO_HEADERS and not key.startswith("x-basic-"):
+            headers["CC" if key == "x-cc" else str(key)] = to_field(value)
+    return headers
+
+
+def _row(death: dict[str, Any]) -> dict[str, Any]:
+    """One of `x-opt-deaths` as a row of `x-death`."""
+    names = "count", "reason", "queue", "exchange", "routing-keys"
+    row = {name: death.get(name) for name in names} | {"time": death.get("first-time")}
+    return row | ({"original-expiration": str(death["ttl"])} if "ttl" in death else {})
 
 
 class CarriedProperties(KeptProperties):
@@ -132,7 +155,7 @@ def carried_properties(data: bytes, start: int) -> Properties | None:
     made = CarriedProperties.__new__(CarriedProperties)
     made.header = header
     made.headers = made.expiration = made.reply_to = made.user_id = None
-    made.delivery_mode = 1 if header.durable is False else PERSISTENT
+    made.delivery_mode = PERSISTENT if header.durable else None
     made.priority = header.priority
     made.encoded = made.packed = None
     made.checked, made.inspect = True, False
@@ -152,13 +175,20 @@ def to_field(value: Any) -> Any:
         return Long(value if value < 1 << 63 else value - (1 << 64))
     if isinstance(value, Symbol | Char):
         return str(value)
-    if isinstance(value, Decimals):
-        return bytes(value)
+    if isinstance(value, bytes):
+        return bytes(value) if isinstance(value, Decimals) else _long_string(value)
     if isinstance(value, dict):
         return _fields({str(key): to_field(each) for key, each in value.items()})
     if isinstance(value, list):
         return [to_field(each) for each in value]
     return value
+
+
+def _long_string(value: bytes) -> str | OddText:
+    try:
+        return value.decode()
+    except UnicodeDecodeError:
+        return OddText(value)
 
 
 def _fields(table: dict[str, Any]) -> dict[str, Any]:
@@ -179,7 +209,7 @@ def _id(value: Any, header: str, headers: dict[str, Any]) -> str | None:
         return str(int(value))
     short = _short(value)
     if value is not None and short is None:
-        headers[header] = to_field(value)
+        headers[header] = value if type(value) is bytes else to_field(value)
     return short
 
 
@@ -211,7 +241,7 @@ def wrapping(entry: Entry) -> DeliverySections:
         properties.delivery_mode == PERSISTENT,
         properties.priority,
         None if expiration is None else min(int(expiration), LONGEST),
-        not entry.redelivered,
+        not entry.redelivered and not message.deaths,
         entry.failed if isinstance(entry, QuorumEntry) else 0,
     )
     kept, notes = _kept_sections(message)
@@ -254,7 +284,7 @@ def _kept_sections(message: Message) -> tuple[KeptSections, dict[Any, Any]]:
     notes = _annotations(
         {name: written[name] for name in written if not name.startswith(BY_BROKER)}
     )
-    if properties.type is not None and properties.type != ENCODED:
+    if properties.type is not None:
         notes[Symbol("x-basic-type")] = properties.type
     return KeptSections(before=_sections_before_body(properties, len(message.body))), notes
 
@@ -304,7 +334,7 @@ def _is_death(row: object) -> bool:
 def _death(row: Mapping[str, Any]) -> dict[Symbol, Any]:
     time = from_field(row.get("time"))
     expiration = row.get("original-expiration")
-    made = {} if expiration is None else {Symbol("ttl"): from_field(Long(int(expiration)))}
+    made = {} if expiration is None else {Symbol("ttl"): UnsignedInt(min(int(expiration), LONGEST))}
     return made | {
         Symbol("queue"): row.get("queue"),
         Symbol("reason"): Symbol(row.get("reason")),
@@ -334,7 +364,7 @@ def _sections_before_body(properties: Properties, size: int) -> bytes:
         for name, value in (properties.headers or {}).items()
         if not name.startswith("x-") and not isinstance(value, list | tuple | Mapping)
     }
-    parts = [made.encoded()]
+    parts = [] if made == NO_PROPERTIES else [made.encoded()]
     if application:
         parts.append(sections.section(sections.APPLICATION, application))
     if properties.type != ENCODED:
@@ -365,7 +395,8 @@ def from_field(value: Any) -> Any:
     if isinstance(value, Decimal):
         return str(value)
     if isinstance(value, str):
-        return value if len(value.encode()) <= MAX_TEXT else value.encode()
+        data = value.encode()
+        return value if len(data) <= LONGEST_TEXT and "\0" not in value else data
     if isinstance(value, bytes | bytearray):
         return bytes(value)
     if isinstance(value, Mapping):

@@ -13,7 +13,7 @@ from typing import Any
 from ...errors import SyntaxInvalid
 from ..properties import FIELDS, Properties
 from .records import Header, MessageProperties, record_of
-from .values import Described, decode, encode
+from .values import Described, Symbol, decode, encode
 
 HEADER, DELIVERY_ANNOTATIONS, ANNOTATIONS, PROPERTIES, APPLICATION = range(0x70, 0x75)
 DATA, SEQUENCE, VALUE, FOOTER = range(0x75, 0x79)
@@ -102,8 +102,8 @@ def read(data: bytes) -> Sections:
     if body < 0:
         raise SyntaxInvalid("a message without a body")
     if not made.is_data:
-        made.body = data[body:end]
-        made.kept.before = data[bare:body]
+        made.body = data[body:]  # with the footer: it is a section like them
+        made.kept.before, made.kept.after = data[bare:body], b""
     elif len(pieces) == 1:
         made.body = pieces[0]
         made.kept.before = data[bare : end - len(made.body)]
@@ -202,10 +202,18 @@ def _take(made: Sections, code: int, value: Any) -> None:
         return
     if not isinstance(value, dict):
         raise SyntaxInvalid(f"section 0x{code:02x} of a message is no map")
-    if code == ANNOTATIONS:
-        made.annotations = value
-    elif code == APPLICATION:
+    if code == APPLICATION:
         made.application = value
+    elif reason := reserved(value):
+        raise SyntaxInvalid(reason)
+    elif code == ANNOTATIONS:
+        made.annotations = value
+
+
+def reserved(annotations: dict[Any, Any]) -> str:
+    """What is wrong with the names of annotations (part 3, 3.2.10); empty where nothing is."""
+    other = [name for name in annotations if type(name) is not Symbol or name[:2] != "x-"]
+    return f"annotations are called by symbols 'x-...', not {other!r:.300}" if other else ""
 
 
 def section(code: int, value: Any) -> bytes:

@@ -68,7 +68,7 @@ def delivered(client: Client) -> Sections:
 def test_a_consumer_of_0_9_1_gets_what_it_has_a_place_for(client: Client, channel: Channel) -> None:
     client.sender("/queues/q")
     header = Header(durable=True, priority=5, ttl=60_000).encoded()
-    notes = section(ANNOTATIONS, {Symbol("x-opt-a"): "a", Symbol("other"): 1})
+    notes = section(ANNOTATIONS, {Symbol("x-opt-a"): "a"})
     client.publish(
         b"body", before=header + notes + PROPERTIES.encoded() + section(APPLICATION, APPLICATIONS)
     )
@@ -79,7 +79,7 @@ def test_a_consumer_of_0_9_1_gets_what_it_has_a_place_for(client: Client, channe
     assert message.properties == Properties(
         content_type="text/plain",
         content_encoding="gzip",
-        headers={"x-opt-a": "a", **APPLICATIONS},
+        headers={"x-opt-a": "a", **APPLICATIONS, "bytes": "b"},
         delivery_mode=2,
         priority=5,
         correlation_id="7",
@@ -141,14 +141,14 @@ def test_a_consumer_of_1_0_gets_what_0_9_1_published(client: Client, channel: Ch
 def test_what_1_0_published_comes_back_byte_by_byte(tmp_path: Path, logged: bool) -> None:
     bare = PROPERTIES.encoded() + section(APPLICATION, APPLICATIONS) + section(DATA, b"body")
     bare += section(FOOTER, {Symbol("signature"): b"\x01"})
-    notes = section(ANNOTATIONS, {Symbol("x-opt-a"): UnsignedByte(1), UnsignedLong(3): "three"})
+    notes = section(ANNOTATIONS, {Symbol("x-opt-a"): UnsignedByte(1)})
     options: dict[str, Any] = {"data": tmp_path} if logged else {}
     message = b""
     with Broker(clock=ManualClock(), **options) as broker:
         broker.connect().channel().declare_queue("q", durable=True)
         client = Client(broker).login()
         client.sender("/queues/q")
-        client.send(client_frame(notes + bare))
+        client.send(client_frame(Header(durable=True).encoded() + notes + bare))
         if not logged:
             client.receiver("/queues/q")
             (message,) = client.bodies()
@@ -160,7 +160,7 @@ def test_what_1_0_published_comes_back_byte_by_byte(tmp_path: Path, logged: bool
             (message,) = client.bodies()
     assert message.endswith(bare)
     found = read(message).annotations
-    assert (found["x-opt-a"], type(found["x-opt-a"]), found[3]) == (1, UnsignedByte, "three")
+    assert (found["x-opt-a"], type(found["x-opt-a"])) == (1, UnsignedByte)
 
 
 def test_deaths_are_told_in_annotations(client: Client, channel: Channel) -> None:
@@ -172,11 +172,18 @@ def test_deaths_are_told_in_annotations(client: Client, channel: Channel) -> Non
     client.said.clear()
     client.settle(0, Rejected())
     client.receiver("/queues/q", 2)
-    notes = delivered(client).annotations
+    letter = delivered(client)
+    assert letter.header.first_acquirer is False
+    notes = letter.annotations
     (death,) = notes["x-opt-deaths"]
     assert (death["queue"], death["reason"], death["count"]) == ("jobs", "rejected", 1)
     assert death["routing-keys"] == ["jobs"]
     assert notes["x-first-death-queue"] == "jobs"
+    client.ask(Detach(1, closed=True))
+    client.publish(b"2", before=section(ANNOTATIONS, notes))
+    headers = channel.get("jobs").entry.message.headers
+    assert [(row["queue"], row["count"]) for row in headers["x-death"]] == [("jobs", 1)]
+    assert not {"x-opt-deaths", "x-exchange", "x-routing-key"} & set(headers)
 
 
 def test_headers_route_messages_of_1_0(client: Client, channel: Channel) -> None:
@@ -200,8 +207,38 @@ def test_a_value_has_a_field(value: object, field: object) -> None:
     assert to_field(value) == field
 
 
-def test_a_long_text_is_bytes() -> None:
-    assert from_field("a" * 256) == b"a" * 256
+@pytest.mark.parametrize(("text", "kind"), [("a" * 4096, str), ("a" * 4097, bytes), ("\0", bytes)])
+def test_a_header_is_text_unless_it_is_very_long_or_has_a_zero(text, kind):
+    assert type(from_field(text)) is kind
+
+
+@pytest.mark.parametrize("subject", [None, "é"], ids=["carried", "read"])
+@pytest.mark.parametrize(
+    ("header", "mode"), [(None, None), (Header(), None), (Header(False), None), (Header(True), 2)]
+)
+def test_only_a_message_that_says_so_is_durable(client, channel, subject, header, mode):
+    client.sender("/queues/q")
+    said = MessageProperties("id", subject=subject).encoded()
+    client.publish(b"1", before=(header.encoded() if header else b"") + said)
+    assert channel.get("q").entry.message.properties.delivery_mode == mode
+
+
+@pytest.mark.parametrize("name", ["CC", "BCC"])
+@pytest.mark.parametrize("value", ["ann@example.org", ["other"]])
+def test_an_application_property_makes_no_copies(client, channel, name, value):
+    channel.declare_queue("other", durable=True)
+    client.sender("/queues/q")
+    client.publish(b"1", before=section(APPLICATION, {name: value}))
+    client.receiver("/queues/q")
+    assert delivered(client).application == {name: value}
+    assert channel.get("other") is None
+
+
+@pytest.mark.parametrize("name", ["x-text", Symbol("other"), UnsignedLong(3)])
+def test_an_annotation_of_a_reserved_name_is_refused(client, channel, name):
+    client.sender("/queues/q")
+    client.publish(b"1", before=section(ANNOTATIONS, {name: 1}))
+    assert condition(client.heard(Detach).error) == "amqp:decode-error"
 
 
 @pytest.mark.parametrize(
@@ -230,15 +267,16 @@ def test_a_message_with_odd_headers_arrives(
     [
         b"\x00\x53\x72\xc1\x0a\x02\xa3\x03x-a\xe0\x02\x02\x40",
         MessageProperties(message_id=[ID]).encoded(),
+        section(ANNOTATIONS, {Symbol("x-opt-deaths"): [1, {"queue": 2}]}),
     ],
-    ids=["an array of nulls", "a list as identifier"],
+    ids=["an array of nulls", "a list as identifier", "odd deaths"],
 )
 def test_a_message_with_unusual_values_is_kept_on_the_log(tmp_path: Path, before: bytes) -> None:
     with Broker(clock=ManualClock(), data=tmp_path) as broker:
         broker.connect().channel().declare_queue("q", durable=True)
         client = Client(broker).login()
         client.sender("/queues/q")
-        client.publish(b"1", before=before)
+        client.publish(b"1", before=Header(durable=True).encoded() + before)
         client.receiver("/queues/q")
         assert delivered(client).body == b"1"
 

@@ -21,14 +21,14 @@ from minibroker.wire.amqp1.values import Symbol
 
 HEAD = Header(durable=True, ttl=5).encoded() + section(ANNOTATIONS, {Symbol("x-opt-a"): 1})
 BARE = MessageProperties(message_id="m", subject="s").encoded() + section(APPLICATION, {"k": "v"})
-END = section(FOOTER, {Symbol("hash"): b"\x01"})
+END = section(FOOTER, {Symbol("x-hash"): b"\x01"})
 BODIES = {
     "bytes": (section(DATA, b"body"), b"body", True),
     "no bytes": (section(DATA, b""), b"", True),
     "many bytes": (section(DATA, bytes(300)), bytes(300), True),
     "several": (section(DATA, b"bo") + section(DATA, b"dy"), b"body", True),
-    "a value": (section(VALUE, "text"), section(VALUE, "text"), False),
-    "sequences": (2 * section(SEQUENCE, [1]), 2 * section(SEQUENCE, [1]), False),
+    "a value": (section(VALUE, "text"), section(VALUE, "text") + END, False),
+    "sequences": (2 * section(SEQUENCE, [1]), 2 * section(SEQUENCE, [1]) + END, False),
 }
 
 
