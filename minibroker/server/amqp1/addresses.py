@@ -5,14 +5,20 @@ Source: RabbitMQ documentation, "AMQP 1.0", "Addresses".
 
 from __future__ import annotations
 
+import re
 from typing import NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
+from ...errors import NotFound
+from ...model.queues import BaseQueue
+from ...model.vhost import VHost
 from .conditions import INVALID_FIELD, Refusal
 
 MANAGEMENT = "/management"
 QUEUES = "/queues/"
 EXCHANGES = "/exchanges/"
+_SEGMENT = re.compile(r"(?:[\w!$&'()*+,\-.:;=@~]|%[0-9A-Fa-f]{2})*", re.ASCII)
+"""A part of a path (RFC 3986, 3.3)."""
 
 
 class Place(NamedTuple):
@@ -23,6 +29,8 @@ class Place(NamedTuple):
 
 
 def _unquoted(encoded: str) -> str:
+    if not _SEGMENT.fullmatch(encoded):
+        raise Refusal(INVALID_FIELD, f"bad address: {encoded!r:.300} is not percent-encoded")
     try:
         return unquote_to_bytes(encoded).decode()
     except UnicodeDecodeError:
@@ -38,6 +46,13 @@ def queue_in(address: object) -> str:
     raise Refusal(
         INVALID_FIELD, f"bad address {address!r:.300}: a source is {QUEUES}NAME, percent-encoded"
     )
+
+
+def queue_named(vhost: VHost, name: str) -> BaseQueue:
+    """A queue, also one that is exclusive to another connection. Raises NotFound."""
+    if name not in vhost.queues:
+        raise NotFound(f"no queue '{name}' in vhost '{vhost.name}'")
+    return vhost.queues[name]
 
 
 def place_in(address: str) -> Place:

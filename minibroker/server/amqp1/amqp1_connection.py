@@ -187,7 +187,7 @@ class AMQP1Connection(ServerConnection):
         self._say_open(highest, interval * 1000)
 
     def _say_open(self, highest_channel: int, idle: int) -> None:
-        properties = server_properties(self.broker.profile).items()
+        properties = {**server_properties(self.broker.profile), "node": NODE}.items()
         answer = Open(
             container_id=NODE,
             max_frame_size=self._largest_frame,
@@ -280,4 +280,6 @@ class AMQP1Connection(ServerConnection):
     def close_model(self) -> None:
         """Leave the broker, with all sessions."""
         super().close_model()
+        for session in self.sessions.values():
+            session.close()
         self.sessions.clear()

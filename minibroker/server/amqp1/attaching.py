@@ -6,29 +6,36 @@ Filtering" and "Direct Reply-To".
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
-from ...errors import AccessRefused, AMQPError, ConnectionForced
+from ...errors import AccessRefused, AMQPError, ConnectionForced, FrameInvalid
 from ...model.direct_reply import is_reply_address
+from ...model.queues import BaseQueue
 from ...wire.amqp1.records import Attach, Coordinator, Detach, Released, Source, Target, record_of
-from ...wire.amqp1.values import Array, Symbol
+from ...wire.amqp1.values import Array, Described, Symbol
 from ...wire.properties import PSEUDO_QUEUE
-from .addresses import MANAGEMENT, address_of, place_in, queue_in
+from .addresses import MANAGEMENT, address_of, place_in, queue_in, queue_named
 from .conditions import INVALID_FIELD, NOT_IMPLEMENTED, Refusal, error_record
-from .consumer import SETTLED, ConsumerLink
-from .conversion import to_field
-from .filters import Matches, choose_filters
+from .consumer import ConsumerLink
+from .filters import choose_filters
 from .management import RequestLink, ResponseLink
 from .publisher import PublisherLink
-from .session import LINKS, Link, Session
+from .session import LINKS, SETTLED, UNSETTLED, Link, Session
 
 OUTCOMES = ("accepted", "rejected", "released", "modified")
 VOLATILE = "rabbitmq:volatile-queue"
 """A dynamic source with this capability is a direct reply-to address."""
 TEMPORARY = "temporary-queue"
 """A dynamic source or target with this one is a new queue, which goes with the link."""
+WITH_THE_LINK = "link-detach"
+NODE_PROPERTIES = {
+    Symbol("lifetime-policy"): Described(Symbol("amqp:delete-on-close:list"), []),
+    Symbol("supported-dist-modes"): Array([Symbol("move")]),
+}
+"""What a client is told of a dynamic end."""
+OF_STREAMS = Array(map(Symbol, ("AMQP_FILTEX_PROP_V1_0", "AMQP_FILTEX_SQL_V1_0")))
+"""The capabilities of a link from a stream: it has filters."""
 PRIORITY = "rabbitmq:priority"
 FIRST, SECOND = 0, 1
 """`rcv-settle-mode`: the receiver settles at once, or waits for the sender to do so."""
@@ -42,22 +49,21 @@ def attach(session: Session, asked: Attach) -> None:
     if handle in session.links:
         raise Refusal("amqp:session:handle-in-use", f"handle {handle} has a link already")
     if handle >= LINKS:
-        raise Refusal("amqp:resource-limit-exceeded", f"handle {handle} > handle-max {LINKS - 1}")
+        raise FrameInvalid(f"handle {handle} > handle-max {LINKS - 1}")
     session.left.discard(handle)
-    answer = Attach(
-        asked.name,
-        handle,
-        not asked.role,
-        asked.snd_settle_mode,
-        FIRST,
-        properties=asked.properties,
-    )
+    answer = Attach(asked.name, handle, not asked.role, asked.snd_settle_mode, FIRST)
+    answer.source, answer.target = asked.source, asked.target
+    if asked.role:
+        answer.max_message_size, answer.initial_delivery_count = asked.max_message_size, 0
+    else:
+        answer.max_message_size = session.model.max_message_size
     try:
         link = _link(session, asked, answer)
     except ConnectionForced:
         raise
     except AMQPError as error:  # a link without an end is a refusal (2.6.3)
-        session.say(Attach(asked.name, handle, not asked.role, initial_delivery_count=0))
+        setattr(answer, "source" if asked.role else "target", None)
+        session.say(answer)
         session.left.add(handle)
         session.say(Detach(handle, closed=True, error=error_record(error)))
         return
@@ -75,16 +81,23 @@ def _link(session: Session, asked: Attach, answer: Attach) -> Link:
         raise Refusal(NOT_IMPLEMENTED, "Link recovery not supported")
     if asked.rcv_settle_mode == SECOND and asked.snd_settle_mode != SETTLED:
         raise Refusal(NOT_IMPLEMENTED, "rcv-settle-mode second not supported")
-    if not asked.role:
-        answer.source, answer.target = source, target or Target()
-        answer.max_message_size = session.model.max_message_size
-        return _incoming(session, asked, answer.target)
-    answer.source, answer.target = source or Source(), target
-    answer.max_message_size, answer.initial_delivery_count = asked.max_message_size, 0
-    if answer.source.address == MANAGEMENT:
-        return ResponseLink(session, asked)
-    link = _consumer(session, asked, answer.source)
-    answer.snd_settle_mode = SETTLED if link.settled else 0
+    end = (source or Source()) if asked.role else (target or Target())
+    setattr(answer, "source" if asked.role else "target", end)
+    if end.address == MANAGEMENT and not end.dynamic:
+        answer.snd_settle_mode, answer.properties = SETTLED, asked.properties
+        return (ResponseLink if asked.role else RequestLink)(session, asked)
+    outcomes = _outcomes(source or Source())
+    own = _dynamic(session, asked, end) if end.dynamic else None
+    try:
+        if isinstance(end, Source):
+            end.default_outcome, end.outcomes = Released(), outcomes
+            link: Link = _consumer(session, asked, answer, own)
+        else:
+            link = _publisher(session, asked, end)
+    except AMQPError:
+        session.delete_dynamic(own)
+        raise
+    link.own_queue = own
     return link
 
 
@@ -97,11 +110,7 @@ def _end(value: object, kind: type[Source | Target]) -> Any:
     raise Refusal(INVALID_FIELD, f"{kind.__name__.lower()} may not be {found}")
 
 
-def _incoming(session: Session, asked: Attach, target: Target) -> Link:
-    if target.dynamic:
-        target.address = _temporary_queue(session, target)
-    if target.address == MANAGEMENT:
-        return RequestLink(session, asked)
+def _publisher(session: Session, asked: Attach, target: Target) -> Link:
     if target.address is None:
         return PublisherLink(session, asked)
     if not isinstance(target.address, str):
@@ -113,59 +122,60 @@ def _incoming(session: Session, asked: Attach, target: Target) -> Link:
             f"forbidden to publish to internal exchange '{place.exchange}' in vhost "
             f"'{model.vhost.name}'"
         )
-    queue = None
-    if is_reply_address(place.routing_key) and not place.exchange:
+    if place.exchange:
+        return PublisherLink(session, asked, place)
+    if is_reply_address(place.routing_key):
         model.declare_queue(place.routing_key, passive=True)
-    elif not place.exchange:
-        queue = model.vhost.declarations.queue(place.routing_key, model.connection)
-    return PublisherLink(session, asked, place, queue, bool(target.dynamic))
+        return PublisherLink(session, asked, place)
+    return PublisherLink(session, asked, place, queue_named(model.vhost, place.routing_key))
 
 
-def _consumer(session: Session, asked: Attach, source: Source) -> ConsumerLink:
-    source.default_outcome = Released()
-    source.outcomes = _outcomes(source)  # first: a refusal must not leave a consumer behind
-    tag, model = str(asked.handle), session.model
-    matches: tuple[Matches, ...] = ()
-    if source.dynamic and VOLATILE in _capabilities(source):
-        model.consume(PSEUDO_QUEUE, tag=tag, no_ack=True)
-        assert model.reply is not None
-        source.address = address_of(model.reply.name)
+def _consumer(session: Session, asked: Attach, answer: Attach, own: BaseQueue | None) -> Link:
+    tag, model, source = str(asked.handle), session.model, answer.source
+    answer.snd_settle_mode = SETTLED if asked.snd_settle_mode == SETTLED else UNSETTLED
+    if own is not None and not own.keeps:  # a direct reply-to address comes with its consumer
+        return ConsumerLink(session, asked, model.consumers[tag])
+    name = queue_in(source.address)
+    model.connection.access.check("read", "queue", name)
+    is_stream = queue_named(model.vhost, name).kind == "stream"
+    answer.offered_capabilities = OF_STREAMS if is_stream else None
+    log = partial(session.log, "filter refused")  # the client only hears that it is not there
+    filters = choose_filters(source.filter or {}, is_stream, model.vhost.wall, log)
+    source.filter, arguments = filters.taken or None, filters.arguments
+    priority = (asked.properties or {}).get(PRIORITY)
+    if type(priority) is int:  # RabbitMQ passes over numbers of any other width
+        arguments["x-priority"] = priority
+    model.consume(name, tag=tag, arguments=arguments, credited=True)
+    return ConsumerLink(session, asked, model.consumers[tag], filters.matches)
+
+
+def _dynamic(session: Session, asked: Attach, end: Source | Target) -> BaseQueue:
+    """A new queue or direct reply-to address, which goes into `end`. Raises AMQPError."""
+    model = session.model
+    kinds = end.capabilities if end.address is None and isinstance(end.capabilities, Array) else ()
+    is_fleeting = end.expiry_policy == WITH_THE_LINK and not end.durable and not end.timeout
+    queue: BaseQueue | None
+    if VOLATILE in kinds and asked.role and is_fleeting and asked.snd_settle_mode == SETTLED:
+        model.consume(PSEUDO_QUEUE, tag=str(asked.handle), no_ack=True)
+        queue, model.reply = model.reply, None  # a channel has one address, a session many
+        assert queue is not None
+    elif TEMPORARY in kinds:
+        queue = model.vhost.queues[model.declare_queue(durable=True, exclusive=True).queue]
     else:
-        if source.dynamic:
-            source.address = _temporary_queue(session, source)
-        queue = queue_in(source.address)
-        found = model.vhost.queues.get(queue)
-        is_stream = found is not None and found.kind == "stream"
-        log = partial(session.log, "filter refused")  # the client only hears that it is not there
-        filters = choose_filters(source.filter or {}, is_stream, model.vhost.wall, log)
-        source.filter = filters.taken or None
-        arguments, matches = filters.arguments, filters.matches
-        priority = (asked.properties or {}).get(PRIORITY)
-        if priority is not None:
-            arguments["x-priority"] = to_field(priority)
-        model.consume(queue, tag=tag, arguments=arguments, credited=True)
-    return ConsumerLink(session, asked, model.consumers[tag], matches)
-
-
-def _capabilities(end: Source | Target) -> Sequence[str]:
-    found = end.capabilities or ()
-    return (found,) if isinstance(found, str) else found
-
-
-def _temporary_queue(session: Session, end: Source | Target) -> str:
-    """The address of a new queue for a dynamic end. Raises Refusal if it asks for another kind."""
-    if TEMPORARY not in _capabilities(end):
-        raise Refusal(NOT_IMPLEMENTED, f"Dynamic {type(end).__name__.lower()} not supported: {end}")
-    name = session.model.declare_queue(exclusive=True, auto_delete=isinstance(end, Source)).queue
-    return address_of(name)
+        raise Refusal(
+            NOT_IMPLEMENTED,
+            f"Dynamic {type(end).__name__.lower()} not supported: it has no address, and in an "
+            f"array of capabilities '{TEMPORARY}', or '{VOLATILE}' with the expiry policy "
+            f"'{WITH_THE_LINK}' on a link that sends settled",
+        )
+    end.address, end.dynamic_node_properties = address_of(queue.name), NODE_PROPERTIES
+    end.durable, end.expiry_policy, end.timeout = 0, WITH_THE_LINK, 0
+    return queue
 
 
 def _outcomes(source: Source) -> Array:
     known = Array(Symbol(f"amqp:{each}:list") for each in OUTCOMES)
-    wanted = source.outcomes
-    if wanted is None:
-        return known
-    asked = Array(map(Symbol, [wanted] if isinstance(wanted, str) else wanted))
-    if other := [str(each) for each in asked if each not in known]:
-        raise Refusal(NOT_IMPLEMENTED, f"Outcomes not supported: {', '.join(other)}")
+    asked = known if source.outcomes is None else source.outcomes
+    if not isinstance(asked, Array) or any(each not in known for each in asked):
+        raise Refusal(NOT_IMPLEMENTED, f"Outcomes not supported: {asked!r:.300}")
     return asked

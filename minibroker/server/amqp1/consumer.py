@@ -16,10 +16,9 @@ from ...wire.amqp1.sections import read
 from .conditions import too_large
 from .conversion import DeliverySections, wrapping
 from .filters import Matches
-from .session import NUMBERS, Link, Session
+from .session import NUMBERS, SETTLED, Link, Session
 
-SETTLED = 1
-"""`snd-settle-mode`: what is sent needs no answer."""
+HALF = NUMBERS // 2
 
 
 class OutgoingLink(Link):
@@ -27,8 +26,8 @@ class OutgoingLink(Link):
 
     def take_credit(self, said: Flow) -> None:
         """Note how many more the client wants."""
-        wanted = ((said.delivery_count or 0) + (said.link_credit or 0) - self._count) % NUMBERS
-        self._credit = wanted if wanted < NUMBERS // 2 else 0
+        on_the_way = (self._count - (said.delivery_count or 0) + HALF) % NUMBERS - HALF
+        self._credit = min(max((said.link_credit or 0) - on_the_way, 0), NUMBERS - 1)
 
     def use_up(self) -> None:
         """A client that drains the link gets nothing more for the credit that is left."""
@@ -65,14 +64,15 @@ class ConsumerLink(OutgoingLink):
 
     def flow(self, said: Flow) -> None:
         """Give the consumer the credit that the client grants."""
+        drains = self._draining
         if said.link_credit is not None:
             self.take_credit(said)
-            self._draining = bool(said.drain)
+            self._draining = drains = bool(said.drain)
             if not self.consumer.no_ack:
-                credit.grant(self.consumer, self._credit, self._draining)
+                credit.grant(self.consumer, self._credit, drains)
             self.session.connection.drain()
-        if said.echo and not self._draining:
-            self.report(self.consumer.queue.message_count)
+        if said.echo and not drains:  # which has an answer of its own
+            self.report(credit.available(self.consumer))
 
     def settle_up(self) -> None:
         """Ack what needs no answer. A link that is drained uses up the credit that is left."""
@@ -90,7 +90,7 @@ class ConsumerLink(OutgoingLink):
             self.use_up()
             if not self.consumer.no_ack:
                 credit.grant(self.consumer, 0)
-            self.report(self.consumer.queue.message_count, drain=True)
+            self.report(credit.available(self.consumer), drain=True)
 
     # -- what it gets
 

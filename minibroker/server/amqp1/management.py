@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 from base64 import urlsafe_b64encode
-from collections import deque
 from collections.abc import Callable
 from typing import Any, NamedTuple
 from urllib.parse import parse_qsl, quote, unquote
@@ -22,16 +21,15 @@ from ...wire.amqp1.records import Attach, Flow, MessageProperties
 from ...wire.amqp1.sections import APPLICATION, VALUE, read, section
 from ...wire.amqp1.values import Array, Described, UnsignedLong, decode
 from ...wire.lettered import UnsignedInt
+from .addresses import queue_named
 from .conditions import INVALID_FIELD, PRECONDITION_FAILED, Refusal
 from .consumer import OutgoingLink
 from .conversion import from_field, to_field
 from .publisher import IncomingLink
-from .session import NUMBERS, Session
+from .session import NUMBERS, SETTLED, Session
 
 NODE = "rabbit@localhost"
 """What the one node of this broker is called where RabbitMQ names its nodes."""
-ANSWERS = 1000
-"""Answers that wait for a client to want them."""
 _BINDING = re.compile(
     r"src=([0-9A-Za-z\-._~%]+);dst([eq])=([0-9A-Za-z\-._~%]+);"
     r"key=([0-9A-Za-z\-._~%]*);args=([0-9A-Za-z\-_]*)"
@@ -49,30 +47,22 @@ class ResponseLink(OutgoingLink):
     def __init__(self, session: Session, asked: Attach) -> None:
         _check_paired(asked)
         super().__init__(session, asked)
-        self._answers: deque[bytes] = deque()
 
     def flow(self, said: Flow) -> None:
-        """Send as many of the waiting answers as the client wants."""
+        """Note how many answers the client wants."""
         if said.link_credit is not None:
             self.take_credit(said)
-            self._send()
         if said.drain:
             self.use_up()
         if said.drain or said.echo:
-            self.report(len(self._answers), bool(said.drain))
+            self.report(0, bool(said.drain))
 
-    def answer(self, message: bytes) -> None:
-        """Send an answer, as soon as the client wants one."""
-        if len(self._answers) >= ANSWERS:
-            raise Refusal(PRECONDITION_FAILED, f"{ANSWERS} answers wait for credit")
-        self._answers.append(message)
-        self._send()
-
-    def _send(self) -> None:
-        while self._credit and self._answers:
-            self._credit -= 1
-            self._count = (self._count + 1) % NUMBERS
-            self.session.send(self, 0, True, self._answers.popleft())
+    def spend(self) -> None:
+        """Take the credit for an answer, before its request is carried out. Raises Refusal."""
+        if not self._credit:
+            raise Refusal(PRECONDITION_FAILED, "insufficient credit for the answer to a request")
+        self._credit -= 1
+        self._count = (self._count + 1) % NUMBERS
 
 
 class RequestLink(IncomingLink):
@@ -82,6 +72,8 @@ class RequestLink(IncomingLink):
 
     def __init__(self, session: Session, asked: Attach) -> None:
         _check_paired(asked)
+        if asked.snd_settle_mode != SETTLED:
+            raise Refusal(INVALID_FIELD, "the snd-settle-mode of requests has to be 'settled'")
         super().__init__(session, asked)
 
     def message(self, data: bytes, delivery: int, settled: bool) -> None:
@@ -95,11 +87,11 @@ class RequestLink(IncomingLink):
         asked = request.properties
         body = None if request.is_data else decode(request.body)[0]
         value = body.value if isinstance(body, Described) else request.body or None
+        pair.spend()
         status, answer = _carry_out(self.session.model, asked.subject or "", asked.to or "", value)
         said = MessageProperties(subject=str(status), correlation_id=asked.message_id)
-        pair.answer(
-            said.encoded() + section(APPLICATION, {"http:response": "1.1"}) + section(VALUE, answer)
-        )
+        rest = section(APPLICATION, {"http:response": "1.1"}) + section(VALUE, answer)
+        self.session.send(pair, 0, True, said.encoded() + rest)
 
 
 class Request(NamedTuple):
@@ -127,7 +119,7 @@ def _carry_out(channel: Channel, method: str, target: str, body: Any) -> tuple[i
     except NotFound as error:
         return 404, str(error)
     except PreconditionFailed as error:
-        return 409, str(error)
+        return (400 if str(error).startswith("invalid property") else 409), str(error)
     except AMQPError as error:
         return (403 if error.reply_code == 403 else 400), str(error)
 
@@ -149,18 +141,21 @@ def _fields(request: Request, what: str, known: dict[str, Any]) -> dict[str, Any
 
 
 def _get_queue(request: Request) -> tuple[int, Any]:
-    queue = request.channel.vhost.declarations.queue(request.name, request.channel.connection)
+    vhost = request.channel.vhost
+    name = request.name
+    queue = vhost.replies[name] if name in vhost.replies else queue_named(vhost, name)
     declared, kind = queue.declaration, queue.kind
+    arguments = {"x-queue-type": kind, **declared.arguments}
     return 200, {
         "message_count": UnsignedLong(queue.message_count),
         "consumer_count": UnsignedInt(len(queue.consumers)),
         "name": queue.name,
-        "vhost": request.channel.vhost.name,
+        "vhost": vhost.name,
         "durable": declared.durable,
         "auto_delete": declared.auto_delete,
         "exclusive": declared.exclusive,
         "type": kind,
-        "arguments": {name: from_field(value) for name, value in declared.arguments.items()},
+        "arguments": {name: from_field(value) for name, value in arguments.items()},
         "leader": NODE,
         "replicas": Array([NODE]),
     }
@@ -176,6 +171,7 @@ def _put_queue(request: Request) -> tuple[int, Any]:
 
 
 def _delete_queue(request: Request) -> tuple[int, Any]:
+    _check_name(request.name, "queue")
     return 200, {"message_count": UnsignedLong(request.channel.delete_queue(request.name))}
 
 
@@ -184,8 +180,9 @@ def _purge_queue(request: Request) -> tuple[int, Any]:
 
 
 def _check_name(name: str, what: str) -> None:
-    if not name:
-        raise CommandInvalid(f"declare {what} with empty name not allowed")
+    """Refuse what AMQP 0-9-1 would take for another name."""
+    if not name and what == "queue":
+        raise CommandInvalid("queue with empty name not allowed")
     if "\n" in name or "\r" in name:
         raise CommandInvalid(
             f"Bad name '{name}': line feed and carriage return characters not allowed"
@@ -210,6 +207,7 @@ def _put_exchange(request: Request) -> tuple[int, Any]:
 
 
 def _delete_exchange(request: Request) -> tuple[int, Any]:
+    _check_name(request.name, "exchange")
     request.channel.delete_exchange(request.name)
     return 204, None
 
@@ -222,6 +220,8 @@ def _post_binding(request: Request) -> tuple[int, Any]:
     to_queue = isinstance(request.body, dict) and "destination_queue" in request.body
     kind = "destination_queue" if to_queue else "destination_exchange"
     fields = _fields(request, "binding", {**known, kind: ""})
+    _check_name(fields["source"], "exchange")
+    _check_name(fields[kind], kind.removeprefix("destination_"))
     channel = request.channel
     bind = channel.bind_queue if to_queue else channel.bind_exchange
     try:

@@ -16,12 +16,10 @@ from ...wire.amqp1.sections import Sections, plain_body, read
 from ...wire.amqp1.values import Symbol
 from ...wire.properties import Properties
 from .addresses import Place, place_in
-from .conditions import PRECONDITION_FAILED, Refusal, error_record, too_large
+from .conditions import INVALID_FIELD, PRECONDITION_FAILED, Refusal, error_record, too_large
 from .conversion import carried_properties, to_properties
-from .session import NUMBERS, Link, Session
+from .session import NUMBERS, SETTLED, UNSETTLED, Link, Session
 
-OVERHEAD = 1 << 20
-"""Bytes that all but the body of a message may have."""
 REMEMBERED = 100
 SHORT = 256
 """Bytes before a body that are worth remembering."""
@@ -37,6 +35,8 @@ class IncomingLink(Link, ABC):
         self._count = asked.initial_delivery_count or 0
         self._parts: list[bytes] = []
         self._size = 0
+        self._never = {UNSETTLED: True, SETTLED: False, None: None}.get(asked.snd_settle_mode)
+        """What the client has promised that `settled` of no message is."""
         self.first = Transfer()
         """The first piece of the message that comes: only that one says which delivery it is."""
 
@@ -57,7 +57,7 @@ class IncomingLink(Link, ABC):
                 raise Refusal("amqp:link:transfer-limit-exceeded", text)
         self._size += len(payload)
         most = self.session.model.max_message_size
-        if self._size > most + OVERHEAD:
+        if self._size > most:
             raise too_large(self._size, most)
         self._parts.append(payload)
         if record.more and not record.aborted:
@@ -68,9 +68,11 @@ class IncomingLink(Link, ABC):
         self._credit -= 1
         self._count = (self._count + 1) % NUMBERS
         if not record.aborted:
-            self.message(
-                data, self.first.delivery_id or 0, bool(self.first.settled or record.settled)
-            )
+            settled = bool(self.first.settled or record.settled)
+            if settled is self._never:
+                text = f"a message with settled={settled} against the link's snd-settle-mode"
+                raise Refusal(INVALID_FIELD, text)
+            self.message(data, self.first.delivery_id or 0, settled)
         self.renew()
 
     def close(self) -> None:
@@ -91,15 +93,12 @@ class PublisherLink(IncomingLink):
         asked: Attach,
         place: Place | None = None,
         queue: BaseQueue | None = None,
-        owns_queue: bool = False,
     ) -> None:
         """`place` is where it leads, None for where each message says. `queue` is the only one to
-        which it leads, if there is one, and `owns_queue` says that it ends with the link.
+        which it leads, if there is one.
         """
         super().__init__(session, asked)
         self._place = place
-        self._queue = queue
-        self._owns_queue = owns_queue
         self._queue_is_gone = False
         """Whether its queue was deleted, and the client does not know yet."""
         if queue is not None:
@@ -117,16 +116,6 @@ class PublisherLink(IncomingLink):
         if self._queue_is_gone:
             self._queue_is_gone = False
             self.session.queue_deleted(self)
-
-    def close(self) -> None:
-        """Its own queue goes with it."""
-        super().close()
-        self.delete_own_queue()
-
-    def delete_own_queue(self) -> None:
-        """Delete the queue that was made for the link."""
-        if self._owns_queue and self._queue is not None and not self._queue.deleted:
-            self.session.model.vhost.remove_queue(self._queue)
 
     def message(self, data: bytes, delivery: int, settled: bool) -> None:
         """Publish a message."""
@@ -146,13 +135,10 @@ class PublisherLink(IncomingLink):
         else:
             body = data[start:]
         (exchange, key), properties = known
-        most = session.model.max_message_size
-        if len(body) > most:
-            raise too_large(len(body), most)
         count_size(session.model.vhost.broker.sizes, len(body))
         try:
             tag = session.model.publish(exchange, key, body, properties, mandatory=not settled)
-        except (AccessRefused, NotFound) as error:
+        except NotFound as error:
             self._undeliverable(error, delivery, settled)
             return
         if not settled:
@@ -160,13 +146,26 @@ class PublisherLink(IncomingLink):
             session.unconfirmed[tag] = self, delivery
 
     def _read(self, data: bytes, start: int) -> tuple[tuple[Place, Properties], bytes]:
-        """Where a message goes with which properties, and its body. Raises Refusal."""
+        """Where a message goes with which properties, and its body.
+
+        Raises Refusal where it can go nowhere, and other AMQPErrors for what ends the link.
+        """
         if start and self._place is not None:
             properties = carried_properties(data, start)
             if properties is not None:
                 return (self._place, properties), data[start:]
         message = read(data)
-        return (self._where(message), to_properties(message)), message.body
+        place, copies = self._where(message), message.annotations.get("x-cc", [])
+        if type(copies) is not list or any(type(each) is not str for each in copies):
+            text = f"bad value for 'x-cc' message-annotation: {copies!r:.100} is no list of texts"
+            raise Refusal(INVALID_FIELD, text)
+        user, connection = message.properties.user_id, self.session.model.connection
+        if user not in {None, connection.user.encode()} and not connection.impersonates:
+            raise AccessRefused(
+                f"user_id property set to {user!r:.300} but authenticated user was "
+                f"'{connection.user}'"
+            )
+        return (place, to_properties(message)), message.body
 
     def _where(self, message: Sections) -> Place:
         """Where a message goes. Raises Refusal."""

@@ -14,10 +14,11 @@ from ...errors import AMQPError, ConnectionForced
 from ...events import Cancelled, Confirmed, Returned
 from ...model import credit
 from ...model.channel import Channel
-from ...model.queues import Entry
+from ...model.queues import BaseQueue, Entry
 from ...wire.amqp1 import records
 from ...wire.amqp1.frames import frame
 from ...wire.amqp1.records import Begin, Detach, Disposition, End, Flow, Record, Transfer
+from ...wire.amqp1.sections import reserved
 from ...wire.amqp1.values import Described
 from ..protocol import ServerConnection
 from .conditions import INVALID_FIELD, NOT_ALLOWED, Refusal, error_record
@@ -31,6 +32,8 @@ LINKS = 256
 NUMBERS = 1 << 32
 """Numbers of deliveries and transfers begin anew behind it."""
 UNLIMITED = NUMBERS - 1
+UNSETTLED, SETTLED = 0, 1
+"""`snd-settle-mode`: all that is sent on a link needs an answer, or nothing does."""
 
 
 class Link:
@@ -45,6 +48,8 @@ class Link:
         self._credit = 0
         self.pending = 0
         """Messages from the client whose outcome is not known yet."""
+        self.own_queue: BaseQueue | None = None
+        """The queue or direct reply-to address that was made for the link, and goes with it."""
 
     def renew(self) -> None:
         """Let the client send more, if it may need that."""
@@ -67,9 +72,6 @@ class Link:
 
     def close(self) -> None:
         """The link is gone."""
-
-    def delete_own_queue(self) -> None:
-        """Delete the queue that was made for the link, unless it goes with its consumer."""
 
 
 @dataclass(slots=True)
@@ -177,8 +179,8 @@ class Session:
 
     def on_disposition(self, said: Disposition) -> None:
         """The client says what became of a range of deliveries."""
-        if not said.role:
-            return  # of what the client sent: that is settled here as soon as it is known
+        if not said.role or not self.unsettled:
+            return  # what the client sent is settled here as soon as its outcome is known
         first = said.first or 0
         last = first if said.last is None else said.last
         count = (last - first) % NUMBERS + 1
@@ -191,7 +193,7 @@ class Session:
         cause, requeue = _settlement(outcome)
         if isinstance(outcome, records.Modified) and outcome.message_annotations:
             self._annotate(tags, outcome.message_annotations)
-        if cause == "ack":
+        if tags and cause == "ack":
             self.model.accept(tags)
         else:
             credit.settle(self.model, tags, cause, requeue)
@@ -199,8 +201,8 @@ class Session:
             self.say(Disposition(False, first, said.last, True, said.state))
 
     def _annotate(self, tags: list[int], added: dict[Any, Any]) -> None:
-        if other := [name for name in added if not str(name).startswith("x-")]:
-            raise Refusal(INVALID_FIELD, f"annotations are called 'x-...', not {other}")
+        if reason := reserved(added):
+            raise Refusal(INVALID_FIELD, reason)
         credit.annotate(self.model, tags, lambda message: annotated(message, added))
 
     def on_detach(self, said: Detach) -> None:
@@ -209,14 +211,13 @@ class Session:
             self._remove(self.links[said.handle])
             self.say(Detach(said.handle, said.closed))
         else:
-            self._check_left(said.handle)
             self.left.discard(said.handle)
 
     def on_end(self) -> None:
         """The client ends the session, or answers that the server has."""
         if not self.ended:
             self.connection.drain()
-            self._close()
+            self.close()
             self.say(End())
 
     # -- what the model tells
@@ -348,6 +349,7 @@ class Session:
         """A link is gone: what waits for it is not sent."""
         del self.links[link.handle]
         link.close()
+        self.delete_dynamic(link.own_queue)
         self._waiting = deque(
             each
             for each in self._waiting
@@ -364,12 +366,24 @@ class Session:
         self.settle_up()
         self.say(End(record))
         self.ended = True
-        self._close()
+        self.close()
 
-    def _close(self) -> None:
+    def delete_dynamic(self, queue: BaseQueue | None) -> None:
+        """Delete what was made for a link, if there is such a thing."""
+        vhost = self.model.vhost
+        if queue is None or queue.deleted:
+            return
+        if queue.keeps:
+            vhost.remove_queue(queue)
+        else:
+            del vhost.replies[queue.name]
+            queue.delete()
+
+    def close(self) -> None:
+        """Leave the broker, without a word to the client."""
         self.model.close()
         for link in self.links.values():
-            link.delete_own_queue()
+            self.delete_dynamic(link.own_queue)
         self.links.clear()
         self.unsettled.clear()
         self.unconfirmed.clear()

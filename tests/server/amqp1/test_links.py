@@ -12,6 +12,7 @@ from minibroker.wire.amqp1.frames import frame
 from minibroker.wire.amqp1.records import (
     Accepted,
     Attach,
+    Close,
     Coordinator,
     Detach,
     Disposition,
@@ -27,8 +28,9 @@ from minibroker.wire.amqp1.records import (
     Transfer,
     record_of,
 )
-from minibroker.wire.amqp1.sections import read
+from minibroker.wire.amqp1.sections import ANNOTATIONS, read, section
 from minibroker.wire.amqp1.values import Array, Described, Symbol
+from minibroker.wire.lettered import Long
 
 from .talking import Client, condition
 
@@ -36,6 +38,9 @@ if TYPE_CHECKING:
     from minibroker import Broker
     from minibroker.model.channel import Channel
     from minibroker.wire.amqp1.records import Record
+
+TEMPORARY = Array([Symbol("temporary-queue")])
+VOLATILE = Array([Symbol("rabbitmq:volatile-queue")])
 
 
 def outcome(client: Client) -> type[Record]:
@@ -81,6 +86,10 @@ def test_an_address_says_where_a_message_goes(
         ("/queues/a/b", "amqp:invalid-field"),
         ("q", "amqp:invalid-field"),
         ("/queues/%FF", "amqp:invalid-field"),
+        ("/queues/a b", "amqp:invalid-field"),
+        ("/queues/100%", "amqp:invalid-field"),
+        ("/exchanges/amq.topic/a.#", "amqp:invalid-field"),
+        ("/exchanges/amq.topic/é", "amqp:invalid-field"),
     ],
 )
 def test_a_link_that_leads_nowhere_is_refused_alone(
@@ -102,7 +111,6 @@ def test_a_link_that_leads_nowhere_is_refused_alone(
         ("q", "amqp:precondition-failed"),
         ("/queues/none/", "amqp:precondition-failed"),
         ("/exchanges/none", "amqp:not-found"),
-        ("/exchanges/amq.rabbitmq.trace", "amqp:unauthorized-access"),
     ],
 )
 def test_a_message_that_says_nothing_usable_is_rejected(
@@ -353,7 +361,7 @@ def test_a_stream_is_read_from_where_the_client_says(client: Client, channel: Ch
 
 
 def test_a_dynamic_source_is_a_queue_of_the_link(client: Client, channel: Channel) -> None:
-    asked = Source(dynamic=True, capabilities="temporary-queue")
+    asked = Source(dynamic=True, capabilities=TEMPORARY)
     source = record_of(client.receiver(None, source=asked).source)
     assert isinstance(source, Source)
     client.sender(source.address)
@@ -364,7 +372,7 @@ def test_a_dynamic_source_is_a_queue_of_the_link(client: Client, channel: Channe
 
 
 def test_a_dynamic_target_is_a_queue_of_the_link(client: Client, channel: Channel) -> None:
-    wanted = Target(dynamic=True, capabilities=Array([Symbol("temporary-queue")]))
+    wanted = Target(dynamic=True, capabilities=TEMPORARY)
     client.ask(Attach("t", 0, role=False, source=Source(), target=wanted))
     target = record_of(client.heard(Attach).target)
     assert isinstance(target, Target)
@@ -375,28 +383,78 @@ def test_a_dynamic_target_is_a_queue_of_the_link(client: Client, channel: Channe
     assert set(channel.vhost.queues) == {"q"}
 
 
-@pytest.mark.parametrize("last", [End(), Detach(7)], ids=["by the client", "by the server"])
+@pytest.mark.parametrize("last", [End(), Flow(handle=7)], ids=["by the client", "by the server"])
 def test_a_dynamic_target_goes_when_its_session_is_ended(
     client: Client, channel: Channel, last: Record
 ) -> None:
-    wanted = Target(dynamic=True, capabilities=Array([Symbol("temporary-queue")]))
+    wanted = Target(dynamic=True, capabilities=TEMPORARY)
     client.ask(Attach("t", 0, role=False, source=Source(), target=wanted), last)
     client.heard(End)
     assert set(channel.vhost.queues) == {"q"}
 
 
-def test_a_dynamic_end_says_what_it_is_to_be(client: Client) -> None:
-    client.receiver(None, source=Source(dynamic=True), credit=0)
+@pytest.mark.parametrize(
+    ("asked", "mode"),
+    [
+        ({}, None),
+        ({"capabilities": TEMPORARY[0]}, None),
+        ({"capabilities": TEMPORARY, "address": "/queues/q"}, None),
+        ({"capabilities": VOLATILE}, 1),
+        ({"capabilities": VOLATILE, "expiry_policy": "link-detach"}, None),
+        ({"capabilities": VOLATILE, "expiry_policy": "link-detach", "durable": 1}, 1),
+    ],
+)
+def test_a_dynamic_end_says_what_it_is_to_be(client, asked, mode):
+    client.receiver(None, source=Source(dynamic=True, **asked), credit=0, snd_settle_mode=mode)
     assert condition(client.heard(Detach).error) == "amqp:not-implemented"
 
 
+def dynamic(client, capabilities, handle=1):
+    """The address of a new source."""
+    asked = Source(dynamic=True, capabilities=capabilities, expiry_policy="link-detach")
+    return record_of(client.receiver(None, handle, source=asked, snd_settle_mode=1).source).address
+
+
+def test_another_connection_may_answer_into_a_dynamic_source(broker, client):
+    other = Client(broker).login()
+    other.sender(dynamic(client, TEMPORARY))
+    other.publish(b"1")
+    assert outcome(other) is Accepted
+    client.look()
+    assert len(client.bodies()) == 1
+
+
+def test_a_dynamic_source_goes_with_its_link_whoever_else_consumes(client, channel):
+    client.receiver(dynamic(client, TEMPORARY), 2)
+    client.ask(Detach(1, closed=True))
+    assert set(channel.vhost.queues) == {"q"}
+
+
+def test_a_dynamic_source_that_is_refused_leaves_no_queue(broker, channel):
+    broker.add_user("eve", password="secret")
+    broker.set_permissions("eve", "/", configure=".*", write="", read="")
+    eve = Client(broker).login(response=b"\0eve\0secret")
+    eve.receiver(None, credit=0, source=Source(dynamic=True, capabilities=TEMPORARY))
+    assert condition(eve.heard(Detach).error) == "amqp:unauthorized-access"
+    assert set(channel.vhost.queues) == {"q"}
+
+
+@pytest.mark.parametrize("last", [End(), Close()], ids=["session", "connection"])
+def test_each_link_of_a_session_may_have_a_reply_address(client, channel, last):
+    for address in [dynamic(client, VOLATILE, handle) for handle in (1, 2, 3)]:
+        channel.publish("", address.removeprefix("/queues/"), b"1")
+    client.look()
+    assert len(client.bodies()) == 3
+    client.ask(Detach(2, closed=True))
+    assert len(channel.vhost.replies) == 2
+    client.ask(last)
+    assert not channel.vhost.replies
+
+
 def test_a_reply_goes_straight_to_who_asked(client: Client, channel: Channel) -> None:
-    capabilities = Array([Symbol("rabbitmq:volatile-queue")])
-    asked = Source(dynamic=True, capabilities=capabilities)
-    source = record_of(client.receiver(None, source=asked, snd_settle_mode=1).source)
-    assert isinstance(source, Source)
+    address = dynamic(client, VOLATILE)
     client.sender("/queues/q")
-    client.publish(b"ask", before=MessageProperties(reply_to=source.address).encoded())
+    client.publish(b"ask", before=MessageProperties(reply_to=address).encoded())
     got = channel.get("q")
     assert got is not None
     reply_to = got.entry.message.properties.reply_to
@@ -491,3 +549,70 @@ def test_a_consumer_may_take_as_long_as_it_likes(broker, client, channel):
         broker.clock.advance(60_000)
     client.look()
     assert not client.said
+
+
+def test_what_has_ended_may_be_ended_again(client):
+    client.ask(Detach(7, closed=True), Disposition(role=True, first=0, settled=True))
+    assert not client.said
+
+
+@pytest.mark.parametrize(("mode", "settled"), [(0, True), (1, False)])
+def test_a_message_is_settled_as_its_link_has_said(client, channel, mode, settled):
+    client.sender("/queues/q", snd_settle_mode=mode)
+    client.publish(b"1", settled=settled)
+    assert condition(client.heard(Detach).error) == "amqp:invalid-field"
+    assert channel.get("q") is None
+
+
+@pytest.mark.parametrize(
+    "said",
+    [
+        MessageProperties(to="/queues/q", user_id=b"other"),
+        MessageProperties(to="/queues/q", user_id=b"x" * 300),
+        MessageProperties(to="/exchanges/amq.rabbitmq.trace"),
+    ],
+)
+def test_a_message_that_is_forbidden_ends_its_link(client, channel, said):
+    client.sender(None)
+    client.publish(b"1", before=said.encoded())
+    assert condition(client.heard(Detach).error) == "amqp:unauthorized-access"
+
+
+@pytest.mark.parametrize("copies", ["q", [1], Array(["q"])])
+def test_copies_are_a_list_of_texts(client, channel, copies):
+    client.sender("/queues/q")
+    client.publish(b"1", before=section(ANNOTATIONS, {Symbol("x-cc"): copies}))
+    assert outcome(client) is Released
+    assert condition(client.heard(Detach).error) == "amqp:invalid-field"
+
+
+def test_all_sections_count_towards_the_size_of_a_message(client, channel):
+    client.server.sessions[0].model.max_message_size = 100
+    client.sender("/queues/q")
+    client.publish(bytes(96))
+    assert condition(client.heard(Detach).error) == "amqp:link:message-size-exceeded"
+
+
+def test_the_largest_credit_is_not_taken_for_none(client, channel):
+    channel.publish("", "q", b"1")
+    client.receiver("/queues/q", credit=(1 << 32) - 1)
+    assert len(client.bodies()) == 1
+
+
+def test_a_drained_stream_says_once_what_is_left_to_read(client, channel):
+    channel.declare_queue("s", durable=True, arguments={"x-queue-type": "stream"})
+    client.receiver("/queues/s", credit=0)
+    for _ in range(3):
+        channel.publish("", "s", b"1")
+    client.grant(2, drain=True, echo=True)
+    assert [each.record.available for each in client.said if isinstance(each.record, Flow)] == [1]
+
+
+@pytest.mark.parametrize(("priority", "served"), [(5, 2), (Long(5), 1), ("high", 1)])
+def test_only_an_int_is_the_priority_of_a_consumer(client, channel, priority, served):
+    client.receiver("/queues/q")
+    client.receiver("/queues/q", 2, properties={Symbol("rabbitmq:priority"): priority})
+    channel.publish("", "q", b"1")
+    client.look()
+    assert not [each for each in client.said if isinstance(each.record, Detach)]
+    assert client.heard(Transfer).handle == served

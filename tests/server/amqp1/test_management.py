@@ -89,6 +89,9 @@ def test_exchanges_are_bound_and_bindings_found(manager: Manager) -> None:
         ("PUT", "/queues/amq.q", {}, 403),
         ("PUT", "/queues/q", {"colour": "red"}, 400),
         ("PUT", "/queues/q", None, 400),
+        ("PUT", "/queues/q", {"exclusive": True, "arguments": {"x-queue-type": "quorum"}}, 400),
+        ("DELETE", "/queues/q%0A", None, 400),
+        ("DELETE", "/exchanges/e%0A", None, 400),
         ("PUT", "/exchanges/e", {"type": "none"}, 400),
         ("DELETE", "/exchanges/amq.topic", None, 403),
         ("POST", "/bindings", {"source": "none", "destination_queue": "none"}, 400),
@@ -115,13 +118,39 @@ def test_who_may_not_do_it_is_told_so(broker: Broker) -> None:
     assert text == "configure access to queue 'yours' in vhost '/' refused for user 'eve'"
 
 
-def test_links_of_this_node_come_in_pairs(client: Client) -> None:
-    client.sender("/management")
+@pytest.mark.parametrize("asked", [{"snd_settle_mode": 1}, {"properties": PAIRED}])
+def test_links_of_this_node_come_in_pairs_and_requests_settled(client, asked):
+    client.sender("/management", **asked)
     assert condition(client.heard(Detach).error) == "amqp:invalid-field"
 
 
 def test_a_request_that_never_ends_is_refused_for_its_size(manager: Manager) -> None:
-    piece = frame(0, Transfer(0, 0, b"", 0, more=True).encoded() + bytes(100_000))
+    piece = frame(0, Transfer(0, 0, b"", 0, settled=True, more=True).encoded() + bytes(100_000))
     for _ in range(200):
         manager.send(piece)
     assert condition(manager.heard(Detach).error) == "amqp:link:message-size-exceeded"
+
+
+def test_a_request_needs_credit_for_its_answer(manager, channel):
+    manager.grant(0)
+    asked = MessageProperties(to="/queues/q", subject="DELETE", reply_to="$me")
+    manager.publish(b"", before=asked.encoded(), settled=True)
+    assert condition(manager.heard(Detach).error) == "amqp:precondition-failed"
+    assert "q" in channel.vhost.queues
+
+
+def test_the_queue_and_the_reply_address_of_another_connection_are_shown(manager, channel):
+    channel.declare_queue("own", exclusive=True)
+    assert manager.request("GET", "/queues/own")[1]["arguments"] == {"x-queue-type": "classic"}
+    tag = channel.consume("amq.rabbitmq.reply-to", no_ack=True)
+    path = f"/queues/{channel.reply.name}"
+    assert manager.request("GET", path)[1]["consumer_count"] == 1
+    channel.cancel(tag)
+    assert manager.request("GET", path)[0] == 404
+
+
+@pytest.mark.parametrize("name", ["", "q\n"])
+def test_a_binding_is_for_no_other_queue_than_the_one_it_names(manager, name):
+    manager.request("PUT", "/queues/q", {})
+    binding = {"source": "amq.direct", "destination_queue": name, "binding_key": "k"}
+    assert manager.request("POST", "/bindings", binding)[0] == 400
