@@ -103,11 +103,10 @@ class ConsumerLink(OutgoingLink):
             message = self._encoded(entry)
         except FAILURES as error:  # published in process, see `undeliverable`
             session.connection.outlet.told("dropped", queue=entry.queue.name, reason=str(error))
-            credit.settle(session.model, (entry.tag,), "ack")
+            self._pass_over(entry)
             return
         if self._filters and not self._is_wanted(message):
-            self._sent.append(entry.tag)
-            self._passed = True
+            self._pass_over(entry)
             return
         if self._most and len(message) > self._most:
             session.detach(self, too_large(len(message), self._most))
@@ -115,6 +114,11 @@ class ConsumerLink(OutgoingLink):
         self._credit -= 1
         self._count = (self._count + 1) % NUMBERS
         session.send(self, entry.tag, self.settled, message)
+
+    def _pass_over(self, entry: Entry) -> None:
+        if not self.consumer.no_ack:  # the tag of a direct reply is that of another delivery
+            self._sent.append(entry.tag)
+            self._passed = True
 
     def sent(self, delivery: int, tag: int) -> None:
         """Wait for the client's outcome, or ack what needs none."""

@@ -616,3 +616,12 @@ def test_only_an_int_is_the_priority_of_a_consumer(client, channel, priority, se
     client.look()
     assert not [each for each in client.said if isinstance(each.record, Detach)]
     assert client.heard(Transfer).handle == served
+
+
+def test_a_message_that_cannot_be_encoded_takes_no_credit(client, channel):
+    with pytest.warns(UserWarning, match="only a broker in memory"):
+        channel.publish("", "q", b"1", Properties(headers={"odd": object()}))
+    channel.publish("", "q", b"2")
+    client.receiver("/queues/q", credit=1)
+    client.look()
+    assert [each[-1:] for each in client.bodies()] == [b"2"]
