@@ -13,7 +13,8 @@ let lost;
 container.on("connection_open", (context) => {
     sender = context.connection.open_sender("/queues/q%201");
     lost = context.connection.open_sender("/exchanges/amq.direct/nobody");
-    context.connection.open_receiver({ source: "/queues/none" });
+    // Credit for a link that it has refused makes RabbitMQ end the session.
+    context.connection.open_receiver({ source: "/queues/none", credit_window: 0 });
 });
 container.on("receiver_error", (context) => {
     seen.refused = context.receiver.error.condition;

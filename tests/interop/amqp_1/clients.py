@@ -1,19 +1,12 @@
-"""Clients of AMQP 1.0: Qpid Proton, rhea, and RabbitMQ's own for Python, which declares itself."""
+"""Clients of AMQP 1.0: Qpid Proton, rhea, and RabbitMQ's own for Python, which declares itself.
 
-from __future__ import annotations
+Each function runs one against a server, and checks what it says.
+"""
 
 import json
-import subprocess
-from typing import TYPE_CHECKING, Any
 
-from minibroker import Broker
-
-from ..external.servers import in_venv
-from .languages.languages import LANGUAGES
-from .languages.languages import run as run_in
-
-if TYPE_CHECKING:
-    from pathlib import Path
+from ...external.servers import in_venv
+from ..languages.languages import LANGUAGES, run
 
 PROTON = """
 import json, sys
@@ -22,11 +15,11 @@ from proton.utils import BlockingConnection, LinkDetached
 
 connection = BlockingConnection(sys.argv[1], timeout=60)
 said = {}
-sender = connection.create_sender("/queues/q%201")
+sender = connection.create_sender("/queues/proton%201")
 for number in range(20):
     sender.send(Message(id=number, subject="s", body={"n": number}, properties={"odd": True}))
 sender.send(Message(body=b"x" * 300_000, inferred=True))
-receiver = connection.create_receiver("/queues/q%201", credit=5)
+receiver = connection.create_receiver("/queues/proton%201", credit=5)
 bodies = []
 for number in range(21):
     message = receiver.receive()
@@ -161,44 +154,24 @@ print(json.dumps(said))
 """
 
 
-def run(venv: str, program: str, broker: Broker) -> Any:
-    """What a program says that is run with an environment's libraries."""
-    with broker.listen(port=0) as server:
-        url = server.url.replace("//", "//guest:guest@")
-        said = subprocess.run(
-            [in_venv(venv, "bin/python"), "-c", program, url],
-            capture_output=True,
-            text=True,
-            timeout=300,
-            check=False,
-        )
-    assert said.returncode == 0, said.stderr
-    return json.loads(said.stdout)
+def python(venv, program, url, directory):
+    return json.loads(run([in_venv(venv, "bin/python"), "-c", program, url], directory))
 
 
-def test_proton_publishes_and_consumes() -> None:
-    with Broker() as broker:
-        broker.connect().channel().declare_queue("q 1", durable=True)
-        said = run("proton", PROTON, broker)
-        broker._check()
+def proton_publishes_and_consumes(url, directory):
+    said = python("proton", PROTON, url, directory)
     assert said == {"numbers": list(range(20)), "size": 300_000, "refused": "amqp:not-found"}
 
 
-def test_the_client_of_rabbitmq_declares_publishes_and_consumes() -> None:
-    with Broker() as broker:
-        said = run("rabbitmq-amqp", RABBITMQ, broker)
-        broker._check()
-        assert not broker.connect().vhost.queues
+def rabbitmqs_own_declares_publishes_and_consumes(url, directory):
+    said = python("rabbitmq-amqp", RABBITMQ, url, directory)
     assert said["ready"] == 10
     assert sorted(said["seen"]) == sorted([*map(str, range(10)), "1"])
     assert said["left"] == 0
 
 
-def test_the_client_of_rabbitmq_filters_a_stream_and_gets_a_reply() -> None:
-    with Broker() as broker:
-        said = run("rabbitmq-amqp", STREAM_AND_REPLY, broker)
-        broker._check()
-    assert said == {
+def rabbitmqs_own_filters_a_stream_and_gets_a_reply(url, directory):
+    assert python("rabbitmq-amqp", STREAM_AND_REPLY, url, directory) == {
         "odd": ["1", "3", "5", "7", "9"],
         "low": ["0", "1", "2"],
         "sql": ["1"],
@@ -207,16 +180,20 @@ def test_the_client_of_rabbitmq_filters_a_stream_and_gets_a_reply() -> None:
     }
 
 
-def test_rhea_publishes_and_consumes(tmp_path: Path) -> None:
+def rhea_publishes_and_consumes(url, directory):
     node = next(each for each in LANGUAGES if each.name == "node")
-    command = node.build(tmp_path)[0]
-    with Broker() as broker, broker.listen(port=0) as server:
-        broker.connect().channel().declare_queue("q 1", durable=True)
-        said = json.loads(run_in([command, "amqp_1.js", server.url], tmp_path))
-        broker._check()
-    assert said == {
+    command = node.build(directory)[0]
+    assert json.loads(run([command, "amqp_1.js", url], directory)) == {
         "accepted": 20,
         "released": 1,
         "bodies": [f"body {number}" for number in range(20)],
         "refused": "amqp:not-found",
     }
+
+
+CLIENTS = (
+    proton_publishes_and_consumes,
+    rabbitmqs_own_declares_publishes_and_consumes,
+    rabbitmqs_own_filters_a_stream_and_gets_a_reply,
+    rhea_publishes_and_consumes,
+)

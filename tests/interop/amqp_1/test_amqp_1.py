@@ -1,0 +1,56 @@
+"""AMQP 1.0 on MiniBroker and on RabbitMQ 4.2: real clients, and programs of single frames."""
+
+from contextlib import closing, contextmanager
+from urllib.parse import urlsplit
+
+import pika
+import pytest
+
+from minibroker import Broker
+
+from ..servers import RabbitMQServer
+from .clients import CLIENTS
+from .programs import PROGRAMS, Peer
+
+
+@contextmanager
+def prepared(url):
+    """A channel of AMQP 0-9-1, and the queues of clients that cannot declare."""
+    with pika.BlockingConnection(pika.URLParameters(f"{url}?heartbeat=0")) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        for name in ("proton 1", "q 1"):
+            channel.queue_declare(name, durable=True)
+        yield channel
+
+
+@pytest.fixture
+def url():
+    with Broker() as broker, broker.listen(port=0) as server:
+        yield server.url.replace("//", "//guest:guest@")
+        broker._check()
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+def test_a_client_works(client, url, tmp_path):
+    with prepared(url):
+        client(url, tmp_path)
+
+
+def seen(url, channel, number, program, arguments):
+    with closing(Peer(urlsplit(url).port, channel, f"q{number}")) as peer:
+        return repr(program(peer, *arguments))  # in which True is not 1
+
+
+def test_rabbitmq_does_the_same(url, tmp_path, subtests):
+    """One test, so that RabbitMQ is started once however tests are shared out."""
+    with closing(RabbitMQServer(tmp_path, version="4.2")) as real:
+        real.start()
+        with prepared(url) as ours, prepared(real.url) as theirs:
+            for number, (program, arguments) in enumerate(PROGRAMS):
+                with subtests.test(f"{program.__name__}{arguments!r:.200}"):
+                    case = number, program, arguments
+                    assert seen(url, ours, *case) == seen(real.url, theirs, *case)
+        for client in CLIENTS:
+            with subtests.test(client.__name__):
+                client(real.url, tmp_path)
