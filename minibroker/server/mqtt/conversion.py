@@ -6,12 +6,16 @@ Source: RabbitMQ's `mc_mqtt` and `rabbit_mqtt_util` for what becomes what.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import suppress
+from datetime import datetime
 from functools import lru_cache
 from typing import Any
 
 from ...model.arguments import MAX_EXPIRY
+from ...wire import mqtt
 from ...wire.fields import Table
-from ...wire.mqtt import PropertyValues
+from ...wire.lettered import OddText
+from ...wire.mqtt import MQTTError, PropertyValues, Reader, Reason
 from ...wire.properties import MAX_TEXT, PERSISTENT, Properties
 
 TRANSIENT = 1
@@ -25,7 +29,12 @@ CLIENT = "x-opt-mqtt-client-id"
 """Who published it: only where its publisher does not want to get it itself."""
 TOPIC, DUE = "x-mqtt-topic", "x-mqtt-due"
 """Headers of a message that is kept: its topic, and when it expires (milliseconds of the epoch)."""
-_HIDDEN = {REPLY, CORRELATION, RETAIN, FORMAT, CLIENT, TOPIC, DUE}
+EXACT = "x-mqtt-properties"
+"""The header with those properties that AMQP would change, as MQTT writes them."""
+_CHANGEABLE = {"content_type", "response_topic", "user"}
+_ROUTING = {"CC", "BCC"}
+"""Headers that are routing keys in AMQP."""
+_HIDDEN = {REPLY, CORRELATION, RETAIN, FORMAT, CLIENT, TOPIC, DUE, EXACT, *_ROUTING}
 DEATH = ("x-first-death-", "x-last-death-")
 """What headers begin with that say where a message was dead-lettered, as a delayed will is."""
 _TO_KEY = str.maketrans("/+", ".*")
@@ -70,25 +79,34 @@ def matches(topic_filter: str, topic: str) -> bool:
 
 
 def to_amqp(qos: int, values: PropertyValues, retain: bool = False) -> Properties:
-    """AMQP's properties of a message that came with these."""
+    """AMQP's properties of a message that came with these. Raises MQTTError."""
     if not values and not retain:
         return _USUAL[qos]
-    headers = _headers(values.get("user", ()))
+    if "subscription_id" in values:
+        raise MQTTError(Reason.PROTOCOL_ERROR, "a message with a subscription identifier")
+    user = values.get("user", ())
+    headers = _headers(user)
+    exact: dict[str, Any] = {} if len(headers) == len(user) else {"user": user}
     if "response_topic" in values:
         headers[REPLY] = key_of(values["response_topic"])
+        if "." in values["response_topic"]:
+            exact["response_topic"] = values["response_topic"]
     if values.get("payload_format"):
         headers[FORMAT] = 1
     if retain:
         headers[RETAIN] = True
-    correlation: str | None = None
-    if "correlation_data" in values:
-        correlation = _short_text(values["correlation_data"])
-        if correlation is None:
-            headers[CORRELATION] = values["correlation_data"]
+    data = values.get("correlation_data")
+    correlation = None if data is None else _short_text(data)
+    if data is not None and correlation is None:
+        headers[CORRELATION] = _text(data) or OddText(data)  # a long string in any case
     kind = values.get("content_type")
+    if kind is not None and not (kind.isascii() and len(kind) <= MAX_TEXT):
+        exact["content_type"], kind = kind, None
+    if exact:
+        _keep_exact(exact, headers)
     expiry = values.get("message_expiry")
     return Properties(
-        content_type=_short_text(kind.encode()) if kind is not None and kind.isascii() else None,
+        content_type=kind,
         correlation_id=correlation,
         delivery_mode=PERSISTENT if qos else TRANSIENT,
         expiration=None if expiry is None else str(min(1000 * expiry, MAX_EXPIRY)),
@@ -100,7 +118,7 @@ def _headers(pairs: Iterable[tuple[str, str]]) -> dict[str, Any]:
     """User properties as headers; what comes several times is a list."""
     headers: dict[str, Any] = {}
     for name, value in pairs:
-        if len(name.encode()) > MAX_TEXT:
+        if len(name.encode()) > MAX_TEXT or name in _ROUTING:
             continue
         if name not in headers:
             headers[name] = value
@@ -111,9 +129,17 @@ def _headers(pairs: Iterable[tuple[str, str]]) -> dict[str, Any]:
     return headers
 
 
+def _keep_exact(exact: dict[str, Any], headers: dict[str, Any]) -> None:
+    """Add the header that has these properties, unless the others say them all the same."""
+    if "user" in exact and exact["user"] == _user_properties(headers):
+        del exact["user"]
+    if exact:
+        headers[EXACT] = mqtt.properties(exact)
+
+
 def _short_text(value: bytes) -> str | None:
-    """Bytes as a short text of AMQP; None if they are too many, or not UTF-8."""
-    if len(value) > MAX_TEXT:
+    """Bytes as a short text of AMQP; None if they are too many, or no text."""
+    if len(value) > MAX_TEXT or 0 in value:
         return None
     try:
         return value.decode()
@@ -143,15 +169,22 @@ def _add_headers(headers: Table, values: dict[str, Any]) -> None:
         values.setdefault("correlation_data", correlation)
     if headers.get(FORMAT) == 1:
         values["payload_format"] = 1
-    user = [
+    if user := _user_properties(headers):
+        values["user"] = user
+    if isinstance(exact := headers.get(EXACT), bytes):
+        with suppress(MQTTError):  # a client of AMQP can put anything there
+            said = Reader(exact, 0, len(exact)).properties()
+            values.update({name: said[name] for name in said.keys() & _CHANGEABLE})
+
+
+def _user_properties(headers: Table) -> list[tuple[str, str]]:
+    return [
         (name, text)
         for name, value in headers.items()
         if name not in _HIDDEN and not name.startswith(DEATH) and "\0" not in name
         for each in (value if isinstance(value, list) else (value,))
         if (text := _text(each)) is not None
     ]
-    if user:
-        values["user"] = user
 
 
 def _text(value: object) -> str | None:
@@ -160,11 +193,13 @@ def _text(value: object) -> str | None:
         return str(value).lower()
     if isinstance(value, int | float):
         return str(value)
+    if isinstance(value, datetime):
+        return str(int(value.timestamp()))
     if isinstance(value, bytes):
         try:
             value = value.decode()
         except UnicodeDecodeError:
             return None
     if not isinstance(value, str) or "\0" in value or len(value.encode()) > LONGEST:
-        return None
+        return "" if value is None else None
     return value

@@ -21,8 +21,8 @@ from .session import LONGEST_SESSION, QUEUES, Session, Subscription
 
 VERSIONS = {3: "MQTT 3-1-0", 4: "MQTT 3-1-1", MQTT5: "MQTT 5-0"}
 """What is spoken, and how RabbitMQ shows it."""
-OVERHEAD = 65_536
-"""Bytes that a packet may have beside a message's body; before the login, all that it may have."""
+LARGEST_LOGIN = 65_536
+"""Bytes that a packet may have before the login; and after it, however small bodies have to be."""
 ALIASES = 16
 """Topics for which a client may use numbers."""
 LONGEST_NAME = 255
@@ -43,6 +43,8 @@ _REASONS: dict[type[AMQPError], Reason] = {
 def _reason_of(error: AMQPError) -> Reason:
     if isinstance(error, MQTTError):
         return error.reason
+    if str(error).endswith(") is reached"):  # a limit has no reply code of its own
+        return Reason.QUOTA_EXCEEDED
     return _REASONS.get(type(error), Reason.UNSPECIFIED)
 
 
@@ -53,7 +55,7 @@ class MQTTConnection(ServerConnection):
         """Set up what only this protocol has."""
         self.version = 0
         self.session: Session | None = None
-        self._largest = OVERHEAD
+        self._largest = LARGEST_LOGIN
         self._will: Publish | None = None
         self._aliases: dict[int, str] = {}
 
@@ -108,11 +110,11 @@ class MQTTConnection(ServerConnection):
         if name is None and password is None:
             name, password = "guest", b"guest"
             mechanism = "EXTERNAL" if self.peer.certificate else "PLAIN"
-        vhost, _, user = (name or "").rpartition(":")
+        vhost, colon, user = (name or "").rpartition(":")
         response = b"\0" + user.encode() + b"\0" + (password or b"")
         self.peer.protocol = "mqtt"
         self.log_in(mechanism, response)
-        vhost = vhost or "/"
+        vhost = vhost if colon else "/"
         if vhost not in self.broker.vhosts:
             words = f"there is no virtual host {vhost!r}"
             raise MQTTError(Reason.BAD_USER_NAME_OR_PASSWORD, words)
@@ -155,7 +157,7 @@ class MQTTConnection(ServerConnection):
     def _accept(self, said: Connect, present: bool, is_nameless: bool) -> None:
         self.state = OPEN
         self._will = said.will
-        self._largest = min(self.broker.profile.max_message_size + OVERHEAD, mqtt.LARGEST)
+        self._largest = min(max(self.broker.profile.max_message_size, LARGEST_LOGIN), mqtt.LARGEST)
         self.heartbeats.listen(self.now(), said.keep_alive)
         more = b""
         if said.version == MQTT5:
@@ -217,31 +219,42 @@ class MQTTConnection(ServerConnection):
         self.write(mqtt.packet(mqtt.PUBCOMP, mqtt.number(identifier)))
 
     def subscribe(self, reader: Reader, flags: int) -> None:
-        """SUBSCRIBE: answered before the retained messages come."""
+        """SUBSCRIBE: answered before the retained messages come.
+
+        What the broker refuses ends the connection, and the filters behind it are not tried.
+        """
         session, identifier, values = self._session, reader.number(), self._values(reader)
         if flags != 2 or not reader.left:
             raise MQTTError(Reason.MALFORMED_PACKET, "a SUBSCRIBE without a topic filter")
         codes, retained = bytearray(), []
-        numbered = values.get("subscription_id", [None])[0]
+        refusal: AMQPError | None = None
         while reader.left:
-            topic_filter, options = reader.text(), reader.byte()
-            wanted = Subscription(min(options & 3, 1), identifier=numbered)
-            if self.version == MQTT5:
-                wanted.no_local, wanted.as_published = bool(options & 4), bool(options & 8)
-                wanted.retain_handling = options >> 4 & 3
+            topic_filter, wanted = reader.text(), self._wanted(reader.byte(), values)
             reason = self._filter_refused(topic_filter)
-            if reason is None:
+            if reason is None and refusal is None:
                 try:
                     if session.subscribe(topic_filter, wanted):
                         retained.append((topic_filter, wanted))
                 except AMQPError as error:
-                    self.outlet.told("subscription refused", reason=error.log_text, user=self.user)
-                    reason = _reason_of(error)
+                    refusal = error
+            if refusal is not None:
+                reason = _reason_of(refusal)
             refused = Reason.UNSPECIFIED if self.version < MQTT5 else reason
             codes.append(wanted.qos if reason is None else refused or 0)
         self._reply(mqtt.SUBACK, identifier, codes)
+        if refusal is not None:
+            raise refusal
         for topic_filter, wanted in retained:
             session.send_retained(topic_filter, wanted)
+
+    def _wanted(self, options: int, values: PropertyValues) -> Subscription:
+        qos, handling = options & 3, options >> 4 & 3
+        if max(qos, handling) > 2:
+            raise MQTTError(Reason.MALFORMED_PACKET, f"no subscription has options {options:#x}")
+        if self.version < MQTT5:
+            return Subscription(min(qos, 1))
+        identifier = values.get("subscription_id", [None])[0]
+        return Subscription(min(qos, 1), bool(options & 4), bool(options & 8), handling, identifier)
 
     def _filter_refused(self, topic_filter: str) -> Reason | None:
         if topic_filter.startswith(SHARED):
@@ -299,6 +312,9 @@ class MQTTConnection(ServerConnection):
                 self.fail(error)
 
     # -- the end
+
+    def _silent(self) -> None:
+        self.fail(MQTTError(Reason.KEEP_ALIVE_TIMEOUT, "missed heartbeats"))
 
     def say_closing(self, error: AMQPError, class_id: int, method_id: int) -> None:
         """Send DISCONNECT, which only MQTT 5 has for servers, and hang up."""

@@ -23,7 +23,8 @@ from ...wire.properties import Properties
 from .conversion import DUE, TOPIC, filter_of, key_of, matches, topic_of
 
 QUEUE = "mqtt-retained"
-FOREVER = 1 << 53
+PATIENT = ConsumerSettings(timeout=1 << 53)
+"""Those of a consumer that may take any time to ack."""
 
 
 class _RetainingConnection(Connection):
@@ -49,7 +50,7 @@ class RetainedMessages:
         self._channel = channel = connection.channel()
         channel.declare_queue(QUEUE, durable=True, arguments={"x-queue-type": "classic"})
         tag = channel.consume(QUEUE)
-        channel.consumers[tag].settings = ConsumerSettings(timeout=FOREVER)
+        channel.consumers[tag].settings = PATIENT
 
     def keep(self, publisher: Channel, topic: str, body: bytes, properties: Properties) -> int:
         """Keep a message in place of the one before; without a body there is none from now on.

@@ -24,7 +24,7 @@ from ...wire.mqtt import MQTT5, Connect, Publish, Reason
 from ...wire.properties import PERSISTENT, Properties
 from ..protocol import ServerConnection
 from .conversion import CLIENT, RETAIN, filter_of, key_of, matches, to_amqp, to_mqtt, topic_of
-from .retained import RetainedMessages, enqueue, expiry_of
+from .retained import PATIENT, RetainedMessages, enqueue, expiry_of
 
 EXCHANGE = "amq.topic"
 QUEUES = ("mqtt-subscription-{}qos0", "mqtt-subscription-{}qos1")
@@ -124,8 +124,10 @@ class Session:
         """Packet identifiers by publish sequence numbers."""
         self.unreleased: set[int] = set()
         """Packet identifiers of messages of QoS 2 that came, until the client's PUBREL."""
-        self._unrouted = False
+        self._returned = False
         """Whether the message that is confirmed next went to nobody."""
+        self._unrouted: set[int] = set()
+        """Those among the awaited that did."""
         self._topics: dict[str, bytes | None] = {}
         self._held: deque[Entry | tuple[str, Message, Subscription]] = deque()
         """Retained messages for which the client has no room yet, and deliveries behind them."""
@@ -157,6 +159,7 @@ class Session:
         name = self._names[qos]
         if name not in self._channel.consumers:
             self._channel.consume(name, tag=name, no_ack=not qos)
+            self._channel.consumers[name].settings = PATIENT
 
     def end(self) -> None:
         """The client leaves: its session lasts for as long as it said last, or ends."""
@@ -296,24 +299,28 @@ class Session:
             elif type(item) is Confirmed:
                 self._confirmed(item)
             elif type(item) is Returned:
-                self._unrouted = True
+                self._returned = True
             elif type(item) is ChannelClosed:
                 raise item.error
             elif type(item) is Cancelled:
                 raise self._model.ended_by()
 
     def _confirmed(self, event: Confirmed) -> None:
-        tags = [event.tag] if event.tag in self._awaited else []
+        awaited, last = self._awaited, event.tag
+        if self._returned:  # of a retained message the copy is awaited, which is the next one
+            self._returned = False
+            self._unrouted.add(last if last in awaited else last + 1)
+        tags = [last] if last in awaited else []
         if event.multiple:
-            tags = [tag for tag in self._awaited if tag <= event.tag]
-        elif not tags and not event.ok and event.tag + 1 in self._awaited:
-            tags = [event.tag + 1]  # its retained copy is awaited in its place
-        reason = Reason.NO_MATCHING_SUBSCRIBERS if self._unrouted else Reason.SUCCESS
-        if not event.ok:
-            reason = Reason.IMPLEMENTATION_SPECIFIC
+            tags = [tag for tag in awaited if tag <= last]
+        elif not tags and not event.ok and last + 1 in awaited:
+            tags = [last + 1]
         for tag in tags:
-            self._answer(self._awaited.pop(tag), reason)
-        self._unrouted = False
+            reason = Reason.SUCCESS
+            if tag in self._unrouted:
+                self._unrouted.remove(tag)
+                reason = Reason.NO_MATCHING_SUBSCRIBERS
+            self._answer(awaited.pop(tag), reason if event.ok else Reason.IMPLEMENTATION_SPECIFIC)
 
     def _answer(self, identifier: int, reason: Reason) -> None:
         """Tell the client that a message of its was taken over, or refused."""
@@ -345,7 +352,10 @@ class Session:
         if self._special:
             name, is_own = topic.decode(), message.headers.get(CLIENT) == self.client_id
             among = self.subscriptions if is_own else self._special
-            matched = [each for wanted, each in among.items() if matches(wanted, name)]
+            queue = int(_is_to_ack(entry))  # by its QoS: the other one has a copy of its own
+            matched = [
+                each for it, each in among.items() if each.qos == queue and matches(it, name)
+            ]
             if is_own and not (matched := [each for each in matched if not each.no_local]):
                 return False
         expiry = expiry_of(message, now)

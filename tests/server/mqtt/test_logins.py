@@ -35,6 +35,7 @@ def broker(make_broker: Callable[..., Broker]) -> Broker:
         ("plant:eve", "secret", 0, 0),
         ("plant:eve", "wrong", 4, Reason.BAD_USER_NAME_OR_PASSWORD),
         ("nowhere:eve", "secret", 4, Reason.BAD_USER_NAME_OR_PASSWORD),
+        (":eve", "secret", 4, Reason.BAD_USER_NAME_OR_PASSWORD),
         ("eve", "secret", 5, Reason.NOT_AUTHORIZED),
         (None, None, 4, Reason.BAD_USER_NAME_OR_PASSWORD),
     ],
@@ -59,16 +60,36 @@ def test_who_may_not_enter_throws_nobody_out(broker: Broker) -> None:
 def test_topic_permissions_know_the_client_identifier(broker: Broker) -> None:
     device = Device(broker, MQTT5)
     device.connect("d1", user="plant:eve", password="secret")
-    (said,) = device.subscribe("d1/#", "d2/#")
-    assert said.codes == bytes((1, Reason.NOT_AUTHORIZED))
+    assert device.subscribe("d1/#")[0].codes == b"\1"
     assert device.publish("d1/a")[-1].kind == mqtt.PUBACK
     assert device.publish("d2/a")[-1].codes[0] == Reason.NOT_AUTHORIZED
     assert device.server.ending
 
 
+@pytest.mark.parametrize(("version", "code"), [(4, 0x80), (MQTT5, Reason.NOT_AUTHORIZED)])
+def test_a_forbidden_subscription_ends_the_connection(broker, version, code):
+    device = Device(broker, version)
+    device.connect("d1", user="plant:eve", password="secret")
+    assert device.subscribe("d1/a", "d2/#", "d1/b")[0].codes == bytes((1, code, code))
+    assert device.server.ending
+
+
+def test_a_limit_that_is_reached_is_a_quota(make_broker):
+    broker = make_broker()
+    limits = broker.vhosts["/"].limits
+    limits.connections, limits.queues = 1, 0
+    device = Device(broker, MQTT5)
+    device.connect()
+    assert Device(broker, MQTT5).connect("other").codes[1] == Reason.QUOTA_EXCEEDED
+    assert device.subscribe("a")[0].codes[0] == Reason.QUOTA_EXCEEDED
+
+
 @pytest.mark.parametrize(
     ("data", "reason"),
     [
+        (mqtt.packet(mqtt.SUBSCRIBE, b"\0\1\0\0\1a\3", 2), Reason.MALFORMED_PACKET),
+        (mqtt.packet(mqtt.SUBSCRIBE, b"\0\1\0\0\1a\x30", 2), Reason.MALFORMED_PACKET),
+        (mqtt.packet(mqtt.PUBLISH, b"\0\1a\2\x0b\1"), Reason.PROTOCOL_ERROR),
         (mqtt.packet(mqtt.SUBACK), Reason.MALFORMED_PACKET),
         (mqtt.packet(mqtt.CONNECT), Reason.PROTOCOL_ERROR),
         (mqtt.packet(mqtt.PUBLISH, mqtt.text("a/+") + b"\0"), Reason.TOPIC_NAME_INVALID),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 import pytest
@@ -9,6 +10,7 @@ import pytest
 from minibroker import Broker, Properties
 from minibroker.model.gate import BEHIND
 from minibroker.wire import mqtt
+from minibroker.wire.fields import type_name
 from minibroker.wire.mqtt import MQTT5, Reason
 
 from .mqtt_pair import Device
@@ -73,8 +75,10 @@ def test_quality_2_that_was_refused_is_taken_when_it_comes_again(
         Properties(headers={"x-correlation-id": bytes(70_000)}),
         Properties(headers={"x-reply-to-topic": "a" * 70_000}),
         Properties(headers={"x-reply-to-topic": "a\0", "b\0": "c"}, content_type="d\0"),
+        Properties(headers={"x-mqtt-properties": b"\x09nonsense", "CC": ["b"]}),
+        Properties(headers={"x-mqtt-properties": mqtt.properties({"topic_alias": 1})}),
     ],
-    ids=["long bytes", "a long text", "null characters"],
+    ids=["long bytes", "a long text", "null characters", "no properties", "no message's"],
 )
 def test_a_message_comes_without_the_properties_that_mqtt_cannot_say(
     make_broker: Callable[..., Broker], properties: Properties
@@ -141,12 +145,13 @@ def test_what_is_left_of_an_expiry_is_said(
     assert [(each.body, each.values["message_expiry"]) for each in device.early] == [(b"left", 6)]
 
 
-def test_a_message_for_nobody_is_said_to_be_one(make_broker: Callable[..., Broker]) -> None:
+@pytest.mark.parametrize("retain", [False, True])
+def test_a_message_for_nobody_is_said_to_be_one(make_broker, retain):
     device = Device(make_broker(), MQTT5)
     device.connect()
-    assert device.publish("a")[0].codes == bytes((Reason.NO_MATCHING_SUBSCRIBERS,))
+    assert device.publish("a", retain=retain)[0].codes == bytes((Reason.NO_MATCHING_SUBSCRIBERS,))
     device.subscribe("a")
-    assert device.publish("a")[0].codes == b""
+    assert device.publish("a", retain=retain)[-1].codes == b""
 
 
 def test_a_number_stands_for_a_topic(make_broker: Callable[..., Broker]) -> None:
@@ -285,3 +290,66 @@ def test_who_finds_the_gate_shut_again_is_woken_when_it_opens_once_more(make_bro
         gate.open(BEHIND)
     assert woken
     assert [each.kind for each in device.hear()] == [mqtt.PUBACK]
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        {"user": [("b", "1"), ("a", "2"), ("b", "3")]},
+        {"user": [("n" * 300, "1"), ("a", "2")]},
+        {"user": [("CC", "ada"), ("BCC", "eve")]},
+        {"content_type": "text/ünknown"},
+        {"content_type": "t" * 300},
+        {"response_topic": "replies/v1.0"},
+    ],
+    ids=["order", "long name", "copies", "no ASCII", "long type", "dot"],
+)
+def test_properties_that_amqp_cannot_say_come_as_they_were_sent(make_broker, values):
+    device = Device(make_broker(), MQTT5)
+    device.connect()
+    device.subscribe("a", qos=0)
+    assert [each.values for each in device.publish("a", qos=0, retain=True, **values)] == [values]
+    assert [each.values for each in device.subscribe("a")[1:]] == [values]
+
+
+def test_times_and_voids_among_the_headers_come_as_texts(make_broker):
+    broker = make_broker()
+    device = Device(broker, MQTT5)
+    device.connect()
+    device.subscribe("a")
+    headers = {"at": datetime.fromtimestamp(7, UTC), "void": None}
+    broker.connect().channel().publish("amq.topic", "a", b"x", Properties(headers=headers))
+    assert [each.values for each in device.hear()] == [{"user": [("at", "7"), ("void", "")]}]
+
+
+def test_each_copy_of_a_message_is_for_the_subscriptions_of_its_quality(make_broker):
+    broker = make_broker()
+    device, other = Device(broker, MQTT5), Device(broker, MQTT5)
+    device.connect()
+    other.connect("other")
+    device.subscribe("a", qos=0, subscription_id=[5])
+    device.subscribe("#", qos=1, options=4, subscription_id=[6])
+    other.publish("a")
+    assert sorted((each.qos, *each.values["subscription_id"]) for each in device.hear()) == [
+        (0, 5),
+        (1, 6),
+    ]
+    assert [each.values for each in device.publish("a", qos=0)] == [{"subscription_id": [5]}]
+
+
+def test_a_packet_has_no_more_bytes_than_a_body_may_have(make_broker):
+    assert Device(make_broker(), MQTT5).connect().values["maximum_packet_size"] == 16 << 20
+
+
+@pytest.mark.parametrize("data", [b"\xff", b"a\0", b"a" * 300], ids=["bytes", "null", "long"])
+def test_correlation_data_that_is_no_short_text_is_a_long_string(make_broker, data):
+    broker = make_broker()
+    channel = broker.connect().channel()
+    channel.declare_queue("q")
+    channel.bind_queue("q", "amq.topic", "a")
+    device = Device(broker, MQTT5)
+    device.connect()
+    device.subscribe("a", qos=0)
+    (said,) = device.publish("a", qos=0, correlation_data=data)
+    assert said.values == {"correlation_data": data}
+    assert type_name(channel.get("q").entry.message.headers["x-correlation-id"]) == "longstr"

@@ -285,17 +285,17 @@ def test_subscribing_costs_the_same_however_many_other_devices_have_retained(mak
     assert beside(20) >= beside(200)
 
 
-def test_a_silent_client_is_gone_after_one_and_a_half_intervals(
-    make_broker: Callable[..., Broker], clock: ManualClock
-) -> None:
-    device = Device(make_broker())
+@pytest.mark.parametrize(("version", "said"), [(4, []), (MQTT5, [Reason.KEEP_ALIVE_TIMEOUT])])
+def test_a_silent_client_is_gone_after_one_and_a_half_intervals(make_broker, clock, version, said):
+    device = Device(make_broker(), version)
     device.connect(keep_alive=20)
     clock.advance("14s")
     device.send(mqtt.PINGREQ)
     clock.advance("29s")
     assert not device.server.ending
     clock.advance("16s")
-    assert device.server.aborted
+    assert device.server.ending
+    assert [each.codes[0] for each in device.hear()] == said
 
 
 @pytest.mark.parametrize("topic", ["", "a/#", "a" * 256], ids=["empty", "wildcard", "long"])
@@ -376,3 +376,25 @@ def test_the_will_of_a_client_that_an_administrator_has_closed_waits_as_any_othe
     assert not watcher.bodies()
     clock.advance("20s")
     assert watcher.bodies() == [b"bye"]
+
+
+def test_a_will_that_waits_is_void_also_after_a_clean_start(make_broker, clock):
+    broker = make_broker()
+    device, watcher = Device(broker, MQTT5), Device(broker)
+    watcher.connect("watcher")
+    watcher.subscribe("a")
+    device.connect(session_expiry=100, will=("a", b"bye", 1, True), will_values={"will_delay": 20})
+    device.vanish()
+    Device(broker, MQTT5).connect(clean=True)
+    clock.advance("20s")
+    assert not watcher.bodies()
+
+
+def test_a_client_may_take_any_time_to_ack(make_broker, clock):
+    device = Device(make_broker())
+    device.connect()
+    device.subscribe("a")
+    device.publish("a")
+    clock.advance("1d")
+    assert not device.hear()
+    assert not device.server.ending
