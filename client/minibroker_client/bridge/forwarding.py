@@ -16,7 +16,15 @@ from typing import Literal
 from .ends import EndFailed, SourceEnd, TargetBusy, TargetEnd, UnfitMessage
 from .health import Health
 from .link import BridgeLink, Policy
-from .transforms import DEAD_LETTERED, DROPPED, EXPIRED, OutgoingMessage, SourceQueue, Transforms
+from .transforms import (
+    DEAD_LETTERED,
+    DROPPED,
+    EXPIRED,
+    OutgoingMessage,
+    SourceQueue,
+    Transforms,
+    danger_in,
+)
 from .unsettled import SuspectMessage, UnsettledMessages, is_for_one_message
 from .window import SendWindow, TokenBucket
 
@@ -67,6 +75,9 @@ class Forwarder:
         """How many forwarded messages leave with the next ack."""
         self._logged: Literal["", "forwarding", "failure"] = ""
         """What the log said last; each is said once."""
+        self._is_first = True
+        """Whether the next delivery is the first since the source was told to give some."""
+        self._warned: str | None = None
         self.ended = threading.Event()
         """Set when it has stopped: what it held is back at the source."""
         self._timer = threading.Timer(GIVEN_UP, self._abort)
@@ -128,6 +139,7 @@ class Forwarder:
             target.open()
             self._window = SendWindow(target.distance)
         source.consume()
+        self._is_first = True
         if not self._held.size:
             self._health.now_in("running")
             if self._logged == "failure":
@@ -191,6 +203,12 @@ class Forwarder:
             return
         source.take(TAKEN, room)
         inbox = source.inbox
+        if self._is_first and inbox:
+            self._is_first = False
+            danger = danger_in(self.link.queue, inbox[0])
+            if danger not in {None, self._warned}:
+                self._warned = danger
+                logger.warning("bridge %s: from %s: %s", self.link.name, source.where, danger)
         while inbox:
             delivery = inbox.popleft()
             outgoing = self._transforms.outgoing(delivery)

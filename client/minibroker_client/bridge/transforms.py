@@ -27,6 +27,8 @@ _KEPT = tuple(name for name in FIELDS if name not in {"headers", "user_id"})
 """Not `user_id`: the target checks it against its own login, which is the bridge's."""
 _COUNTS = frozenset({"x-acquired-count", "x-delivery-count"})
 """Headers that a queue changes each time that it delivers a message again."""
+OFTEN = 10
+"""Returns of a message that are warned of: half of RabbitMQ 4's default delivery limit."""
 DEAD_LETTERED = "dead_lettered"
 DROPPED, EXPIRED, FILTERED, LOOPED = "dropped", "expired", "filtered", "looped"
 """Why a message is not forwarded; `Health` counts by these names."""
@@ -64,6 +66,25 @@ class SourceQueue:
         if self._quorum:
             return HIGH if priority >= HIGH else 0
         return min(priority, self._top)
+
+
+def danger_in(queue: str, delivery: Delivery) -> str | None:
+    """How a queue may lose messages, by the first one that it gives to a consumer: AMQP does not
+    tell its type.
+    """
+    try:
+        headers = delivery.message.properties.headers or {}
+    except MiniBrokerClientError:
+        return None
+    if "x-stream-offset" in headers:
+        return f"if queue {queue!r} is a stream, all that comes while it is not read is skipped"
+    returns = headers.get("x-delivery-count")
+    if delivery.redelivered and isinstance(returns, int) and returns >= OFTEN:
+        return (
+            f"a message has come back {returns} times to queue {queue!r}, which gives it up at its "
+            "delivery limit (by default 20 from RabbitMQ 4 on)"
+        )
+    return None
 
 
 def _lives(own: int, queues: int | None, left: float) -> float:
@@ -134,8 +155,10 @@ class Transforms:
             text = f"the properties of a message cannot be read: {error}"
             return OutgoingMessage(delivery.tag, "", b"", {}, unfit=text)
         headers = properties.headers or {}
-        hops = headers.get(HOPS)
-        passed = [str(hop) for hop in hops] if isinstance(hops, (list, tuple)) else []
+        hops = headers.get(HOPS, ())
+        if not isinstance(hops, (list, tuple)):  # a server of MQTT makes a text of a single one
+            hops = [hops] if isinstance(hops, str) else ()
+        passed = [str(hop) for hop in hops]
         if not self._seen.isdisjoint(passed):
             return OutgoingMessage(delivery.tag, "", b"", {}, LOOPED)
         if self._match and not self._matches(headers):

@@ -420,3 +420,26 @@ def test_what_ends_it_by_a_bug_is_told(link: MakeLink, monkeypatch: pytest.Monke
         forwarder.run()
     health = forwarder.health()
     assert (health.state, health.last_error) == ("failed", "ZeroDivisionError: a bug")
+
+
+def test_a_stream_as_the_source_is_warned_of(near: Side, far: Side, link: MakeLink, caplog) -> None:
+    near.raw.call(QueueDeclare("s", durable=True, arguments={"x-queue-type": "stream"}))
+    with running(link(queue="s", routing_key="q")):
+        until(lambda: near.raw.call(QueueDeclare("s", passive=True)).consumer_count)
+        for count in (1, 2):
+            near.publish(b"x", key="s")
+            until(lambda count=count: far.count() == count)
+    assert caplog.text.count("if queue 's' is a stream") == 1
+
+
+@pytest.mark.parametrize(("returns", "warnings"), [(9, 0), (10, 1)])
+def test_a_source_that_has_counted_many_returns_is_warned_of(
+    near: Side, far: Side, link: MakeLink, caplog, returns: int, warnings: int
+) -> None:
+    near.raw.call(QueueDeclare("counted", durable=True, arguments={"x-queue-type": "quorum"}))
+    near.publish(b"x", key="counted")
+    for _ in range(returns):
+        near.raw.reject(near.raw.get("counted").delivery.tag)
+    with running(link(queue="counted", routing_key="q")):
+        until(far.count)
+    assert caplog.text.count(f"has come back {returns} times") == warnings

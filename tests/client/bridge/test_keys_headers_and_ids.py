@@ -63,10 +63,10 @@ def test_the_user_is_not_passed_on() -> None:
 
 def test_the_links_that_it_passed_are_told_in_order() -> None:
     assert outgoing(headers={HOPS: ["first"]}).values["headers"] == {HOPS: ["first", "up"]}
-    assert outgoing(headers={HOPS: "nonsense"}).values["headers"] == {HOPS: ["up"]}
+    assert outgoing(headers={HOPS: 7}).values["headers"] == {HOPS: ["up"]}
 
 
-@pytest.mark.parametrize("hops", [["up"], ["x", "down"], ("down",)])
+@pytest.mark.parametrize("hops", [["up"], ["x", "down"], ("down",), "down"])
 def test_what_passed_this_link_or_its_opposite_does_not_go(hops: Any) -> None:
     assert outgoing(headers={HOPS: hops}, opposite=["down"]).skipped == LOOPED
 
