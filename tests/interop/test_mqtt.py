@@ -13,9 +13,13 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker import Broker
+from minibroker.wire.amqp.spec import QueueBind, QueueDelete
+from minibroker_client.bridge import Bridge, BridgeLink
 
+from ..client.bridge.conftest import Side, until
 from ..external.servers import MosquittoServer
 from .languages.languages import HERE, run
+from .mqtt_stories import STORIES, Stage
 from .needed import needed_command, needed_module
 from .processes import ServerProcess
 from .servers import RabbitMQWithMQTT
@@ -108,15 +112,20 @@ def ours() -> Iterator[int]:
 
 
 @pytest.fixture(scope="module")
-def rabbitmq(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
-    """That of Debian's RabbitMQ with its plugin, which does not speak MQTT 5."""
-    needed_command("rabbitmq-server")
-    server = RabbitMQWithMQTT(tmp_path_factory.mktemp("rabbitmq"))
+def with_plugin(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RabbitMQWithMQTT]:
+    """RabbitMQ 4.2 with its plugin."""
+    server = RabbitMQWithMQTT(tmp_path_factory.mktemp("rabbitmq"), version="4.2")
     try:
         server.start()
-        yield server.mqtt_port
+        yield server
     finally:
         server.close()
+
+
+@pytest.fixture(scope="module")
+def plugin(with_plugin: RabbitMQWithMQTT) -> int:
+    """The port of that."""
+    return with_plugin.mqtt_port
 
 
 @pytest.fixture(scope="module")
@@ -131,8 +140,7 @@ def mosquitto(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
         server.close()
 
 
-EACH = [("ours", 4), ("ours", 5), ("mosquitto", 4), ("mosquitto", 5), ("rabbitmq", 4)]
-"""Servers, and the versions that they speak."""
+EACH = [(server, version) for server in ("ours", "mosquitto", "plugin") for version in (4, 5)]
 
 
 @pytest.fixture(params=EACH, ids=lambda each: "-".join(map(str, each)))
@@ -277,11 +285,49 @@ def story(port: int) -> list[object]:
     sender.vanish()
     seen += reader.next()
     reader.leave()
+    last = Watched("reader", port)  # which ends the session
+    last.next()
+    last.leave()
     return seen
 
 
-@pytest.mark.parametrize("other", ["mosquitto", "rabbitmq"])
+@pytest.mark.parametrize("other", ["mosquitto", "plugin"])
 def test_clients_see_the_same_of_other_servers(request: pytest.FixtureRequest, other: str) -> None:
     with Broker() as broker, broker.listen("127.0.0.1", mqtt=0) as server:
         expected = story(port_of(server.mqtt_url))
     assert story(request.getfixturevalue(other)) == expected
+
+
+@pytest.mark.parametrize("told", STORIES, ids=lambda each: each.__name__)
+def test_the_packets_are_those_of_the_plugin(with_plugin: RabbitMQWithMQTT, told: Any) -> None:
+    with Stage(with_plugin.mqtt_port, with_plugin.url) as stage:
+        expected = list(told(stage))
+    with (
+        Broker() as broker,
+        broker.listen("127.0.0.1", 0, mqtt=0) as server,
+        Stage(port_of(server.mqtt_url), server.url) as stage,
+    ):
+        assert list(told(stage)) == expected
+
+
+def test_bridges_lead_to_the_plugin_and_from_it(with_plugin: RabbitMQWithMQTT) -> None:
+    url = f"mqtt://guest:guest@127.0.0.1:{with_plugin.mqtt_port}/?protocol=5&state_expiry=0"
+    bodies = [b"%d" % number for number in range(50)]
+    with Broker() as first, Broker() as last:
+        near, far, middle = Side(first), Side(last), Side(with_plugin.url)
+        middle.raw.call(QueueBind("q", "amq.topic", "q"))
+        out = BridgeLink(name="out", source=url, queue="q", target=last, exchange="")
+        up = BridgeLink(name="up", source=first, queue="q", target=url, exchange="")
+        down = BridgeLink(
+            name="down", source=with_plugin.url, queue="q", target=last, exchange="",
+            opposite=["up"],
+        )  # fmt: skip
+        with near.connection, far.connection, middle.connection, Bridge(out, up, down) as bridge:
+            until(lambda: bridge.health()["out"].state == "running")
+            near.publish(*bodies, message_id="m", headers={"unit": "C"})
+            until(lambda: bridge.health()["out"].forwarded == bridge.health()["down"].looped == 50)
+            came = far.take()
+            middle.raw.call(QueueDelete("q"))
+    assert [bytes(each.body) for each in came] == bodies
+    assert came[0].properties.message_id == "m"
+    assert came[0].properties.headers == {"unit": "C", "x-minibroker-bridge": ["up", "out"]}
