@@ -244,8 +244,9 @@ class RabbitMQWithMQTT(RabbitMQServer):
 
 FIRST_PORT, PORTS = 20_000, 12_000
 """Below those that systems give to sockets that ask for any."""
-# Runs at the same time begin at different ones.
-_numbers = count(100 * os.getpid())
+SHARES = 60
+"""Each process takes every 60th: those of one run, whose numbers are near, have none in common."""
+_numbers = count(os.getpid(), SHARES)
 
 
 def free_ports(number: int) -> list[int]:
@@ -253,7 +254,7 @@ def free_ports(number: int) -> list[int]:
 
     Nobody is given one of them while its server is being started, or started again.
     """
-    ports = (FIRST_PORT + next(_numbers) % PORTS for _ in range(PORTS))
+    ports = (FIRST_PORT + next(_numbers) % PORTS for _ in range(PORTS // SHARES))
     return list(islice(filter(_is_free, ports), number))
 
 
