@@ -15,12 +15,13 @@ from typing import Any
 
 from ...errors import SyntaxInvalid
 from ..fields import FarTimestamp, short
-from ..properties import FIELDS, MAX_OCTET, MAX_TEXT, PERSISTENT, PLAIN, Properties
+from ..properties import FIELDS, MAX_OCTET, PERSISTENT, PLAIN, Properties
 from .table import (
     EPOCH,
     FAILURES,
     OCTETS,
     Reader,
+    check_short_text,
     decode_short_text,
     decode_table,
     decode_timestamp,
@@ -118,17 +119,6 @@ def refuse(properties: Properties) -> None:
             check(what, value)
 
 
-def _check_text(what: str, value: object) -> None:
-    if not isinstance(value, str):
-        raise TypeError(f"{what}: {short.repr(value)} is not a string")
-    try:
-        size = len(value.encode())
-    except UnicodeEncodeError:
-        raise ValueError(f"{what}: {short.repr(value)} is not Unicode text") from None
-    if size > MAX_TEXT:
-        raise ValueError(f"{what}: {short.repr(value)} is longer than {MAX_TEXT} bytes")
-
-
 def _check_octet(what: str, value: object) -> None:
     if not isinstance(value, int) or isinstance(value, bool):
         raise TypeError(f"{what}: {short.repr(value)} is not an integer")
@@ -162,7 +152,9 @@ _OTHER_CHECKS: dict[str, Callable[[str, Any], None]] = {
     "timestamp": _check_timestamp,
 }
 """Of the properties that are not texts."""
-_CHECKS = [(name, f"property {name!r}", _OTHER_CHECKS.get(name, _check_text)) for name in FIELDS]
+_CHECKS = [
+    (name, f"property {name!r}", _OTHER_CHECKS.get(name, check_short_text)) for name in FIELDS
+]
 
 
 def decode_properties(data: bytes, offset: int = 0) -> tuple[Properties, int]:

@@ -95,18 +95,25 @@ def encode_timestamp(when: datetime | FarTimestamp) -> bytes:
     return _pack_u64(seconds)
 
 
+def check_short_text(what: str, value: object) -> None:
+    """Refuse what is no short string. Raises TypeError or ValueError that names it."""
+    if not isinstance(value, str):
+        raise TypeError(f"{what}: {short.repr(value)} is not a string")
+    try:
+        size = len(value.encode())
+    except UnicodeEncodeError:
+        raise ValueError(f"{what}: {short.repr(value)} is not Unicode text") from None
+    if size > MAX_KEY:
+        raise ValueError(f"{what}: {short.repr(value)} is longer than {MAX_KEY} bytes")
+
+
 def _refuse_fields(table: Mapping[Any, object], path: str, depth: int) -> None:
     """Raise what is wrong with the first field that cannot be encoded."""
     for name, value in table.items():
         if not isinstance(name, str):
             where = path or "a table"
             raise TypeError(f"field name {short.repr(name)} in {where} is not a string")
-        try:
-            size = len(name.encode())
-        except UnicodeEncodeError:
-            raise ValueError(f"field name: {short.repr(name)} is not Unicode text") from None
-        if size > MAX_KEY:
-            raise ValueError(f"field name {short.repr(name)} is longer than {MAX_KEY} bytes")
+        check_short_text("field name", name)
         _refuse_value(value, f"{path}.{name}" if path else name, depth)
 
 
