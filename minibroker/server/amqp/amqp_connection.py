@@ -46,6 +46,15 @@ class AMQPConnection(MethodConnection):
         self.speaks_0_8 = False
         """Whether the client speaks AMQP 0-8."""
 
+    @property
+    def anonymous(self) -> str:
+        """Who a client is that logs in without a name; empty: it may not (8)."""
+        return self.settings.anonymous_user if self.broker.profile.prefers_amqp_1 else ""
+
+    def log_in(self, mechanism: str, response: bytes, anonymous: str = "") -> None:
+        """Find out who the client is, who may come without a name."""
+        super().log_in(mechanism, response, self.anonymous)
+
     # -- in
 
     def consume(self, data: bytes) -> None:

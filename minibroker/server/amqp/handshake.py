@@ -76,7 +76,7 @@ def greet(connection: AMQPConnection, header: bytes) -> None:
 
 def _start(connection: AMQPConnection, version: tuple[int, int], properties: Table) -> None:
     connection.state = STARTING
-    offered = mechanisms(connection.peer).encode()
+    offered = mechanisms(connection.peer, connection.anonymous).encode()
     connection.send(0, spec.ConnectionStart(*version, properties, offered, b"en_US"))
 
 

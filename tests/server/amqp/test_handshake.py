@@ -166,6 +166,25 @@ def test_a_client_with_a_certificate_may_use_it(broker: Broker) -> None:
 # -- login
 
 
+@pytest.mark.semantics(8)
+@pytest.mark.parametrize(
+    ("profile", "user", "loopback", "answer"),
+    [
+        ("rabbitmq-4.2", "guest", True, spec.ConnectionTune),
+        ("rabbitmq-4.2", "guest", False, spec.ConnectionClose),
+        ("rabbitmq-4.2", "", True, spec.ConnectionClose),
+        ("rabbitmq-3.13", "guest", True, spec.ConnectionClose),
+    ],
+)
+def test_from_4_0_on_a_client_may_come_without_a_name_where_its_user_may(
+    make_broker: Callable[..., Broker], profile: str, user: str, *, loopback: bool, answer: type
+) -> None:
+    settings = ServerSettings(anonymous_user=user)
+    client = Client(make_broker(profile=profile), settings=settings, peer=Peer(loopback))
+    assert (b"ANONYMOUS" in client.greet().mechanisms) is (profile == "rabbitmq-4.2" and bool(user))
+    client.ask(0, client.start_ok()._replace(mechanism="ANONYMOUS", response=b""), answer)
+
+
 @pytest.mark.semantics(10)
 @pytest.mark.parametrize("mechanism", ["PLAIN", "AMQPLAIN"])
 def test_both_usual_mechanisms_log_in(broker: Broker, mechanism: str) -> None:
