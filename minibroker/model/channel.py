@@ -34,7 +34,7 @@ from .arguments import (
 from .commits import Commit
 from .counts import answers
 from .declare import check_name, plain_name
-from .direct_reply import ReplyQueue
+from .direct_reply import ReplyQueue, counts_as_routed
 from .exchanges import ExchangeDeclaration
 from .limits import check_size
 from .message import Message, inspected
@@ -511,7 +511,7 @@ class Channel:
         if exchange is not None:
             exchange.spread += len(queues) - 1
         if not queues and queues is not HELD:
-            if mandatory:
+            if mandatory and not counts_as_routed(message, self.vhost):
                 self.returned += 1
                 returned = Returned(self, message, NoRoute.reply_code, NoRoute.reply_name)
                 self.connection.send(returned)

@@ -190,7 +190,7 @@ class DeadLetters:
     def _new_headers(self, message: Message, deaths: tuple[Death, ...]) -> dict[str, FieldValue]:
         headers: dict[str, FieldValue] = dict(message.headers)
         last = deaths[0]
-        continued = self.profile.continues_client_x_death and "x-death" in headers
+        continued = self.profile.continues_client_x_death and _read_deaths(headers.get("x-death"))
         if not message.deaths and not continued:
             _write_death(headers, "first", last, last.exchange)
         if self.profile.last_death_headers:

@@ -22,6 +22,12 @@ def is_reply_address(name: str) -> bool:
     return name.startswith(PSEUDO_QUEUE)
 
 
+def counts_as_routed(message: Message, vhost: VHost) -> bool:
+    """Whether a message is a reply that `mandatory` does not bring back, though nobody is there."""
+    is_reply = not message.exchange and message.routing_key.startswith(f"{PSEUDO_QUEUE}.")
+    return is_reply and not vhost.profile.replies_leave_at_once
+
+
 class ReplyQueue(BaseQueue):
     """The address of one channel, alive as long as its consumer; it stores nothing."""
 
@@ -40,5 +46,6 @@ class ReplyQueue(BaseQueue):
         if self.waiting:
             channel = self.waiting[0].channel
             self.deal(Entry(self, message, 0))
-            channel.last_tag -= 1  # replies carry the next tag, and do not use it up
+            if self.vhost.profile.replies_leave_at_once:
+                channel.last_tag -= 1  # they carry the next tag, and do not use it up
         return True

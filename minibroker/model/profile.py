@@ -35,7 +35,7 @@ class Profile:
     """Bytes of a frame that everybody takes: the limit before tuning, and the least that may be
     negotiated (3, 5)."""
     prefers_amqp_1: bool
-    """Whether AMQP 1.0 is spoken. RabbitMQ also names it to a client that speaks neither (1)."""
+    """Whether AMQP 1.0 is spoken, and its anonymous login is for AMQP 0-9-1, too (1, 8)."""
     amqp_0_8: bool
     """Whether AMQP 0-8 is spoken, too (1)."""
     max_message_size: int
@@ -48,8 +48,8 @@ class Profile:
     """Whether a publish is refused for its topic or its user before its other properties are read
     (56)."""
     replies_leave_at_once: bool
-    """Whether a direct reply goes out when it is published, also in a transaction, and counts as
-    unroutable for `mandatory` (117)."""
+    """Whether a direct reply goes out when it is published, also in a transaction, counts as
+    unroutable for `mandatory`, and does not use up its delivery tag (117)."""
 
     unknown_exchange_type_error: type[AMQPError]
     """The error for an exchange type that does not exist (42)."""
@@ -89,14 +89,19 @@ class Profile:
     delivery_limit_checked: bool
     """Whether a delivery limit that is no integer is refused; no RabbitMQ looks at it, and such a
     queue has none."""
+    get_shows_count_0: bool
+    """Whether what `get` takes from a quorum queue has `x-delivery-count` the first time (73)."""
     nack_counts_delivery: bool
     """Whether `nack` with requeue counts towards that limit as `reject` does (73)."""
+    letters_show_rejections: bool
+    """Whether a quorum queue delivers a dead letter as redelivered, and with `x-delivery-count`,
+    if quorum queues have rejected it (110)."""
     quorum_priorities: Literal["none", "two-levels", "strict"]
     """Priorities in quorum queues: none, 5 and above before the rest two to one, or 32 levels in
     strict order (113)."""
     quorum_takeover_by_priority: bool
-    """Whether the next single active consumer of a quorum queue is that of the highest priority
-    instead of the first that came (86)."""
+    """Whether the single active consumer of a quorum queue is that of the highest priority instead
+    of the first that came (86)."""
     quorum_relaxed_redeclare: bool
     """Whether a quorum queue may be declared again as a classic one (31; RabbitMQ's setting
     `quorum_relaxed_checks_on_redeclaration`, which is off by default)."""
@@ -104,6 +109,11 @@ class Profile:
     """Whether classic queues have `x-queue-leader-locator`; a 406 otherwise."""
     stream_filters: bool
     """Whether streams have arguments for filters, and their consumers; unknown otherwise."""
+    stream_filters_refused: bool
+    """Whether consumers of other queues are refused for those arguments."""
+    failover_argument: bool
+    """Whether `x-cancel-on-ha-failover` is checked, and for classic queues only; unknown otherwise
+    (139)."""
     stream_rejects: bool
     """Whether `nack` and `reject` of a stream's entry count as an ack; a 540 otherwise."""
     delayed_retry: bool
@@ -121,6 +131,8 @@ class Profile:
 
     access_texts_with_verb: bool
     """Whether refusals say which access was refused: "read access to ..." (118)."""
+    texts_of_4: bool
+    """Whether refusals name the kinds of queues in the words of 4.x."""
     passive_declare_needs_permission: bool
     """Whether a passive declare needs any one of the three permissions (120)."""
 
@@ -152,12 +164,16 @@ _V3_10 = Profile(
     consumer_timeout_cancels=False,
     quorum_delivery_limit=None,
     delivery_limit_checked=False,
+    get_shows_count_0=True,
     nack_counts_delivery=True,
+    letters_show_rejections=False,
     quorum_priorities="none",
     quorum_takeover_by_priority=False,
     quorum_relaxed_redeclare=False,
     classic_leader_locator=False,
     stream_filters=False,
+    stream_filters_refused=False,
+    failover_argument=True,
     stream_rejects=False,
     delayed_retry=False,
     last_death_headers=False,
@@ -165,6 +181,7 @@ _V3_10 = Profile(
     continues_client_x_death=True,
     keeps_cc_with_dlrk=False,
     access_texts_with_verb=False,
+    texts_of_4=False,
     passive_declare_needs_permission=False,
 )
 _V3_13 = replace(
@@ -175,6 +192,7 @@ _V3_13 = replace(
     exact_header_numbers=True,
     unknown_exchange_type_error=PreconditionFailed,
     queue_consumer_timeout=True,
+    get_shows_count_0=False,
     stream_filters=True,
     stream_rejects=True,
     x_death_as_table=False,
@@ -195,10 +213,14 @@ _V4_2 = replace(
     newer_exchange_types=frozenset({"x-local-random"}),
     server_name_prefix=True,
     quorum_delivery_limit=20,
+    letters_show_rejections=True,
     quorum_priorities="two-levels",
     quorum_takeover_by_priority=True,
     classic_leader_locator=True,
+    stream_filters_refused=True,
+    failover_argument=False,
     continues_client_x_death=False,
+    texts_of_4=True,
 )
 _V4_3 = replace(
     _V4_2,

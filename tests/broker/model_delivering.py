@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from minibroker.model.profile import Profile
+
 from .model_queue import (
     ChannelModel,
     ConnectionModel,
@@ -25,20 +27,14 @@ class Refused(Exception):
 class DeliveringModel(RoutingModel):
     """Messages on their way. `delivery_limit` is the default of quorum queues."""
 
-    def __init__(
-        self,
-        now: int,
-        delivery_limit: int | None,
-        nack_counts: bool,
-        levels: str,
-        takeover_by_priority: bool,
-    ) -> None:
+    def __init__(self, now: int, profile: Profile) -> None:
         super().__init__()
         self.now = now
-        self.delivery_limit = delivery_limit
-        self.nack_counts = nack_counts
-        self.levels = levels
-        self.takeover_by_priority = takeover_by_priority
+        self.profile = profile
+        self.delivery_limit = profile.quorum_delivery_limit
+        self.nack_counts = profile.nack_counts_delivery
+        self.levels = profile.quorum_priorities
+        self.takeover_by_priority = profile.quorum_takeover_by_priority
         self.line: list[tuple[QueueModel, Msg, str]] = []
         self.routing_letters = False
         self.order = 0
@@ -135,7 +131,7 @@ class DeliveringModel(RoutingModel):
     def purge(self, name: str, connection: ConnectionModel) -> int:
         """`queue.purge` (39): unacked entries stay, and nothing is dead-lettered."""
         queue = self.queue(name, connection)
-        count = len(queue.ready)
+        count, queue.taken = len(queue.ready), 0
         queue.ready.clear()
         self._arm(queue)
         return count
@@ -179,6 +175,7 @@ class DeliveringModel(RoutingModel):
         place = queue.enter(msg, self.now)
         reader = self._next(queue)
         if reader is not None:
+            queue.taken += 1
             self._hand_over(place, reader)
         else:
             queue.ready.append(place)
@@ -246,9 +243,35 @@ class DeliveringModel(RoutingModel):
         queue.readers.append(reader)
         if not queue.single_active or not any(other.active for other in queue.readers):
             self._activate(reader)
+        elif queue.kind == "quorum" and self.takeover_by_priority:
+            (active,) = (other for other in queue.readers if other.active)
+            active.yields |= reader.priority > active.priority
+            self._make_way(active)
         self._touch(queue)
         self._serve(queue)
         return reader.tag
+
+    def _make_way(self, reader: Reader) -> None:
+        """A single active consumer that has to yield does so when it holds nothing (86)."""
+        queue = reader.queue
+        holds = any(each.reader is reader for each in reader.channel.handed_out())
+        if reader.yields and reader.active and not holds:
+            (queue.blocked if reader in queue.blocked else queue.turn).remove(reader)
+            reader.yields = reader.active = False
+            self._activate(max(queue.readers, key=lambda other: other.priority))
+
+    def _shown(self, place: Place, in_get: bool) -> tuple[object, ...]:
+        """What a consumer sees of a place (72, 73, 104, 105, 110)."""
+        msg, redelivered, count = place.msg, place.redelivered, None
+        if place.queue.kind == "quorum":
+            count = place.returns
+            if not redelivered and self.profile.letters_show_rejections:
+                quorum = {name for name, each in self.queues.items() if each.kind == "quorum"}
+                count = sum(n for by, why, n in msg.deaths if why == "rejected" and by in quorum)
+                redelivered = count > 0
+            if not count and not (in_get and self.profile.get_shows_count_0):
+                count = None
+        return redelivered, msg.exchange, msg.key, msg.body, msg.ttl, msg.deaths, count
 
     def _activate(self, reader: Reader) -> None:
         reader.active = True
@@ -308,7 +331,7 @@ class DeliveringModel(RoutingModel):
             queue.turn.remove(reader)
             queue.blocked.append(reader)
         channel.connection.outbox.append(
-            ("delivered", channel.number, reader.tag, channel.last_tag, *place.shown(in_get=False))
+            ("delivered", channel.number, reader.tag, channel.last_tag, *self._shown(place, False))
         )
 
     def _serve(self, queue: QueueModel) -> None:
@@ -352,7 +375,7 @@ class DeliveringModel(RoutingModel):
             channel.unacked[tag] = Delivery(place, queue, None, tag)
             queue.unacked += 1
         self._expire(queue)
-        return tag, len(queue.ready), *place.shown(in_get=True)
+        return tag, len(queue.ready), *self._shown(place, True)
 
     def qos(self, channel: ChannelModel, count: int, shared: bool) -> None:
         """`basic.qos` (77)."""

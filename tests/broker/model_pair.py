@@ -72,13 +72,7 @@ class Pair:
         self.clock = ManualClock()
         self.broker = Broker(clock=self.clock, profile=profile)
         self.profile = self.broker.profile
-        self.model = Model(
-            self.clock.now(),
-            self.profile.quorum_delivery_limit,
-            self.profile.nack_counts_delivery,
-            self.profile.quorum_priorities,
-            self.profile.quorum_takeover_by_priority,
-        )
+        self.model = Model(self.clock.now(), self.profile)
         self.connections: list[tuple[LocalConnection, ConnectionModel]] = []
         self.channels: list[ChannelPair] = []
         for _ in range(2):

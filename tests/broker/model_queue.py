@@ -73,14 +73,6 @@ class Place:
         """Whether it has expired."""
         return self.expires is not None and self.expires <= now
 
-    def shown(self, in_get: bool) -> tuple[object, ...]:
-        """What a consumer sees of it (72, 73, 104, 105)."""
-        msg = self.msg
-        count = None
-        if self.queue.kind == "quorum" and (in_get or self.returns):
-            count = self.returns
-        return self.redelivered, msg.exchange, msg.key, msg.body, msg.ttl, msg.deaths, count
-
 
 @dataclass(eq=False)
 class Delivery:
@@ -106,10 +98,11 @@ class Reader:
     held: int = 0
     active: bool = False
     """Whether it takes turns: not while another one is the single active consumer."""
+    yields: bool = False
 
     def eligible(self) -> bool:
         """Whether it may have another delivery (77, 78)."""
-        if self.channel.closed or not self.active:
+        if self.channel.closed or not self.active or self.yields:
             return False
         limit = self.channel.limit
         if limit is not None and self.queue.kind == "classic" and self.channel.held >= limit:
@@ -168,8 +161,8 @@ class QueueModel:
     """Those whose turn came when they had no credit, and who have not been resumed."""
     seq: int = 0
     unacked: int = 0
-    high_ones: int = 0
-    """How many high ones went out of a two-level queue since a normal one did."""
+    taken: int = 0
+    """How many went out for the first time."""
     gone: bool = False
     users: set[ChannelModel] = field(default_factory=set)
     """The channels that ever got something of it."""
@@ -235,18 +228,14 @@ class QueueModel:
         return min(self.ready, key=lambda place: (-_level(place, top, 0), place.seq))
 
     def _weighed(self) -> Place:
-        """Two high ones, then a normal one."""
+        """Two high ones, then the oldest."""
         high = [place for place in self.ready if _level(place, 255, 0) >= 5]
-        normal = [place for place in self.ready if _level(place, 255, 0) < 5]
-        from_high = high and (self.high_ones < 2 or not normal)
-        return min(high if from_high else normal, key=lambda place: place.seq)
+        return min(high if high and self.taken % 3 < 2 else self.ready, key=lambda place: place.seq)
 
     def take(self) -> Place:
         """Remove and return the head."""
         place = self.head()
-        if not place.returned:
-            both = {_level(other, 255, 0) >= 5 for other in self.ready}
-            self.high_ones = (self.high_ones + 1) % 3 if len(both) == 2 else 0
+        self.taken += not place.returned
         self.ready.remove(place)
         return place
 

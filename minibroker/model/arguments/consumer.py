@@ -77,16 +77,24 @@ def parse_consumer(
         values = wanted if isinstance(wanted, list) else [wanted]
         settings.stream_filter = frozenset(each for each in values if isinstance(each, str)) or None
         settings.match_unfiltered = given.get("x-stream-match-unfiltered") is True
-    others = consumer_arguments(None, profile) - taken
+    others = _of_some_kinds(profile) - taken
     refused = next((key for key in arguments if key in others), "")
     if refused:
         raise noted(
             PreconditionFailed(
                 f"invalid arg '{refused}' for {where} of queue type rabbit_{kind}_queue"
             ),
-            lambda other: refused not in consumer_arguments(None, other),
+            lambda other: refused not in _of_some_kinds(other),
         )
     return settings
+
+
+def _of_some_kinds(profile: Profile) -> frozenset[str]:
+    """The arguments that are refused for a kind of queue that does not have them."""
+    known = consumer_arguments(None, profile)
+    if profile.stream_filters_refused:
+        return known
+    return known - {"x-stream-filter", "x-stream-match-unfiltered"}
 
 
 def _stream_offset(value: FieldValue, where: str) -> StreamOffset:

@@ -134,7 +134,7 @@ def _check_master_locator(declaration: QueueDeclaration, profile: Profile) -> No
     where = declaration.arguments.get("x-queue-master-locator", "")
     if profile.master_locator_refused and "x-queue-master-locator" in declaration.arguments:
         raise _deprecated("queue_master_locator")
-    if not isinstance(where, str):  # RabbitMQ fails at it (observed)
+    if not isinstance(where, str) and not profile.classic_leader_locator:  # RabbitMQ fails at it
         raise InternalError(f"x-queue-master-locator of {declaration} is no text: {where!r}")
 
 
@@ -161,8 +161,8 @@ def _check_replicated(declaration: QueueDeclaration, kind: QueueKind) -> None:
 
 def _check_stream_sizes(arguments: Table, profile: Profile) -> None:
     for key, (smallest, largest, text) in _STREAM_SIZES.items():
-        size = arguments.get(key)
-        wrong = isinstance(size, int) and not smallest <= size <= largest
+        size = arguments.get(key, smallest)
+        wrong = not isinstance(size, int) or not smallest <= size <= largest
         if wrong and is_known(key, profile):
             raise PreconditionFailed(text)
 

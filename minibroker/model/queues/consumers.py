@@ -101,11 +101,13 @@ class Consumers:
     """Those whom their shared limit stopped together when an entry was there, in order."""
     by_priority: bool = True
     """Whether the next single active consumer is one of the highest priority."""
+    yielding: Consumer | None = None
+    """The single active consumer, paused until it holds nothing: then the next one takes over."""
     prioritised: bool = False
     mixed: bool = False
     """Whether a limit that consumers share may stop some of them, and not the others."""
     several: bool = False
-    """Whether there is anybody to take turns with."""
+    """Whether there is anybody to take turns with, or to yield to."""
     _turn: int = 0
     _asked: dict[int, int] = field(default_factory=dict)
 
@@ -129,7 +131,8 @@ class Consumers:
         self.all.append(consumer)
         self.prioritised = self.prioritised or consumer.priority != 0
         self._asked.setdefault(consumer.priority, 0)
-        self.several = not self.single_active and len(self.all) > 1
+        if not self.single_active:
+            self.several = len(self.all) > 1
         if not self.single_active or not any(other.active for other in self.all):
             self._activate(consumer)
         if all_stopped and self.stopped:
@@ -189,7 +192,8 @@ class Consumers:
         if consumer not in self.all:
             return
         self.all.remove(consumer)
-        self.several = not self.single_active and len(self.all) > 1
+        if not self.single_active or consumer is self.yielding:
+            self.yielding, self.several = None, not self.single_active and len(self.all) > 1
         self._stop_waiting(consumer)
         if len(self.all) == 1:
             self.go_on()
@@ -207,6 +211,20 @@ class Consumers:
             first = max(self.all, key=_priority) if self.by_priority else self.all[0]
             self._activate(first)
 
+    def make_way(self, newcomer: Consumer) -> None:
+        """The single active consumer gets nothing more, if its priority is lower than that."""
+        active = next(each for each in self.all if each.active)
+        if active.priority < newcomer.priority:
+            self.yielding, self.several = active, True
+            self.pause(active)
+            self._hand_over(active)
+
+    def _hand_over(self, yielding: Consumer) -> None:
+        if not any(entry.consumer is yielding for entry in yielding.channel.handed_out()):
+            self.yielding = None
+            self.several = yielding.active = yielding.paused = False
+            self._activate(max(self.all, key=_priority))
+
     def _activate(self, consumer: Consumer) -> None:
         consumer.active = True
         self._turn += 1
@@ -218,6 +236,9 @@ class Consumers:
 
     def admit(self, consumers: Iterable[Consumer]) -> None:
         """Paused ones can take an entry again: in their places, or behind the others."""
+        if self.yielding is not None:
+            self._hand_over(self.yielding)
+            return
         self._catch_up()
         for consumer in sorted(consumers, key=_turn):
             consumer.paused = False
@@ -293,6 +314,7 @@ class Consumers:
             consumer.active = consumer.paused = False
         self.waiting.clear()
         self.stopped.clear()
+        self.yielding = None
         self.several = self.mixed = False
         return gone
 
@@ -308,6 +330,7 @@ class Consumers:
             assert sum(consumer.active for consumer in self.all) == 1, "not one active consumer"
         for consumer in self.all:
             ready = consumer.active and consumer.channel.may_take(consumer)
+            ready &= consumer is not self.yielding
             waits = consumer in self.waiting or consumer in self.stopped
             assert waits == ready, f"{consumer!r} waits wrongly"
             assert consumer.paused == (consumer.active and not ready), f"{consumer!r} paused"

@@ -19,7 +19,7 @@ from .base import BaseQueue
 from .classic import Queue
 from .consumers import Consumer
 from .entry import Entry, MarkedEntry
-from .ready import Levels, Ready, TwoLevels
+from .ready import TURNS, Levels, Ready, TwoLevels
 
 DEFAULT_PREFETCH = 2000
 """What no limit means here."""
@@ -80,7 +80,9 @@ class QuorumQueue(Queue):
         self.plain = False
 
     def _enter(self, message: Message) -> QuorumEntry:
-        plain = super()._enter(message)
+        plain, ready = super()._enter(message), self.ready
+        if self.waiting and type(ready) is TwoLevels and not ready.size:  # it goes out at once
+            ready.turn = (ready.turn + 1) % TURNS
         return self.revive(message, plain.seq, plain.expires)
 
     def revive(
@@ -108,7 +110,11 @@ class QuorumQueue(Queue):
         if not consumer.no_ack and not consumer.prefetch and not consumer.credited:
             consumer.credit = DEFAULT_PREFETCH
         super().subscribe(consumer)
-        self.consumers.by_priority = self.vhost.profile.quorum_takeover_by_priority
+        consumers = self.consumers
+        consumers.by_priority = self.vhost.profile.quorum_takeover_by_priority
+        if consumers.by_priority and not consumer.active:
+            consumers.make_way(consumer)
+            self.pump()
 
     def deal(self, entry: Entry) -> None:
         """Hand an entry to the next consumer, with its delivery count once it came back."""
@@ -116,20 +122,36 @@ class QuorumQueue(Queue):
         super().deal(entry)
 
     def get(self) -> Entry | None:
-        """Take the head for `basic.get`, with its delivery count from 0 on."""
+        """Take the head for `basic.get`, with its delivery count."""
         entry = super().get()
         if entry is not None:
-            self._count_in_headers(entry, show_none=True)
+            self._count_in_headers(entry, show_none=self.vhost.profile.get_shows_count_0)
         return entry
 
     def _count_in_headers(self, entry: Entry, show_none: bool) -> None:
         assert isinstance(entry, QuorumEntry)
-        counts = {"x-delivery-count": Long(entry.deliveries)}
-        if not self.vhost.profile.nack_counts_delivery:  # then the two numbers differ
+        profile, deliveries = self.vhost.profile, entry.deliveries
+        if not entry.acquired:
+            if entry.published.deaths and profile.letters_show_rejections:
+                deliveries = self._rejections(entry.published)
+                entry.redelivered = deliveries > 0
+            if not deliveries and not show_none:
+                return
+        counts = {"x-delivery-count": Long(deliveries)}
+        if not profile.nack_counts_delivery:  # then the two numbers differ
             counts["x-acquired-count"] = Long(entry.acquired)
         shown = {name: count for name, count in counts.items() if count or show_none}
         if shown:
             entry.message = self._with_counts(entry.published, shown)
+
+    def _rejections(self, letter: Message) -> int:
+        """How often quorum queues have rejected a message. No delivery limit looks at that."""
+        queues = self.vhost.queues
+        return sum(
+            death.count
+            for death in letter.deaths
+            if death.reason == "rejected" and isinstance(queues.get(death.queue), QuorumQueue)
+        )
 
     def _with_counts(self, message: Message, counts: dict[str, Long]) -> Message:
         """The message with these headers. Of many that are alike the properties are made once."""

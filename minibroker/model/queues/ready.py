@@ -305,7 +305,11 @@ TURNS = 3
 
 
 class TwoLevels(Levels):
-    """High and normal entries, two to one; whatever came back goes out before both."""
+    """High and normal entries; whatever came back goes out before both.
+
+    Each third turn is for the older of the two heads, the others are for the high one (RabbitMQ's
+    `rabbit_fifo_q`). Turns pass also while only one level has entries.
+    """
 
     __slots__ = ("turn",)
 
@@ -318,14 +322,17 @@ class TwoLevels(Levels):
         return HIGH if (priority or 0) >= HIGH else 0
 
     def _next(self) -> int:
-        return 0 if len(self.levels) > 1 and self.turn == TURNS - 1 else super()._next()
+        if len(self.levels) == 1 or self.turn != TURNS - 1:
+            return super()._next()
+        high, normal = self.levels[-HIGH].head(), self.levels[0].head()
+        return -HIGH if high and normal and high.seq < normal.seq else 0
 
     def take(self) -> Entry | None:
         """Remove and return the head, None when there is none."""
-        both, came_back = len(self.levels) > 1, bool(self.returned)
+        came_back = bool(self.returned)
         entry = super().take()  # first, for it may fail
-        if not came_back:
-            self.turn = (self.turn + 1) % TURNS if both else 0
+        if entry is not None and not came_back:
+            self.turn = (self.turn + 1) % TURNS
         return entry
 
     def clear(self) -> list[Entry]:

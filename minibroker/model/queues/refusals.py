@@ -15,16 +15,16 @@ from .consumers import Consumer
 def check_consumer(consumer: Consumer) -> None:
     """Refuse a consumer that its queue could not serve."""
     queue = consumer.queue
-    if queue.kind == "quorum" and consumer.channel.shared.most is not None:
+    if queue.kind == "stream":
+        is_newer, where = queue.vhost.profile.texts_of_4, queue.declaration
+        if not consumer.prefetch and not consumer.credited:
+            named = f"stream {where}" if is_newer else f"'{where}'"
+            raise PreconditionFailed(f"consumer prefetch count is not set for {named}")
+        if consumer.no_ack:
+            named = f"stream {where}" if is_newer else f"stream queues {where}"
+            raise NotImplementedByBroker(f"automatic acknowledgement not supported by {named}")
+    if queue.kind != "classic" and consumer.channel.shared.most is not None:
         raise NotImplementedByBroker(f"{queue.declaration} does not support global qos")
-    if queue.kind != "stream":
-        return
-    if not consumer.prefetch and not consumer.credited:
-        raise PreconditionFailed(f"consumer prefetch count is not set for '{queue.declaration}'")
-    if consumer.no_ack:
-        raise NotImplementedByBroker(
-            f"automatic acknowledgement not supported by stream queues {queue.declaration}"
-        )
 
 
 def check_get(queue: BaseQueue) -> None:
@@ -34,9 +34,10 @@ def check_get(queue: BaseQueue) -> None:
             f"basic.get not supported by stream queues {queue.declaration}"
         )
     if queue.kind == "quorum" and queue.settings.single_active_consumer:
+        kind = '<<"quorum">>' if queue.vhost.profile.texts_of_4 else "quorum"
         raise ResourceLocked(
             f"cannot obtain access to locked {queue.declaration}. basic.get operations are not "
-            "supported by quorum queues with single active consumer"
+            f"supported by {kind} queues with single active consumer"
         )
 
 

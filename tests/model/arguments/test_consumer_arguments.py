@@ -110,7 +110,7 @@ def test_an_offset_without_a_number_ends_the_connection_as_in_rabbitmq(value: Fi
         ("stream", "x-priority", 1),
         ("classic", "x-stream-offset", "first"),
         ("quorum", "x-stream-offset", "nonsense"),
-        ("quorum", "x-cancel-on-ha-failover", True),
+        ("quorum", "x-stream-filter", "a"),
     ],
 )
 def test_an_argument_for_another_kind_of_queue_is_refused(
@@ -121,16 +121,26 @@ def test_an_argument_for_another_kind_of_queue_is_refused(
     )
 
 
-def test_whether_a_consumer_fails_over_is_true_or_false() -> None:
-    assert refusal("x-cancel-on-ha-failover", 1, "classic").endswith(
-        "{unacceptable_type,signedint}"
-    )
+@pytest.mark.semantics(139)
+@pytest.mark.parametrize(
+    ("kind", "value", "said"), [("classic", 1, "unacceptable_type"), ("quorum", True, "queue type")]
+)
+def test_whether_a_consumer_fails_over_is_looked_at_up_to_3_13(
+    kind: QueueKind, value: FieldValue, said: str
+) -> None:
+    with pytest.raises(PreconditionFailed, match=said):
+        parse({"x-cancel-on-ha-failover": value}, kind, get_profile("rabbitmq-3.13"))
+    parse({"x-cancel-on-ha-failover": value}, kind)
 
 
-def test_up_to_3_13_every_consumer_may_name_its_credit() -> None:
+def test_3_13_passes_over_a_filter_where_there_is_no_stream() -> None:
+    assert parse({"x-stream-filter": "a"}, profile=get_profile("rabbitmq-3.13")) == parse(None)
+
+
+def test_every_consumer_may_name_its_credit() -> None:
     credit: Table = {"x-credit": {"credit": 1, "drain": False}}
     parse(credit, kind="quorum", profile=get_profile("rabbitmq-3.13"))
-    assert "rabbit_quorum_queue" in refusal("x-credit", credit["x-credit"], "quorum")
+    parse(credit, kind="quorum")
 
 
 def test_settings_of_another_virtual_host_say_so() -> None:

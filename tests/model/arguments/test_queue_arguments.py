@@ -266,9 +266,13 @@ def test_up_to_3_13_only_replicated_queues_say_where_their_leader_is() -> None:
     parse(V3_10, x_queue_type="quorum", x_queue_leader_locator="balanced")
 
 
-def test_in_3_10_nobody_knows_filters_of_streams() -> None:
-    parse(V3_10, x_stream_filter_size_bytes="a")
-    assert "rabbit_classic_queue" in refusal(V4_2, x_stream_filter_size_bytes=32)
+@pytest.mark.parametrize("profile", [V3_10, V4_2], ids=["3.10", "4.2"])
+def test_only_streams_look_at_the_size_of_a_filter(profile: Profile) -> None:
+    parse(profile, x_stream_filter_size_bytes="a")
+
+
+def test_from_4_0_on_the_locator_of_a_master_may_be_anything() -> None:
+    parse(V4_2, x_queue_master_locator=1)
 
 
 def test_a_delivery_limit_that_is_no_integer_is_none() -> None:

@@ -240,12 +240,53 @@ def test_the_next_in_order_of_subscription_takes_over(
 
 @pytest.mark.semantics(86)
 def test_the_highest_priority_takes_over(connection: LocalConnection, single: Channel) -> None:
-    for tag, priority in (("A", 0), ("B", 0), ("C", 5), ("D", 5)):
+    for tag, priority in (("A", 5), ("B", 0), ("C", 5), ("D", 5)):
         single.consume("q", tag=tag, arguments={"x-priority": priority})
     publish(single, 1)
     single.cancel("A")
     publish(single, 1)
     assert turns(connection) == "AC"
+
+
+@pytest.mark.semantics(86)
+@pytest.mark.parametrize(("kind", "expected"), [("classic", "AA"), ("quorum", "BA")])
+def test_in_a_quorum_queue_a_higher_priority_takes_over_as_it_comes(
+    channel: Channel, kind: str, expected: str
+) -> None:
+    channel.declare_queue("q", durable=True, arguments={"x-queue-type": kind, **SINGLE_ACTIVE})
+    channel.consume("q", tag="A")
+    channel.consume("q", tag="B", arguments={"x-priority": 1})
+    publish(channel, 1)
+    channel.cancel("B")
+    publish(channel, 1)
+    assert turns(channel.connection) == expected
+
+
+@pytest.mark.semantics(86)
+@pytest.mark.parametrize(
+    ("last", "expected"),
+    [
+        pytest.param(lambda channel: channel.ack(2), "B", id="ack"),
+        pytest.param(lambda channel: channel.ack(2, multiple=True), "B", id="multiple"),
+        pytest.param(lambda channel: channel.reject(2, requeue=False), "B", id="reject"),
+        pytest.param(lambda channel: channel.nack(2), "BB", id="requeue"),
+        pytest.param(lambda channel: channel.cancel("A"), "B", id="cancel"),
+        pytest.param(lambda channel: channel.cancel("B"), "", id="in vain"),
+        pytest.param(lambda channel: (channel.cancel("B"), channel.ack(2)), "A", id="back"),
+    ],
+)
+def test_who_has_to_make_way_gets_nothing_more_and_is_waited_for(
+    channel: Channel, last: Callable[[Channel], object], expected: str
+) -> None:
+    channel.declare_queue("q", durable=True, arguments={**QUORUM, **SINGLE_ACTIVE})
+    channel.consume("q", tag="A")
+    publish(channel, 2)
+    channel.consume("q", tag="B", arguments={"x-priority": 1})
+    publish(channel, 1)
+    channel.ack(1)
+    assert turns(channel.connection) == "AA"
+    last(channel)
+    assert turns(channel.connection) == expected
 
 
 @pytest.mark.semantics(86)
@@ -299,7 +340,7 @@ def test_get_is_locked_on_a_quorum_queue_with_a_single_active_consumer(
     assert caught.value.reply_code == 405
     assert str(caught.value) == (
         "cannot obtain access to locked queue 'q' in vhost '/'. basic.get operations are not "
-        "supported by quorum queues with single active consumer"
+        'supported by <<"quorum">> queues with single active consumer'
     )
 
 

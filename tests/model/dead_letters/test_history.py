@@ -368,9 +368,29 @@ def test_the_delivery_count_of_a_quorum_queue_does_not_travel_on(
     for _ in range(3):
         answer = channel.get("q")
         assert answer is not None
-        assert "x-delivery-count" in answer.entry.message.headers
         channel.reject(answer.entry.tag, requeue=True)
     letter = next_message(channel, "dead")
     assert deaths(letter)[0]["reason"] == "delivery_limit"
     assert not {"x-delivery-count", "x-acquired-count"} & set(letter.headers)
     assert letter.headers["mine"] == 1
+
+
+@pytest.mark.semantics(72, 110)
+@pytest.mark.parametrize(
+    ("profile", "counts"), [("rabbitmq-3.13", [None] * 3), ("rabbitmq-4.2", [None, 1, 2])]
+)
+def test_from_4_0_on_a_quorum_queue_shows_how_often_such_queues_rejected_a_letter(
+    make_channel: Callable[[str], Channel], profile: str, counts: list[int | None]
+) -> None:
+    channel = make_channel(profile)
+    for name, kind, other in (("work", "quorum", "wait"), ("wait", "classic", "work")):
+        ways = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": other}
+        channel.declare_queue(name, durable=True, arguments={"x-queue-type": kind, **ways})
+    channel.publish("", "work", b"m")
+    for count in counts:
+        for queue, shown in (("work", count), ("wait", None)):
+            answer = channel.get(queue)
+            assert answer is not None
+            assert answer.entry.message.headers.get("x-delivery-count") == shown
+            assert answer.entry.redelivered is (shown is not None)
+            channel.reject(answer.entry.tag, requeue=False)

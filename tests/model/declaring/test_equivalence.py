@@ -79,8 +79,7 @@ def test_an_exclusive_queue_is_not_durable_so_asking_for_that_makes_no_differenc
          "'x-single-active-consumer' for queue 'q' in vhost '/': received 'false' but current is "
          "'true'"),
         ({}, {"x-queue-type": "quorum"},
-         "'x-queue-type' for queue 'q' in vhost '/': received the value 'quorum' of type "
-         "'longstr' but current is none"),
+         "'x-queue-type' for queue 'q' in vhost '/': received 'quorum' but current is 'classic'"),
         ({"x-queue-type": "quorum"}, {"x-queue-type": "classic"},
          "'x-queue-type' for queue 'q' in vhost '/': received 'classic' but current is 'quorum'"),
         ({"x-overflow": b"drop"}, {},

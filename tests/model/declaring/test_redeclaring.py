@@ -84,16 +84,14 @@ def test_an_existing_queue_is_compared_before_values_are_looked_at(channel: Chan
 def test_another_type_of_queue_is_inequivalent(channel: Channel) -> None:
     text = "inequivalent arg 'x-queue-type' for queue 'q' in vhost '/': received "
     declare(channel, "quorum")
-    assert refusal(lambda: declare(channel)) == (
-        f"{text}none but current is the value 'quorum' of type 'longstr'"
-    )
+    assert refusal(lambda: declare(channel)) == f"{text}'classic' but current is 'quorum'"
     assert refusal(lambda: declare(channel, queue_type="classic")) == (
         f"{text}'classic' but current is 'quorum'"
     )
     channel.delete_queue("q")
     declare(channel)
     assert refusal(lambda: declare(channel, "quorum")) == (
-        f"{text}the value 'quorum' of type 'longstr' but current is none"
+        f"{text}'quorum' but current is 'classic'"
     )
 
 

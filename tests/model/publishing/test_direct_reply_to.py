@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker.errors import AccessRefused, NotAllowed, NotFound, PreconditionFailed
-from minibroker.events import Confirmed, Returned
+from minibroker.events import Confirmed
 from minibroker.model.arguments import QueueSettings
 from minibroker.model.direct_reply import PSEUDO_QUEUE, ReplyQueue, is_reply_address
 from minibroker.model.message import Message
 from minibroker.model.queues import Entry
 from minibroker.wire.properties import PLAIN, Properties
 
-from ..helpers import delivered_bodies
+from ..helpers import delivered_bodies, entries
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -241,7 +241,7 @@ def _close_connection(connection: LocalConnection, channel: Channel) -> None:
 
 @pytest.mark.semantics(117)
 @pytest.mark.parametrize("end", [_cancel, _close_channel, _close_connection])
-def test_the_address_dies_with_consumer_channel_or_connection_and_replies_are_returned_then(
+def test_the_address_dies_with_consumer_channel_or_connection_and_nobody_is_told(
     connection: LocalConnection,
     channel: Channel,
     responder: Channel,
@@ -253,11 +253,24 @@ def test_the_address_dies_with_consumer_channel_or_connection_and_replies_are_re
     end(connection, channel)
     responder.publish("", address, b"dropped")
     assert not responder.connection.outbox
-    responder.publish("", address, b"returned", mandatory=True)
-    (event,) = responder.connection.outbox
-    assert isinstance(event, Returned)
-    assert (event.reply_code, event.reply_text) == (312, "NO_ROUTE")
-    assert event.message.body == b"returned"
+    responder.publish("", address, b"dropped, too", mandatory=True)
+    assert not responder.connection.outbox
+    assert address not in channel.vhost.replies
+
+
+@pytest.mark.semantics(117)
+@pytest.mark.parametrize(("profile", "tags"), [("rabbitmq-3.13", [1, 1]), ("rabbitmq-4.2", [1, 2])])
+def test_from_4_2_on_a_reply_uses_up_its_delivery_tag(
+    make_broker: Callable[..., Broker], profile: str, tags: list[int]
+) -> None:
+    broker = make_broker(profile=profile)
+    channel, responder = broker.connect().channel(), broker.connect().channel()
+    responder.declare_queue("rpc")
+    channel.consume(REPLY_TO, no_ack=True)
+    address = ask(channel, responder)
+    for _ in tags:
+        responder.publish("", address, b"")
+    assert [each.tag for each in entries(channel.connection)] == tags
 
 
 @pytest.mark.semantics(117)

@@ -114,14 +114,15 @@ def test_of_a_quorum_queue_nothing_is_lost_and_what_came_back_goes_first(
     assert ready.head() is None
 
 
-def test_two_high_ones_go_before_a_normal_one() -> None:
+@pytest.mark.parametrize(
+    ("priorities", "order"), [("000999999", "451672893"), ("999999000", "123456789")]
+)
+def test_two_high_ones_go_before_a_normal_one_that_is_older(priorities: str, order: str) -> None:
     ready = TwoLevels()
-    for seq in range(1, 7):
-        ready.append(entry(seq, 9))
-    for seq in range(7, 10):
-        ready.append(entry(seq, 0))
+    for seq, priority in enumerate(priorities, 1):
+        ready.append(entry(seq, int(priority)))
     taken = [ready.take() for _ in range(9)]
-    assert [each.seq for each in taken if each is not None] == [1, 2, 7, 3, 4, 8, 5, 6, 9]
+    assert "".join(str(each.seq) for each in taken if each is not None) == order
 
 
 def test_a_missing_priority_is_the_default_and_one_above_the_top_is_the_top() -> None:

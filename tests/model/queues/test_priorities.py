@@ -155,6 +155,16 @@ def test_up_to_4_2_there_are_two_levels_of_which_the_high_one_is_served_twice_as
 
 
 @pytest.mark.semantics(113)
+def test_a_message_that_went_out_at_once_has_used_up_a_turn(quorum: Callable[..., Channel]) -> None:
+    channel = quorum("rabbitmq-4.2")
+    tag = channel.consume("q", no_ack=True)
+    channel.publish("", "q", b"")
+    channel.cancel(tag)
+    publish(channel, *MIXED)
+    assert taken(channel) == ["h1", "n1", "h2", "h3", "n2", "h4", "n3"]
+
+
+@pytest.mark.semantics(113)
 def test_a_level_that_is_alone_is_served_in_order(quorum: Callable[..., Channel]) -> None:
     channel = quorum("rabbitmq-4.2")
     publish(channel, ("a", 5), ("b", 9), ("c", 5), ("d", 9))

@@ -68,13 +68,14 @@ def test_a_push_shows_the_delivery_count_from_the_second_time_on(
 
 @pytest.mark.semantics(73)
 @pytest.mark.parametrize("profile", BEFORE_4_3)
-def test_get_shows_the_delivery_count_from_0_on(
+def test_get_shows_the_delivery_count_and_in_3_10_also_that_it_is_0(
     declared: Callable[..., Channel], profile: str
 ) -> None:
     channel = declared(profile)
     for count in range(3):
         answer = got(channel)
-        assert answer.entry.message.headers == {"x-delivery-count": count}
+        is_shown = count or profile == "rabbitmq-3.10"
+        assert answer.entry.message.headers == ({"x-delivery-count": count} if is_shown else {})
         channel.nack(answer.entry.tag)
 
 
@@ -96,10 +97,10 @@ def test_the_end_of_a_channel_and_recover_count_as_failed_deliveries(
 def test_in_rabbitmq_4_3_a_nack_only_counts_as_acquired(declared: Callable[..., Channel]) -> None:
     channel = declared(NEWEST)
     first = got(channel)
-    assert first.entry.message.headers == {"x-delivery-count": 0, "x-acquired-count": 0}
+    assert first.entry.message.headers == {}
     channel.nack(first.entry.tag)
     second = got(channel)
-    assert second.entry.message.headers == {"x-delivery-count": 0, "x-acquired-count": 1}
+    assert second.entry.message.headers == {"x-acquired-count": 1}
     assert second.entry.redelivered
     channel.reject(second.entry.tag)
     channel.consume("q")
@@ -113,7 +114,7 @@ def test_in_rabbitmq_4_3_a_nack_only_counts_as_acquired(declared: Callable[..., 
 def test_the_counts_are_added_to_the_headers_of_the_message(
     declared: Callable[..., Channel],
 ) -> None:
-    channel = declared("rabbitmq-4.2")
+    channel = declared("rabbitmq-3.10")
     assert got(channel).entry.message.properties.headers == {"x-delivery-count": 0}
     channel.recover()
     channel.delete_queue("q")

@@ -45,7 +45,7 @@ def test_a_stream_is_read_with_acks(declared: Callable[..., Channel]) -> None:
     channel.qos(1)
     with pytest.raises(NotImplementedByBroker) as caught:
         channel.consume("q", no_ack=True)
-    assert str(caught.value) == f"automatic acknowledgement not supported by stream queues {Q}"
+    assert str(caught.value) == f"automatic acknowledgement not supported by stream {Q}"
 
 
 def test_a_stream_has_neither_get_nor_purge(declared: Callable[..., Channel]) -> None:
@@ -69,10 +69,12 @@ def test_up_to_3_13_a_stream_s_entries_are_not_rejected(declared: Callable[..., 
     channel.ack(1)
 
 
-def test_a_quorum_queue_refuses_consumers_under_a_global_limit(
-    declared: Callable[..., Channel],
+@pytest.mark.parametrize("kind", ["quorum", "stream"])
+def test_quorum_queues_and_streams_refuse_consumers_under_a_global_limit(
+    declared: Callable[..., Channel], kind: str
 ) -> None:
-    channel = declared("quorum")
+    channel = declared(kind)
+    channel.qos(1)
     channel.qos(5, global_=True)
     with pytest.raises(NotImplementedByBroker) as caught:
         channel.consume("q")
@@ -88,8 +90,8 @@ def test_a_quorum_queue_with_a_single_active_consumer_has_no_get(
     with pytest.raises(ResourceLocked) as caught:
         channel.get("q")
     assert str(caught.value) == (
-        f"cannot obtain access to locked {Q}. basic.get operations are not supported by quorum "
-        "queues with single active consumer"
+        f"cannot obtain access to locked {Q}. basic.get operations are not supported by "
+        '<<"quorum">> queues with single active consumer'
     )
 
 

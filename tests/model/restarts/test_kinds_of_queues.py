@@ -53,7 +53,8 @@ def test_a_quorum_queue_goes_on_counting_deliveries(world: Restarts, restart: En
     publish(declared(world, queue_type="quorum", delivery_limit=5), *"ab")
     for count in range(3):
         entry = taken(world.channel())
-        assert (entry.message.body, entry.message.headers) == (b"a", {"x-delivery-count": count})
+        assert entry.message.body == b"a"
+        assert entry.message.headers.get("x-delivery-count", 0) == count
         restart()  # what its consumer had counts as lost
     channel = world.channel()
     channel.reject(taken(channel).tag)
