@@ -20,14 +20,15 @@ from ..testing.differential.comparison import (
     UNSTEADY,
     Comparison,
     Outcome,
+    announced_version,
     describe,
+    nearest_profile,
 )
 from ..testing.differential.generate import generate
 from ..testing.differential.program import Program
 from ..testing.differential.raw_connection import Address, CannotConnect
 
 SAME, DIFFERS, WRONG = 0, 1, 2
-PROFILE = "rabbitmq-3.10"
 MOST_DIFFERENCES = 20
 """After so many it is clear that something is wrong."""
 REPORT_EVERY = 500
@@ -52,7 +53,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--target",
         metavar="URL",
-        help=f"the broker that is measured (default: a MiniBroker of its own, as {PROFILE})",
+        help="the broker that is measured (default: a MiniBroker of its own, with the profile that "
+        "is nearest to the version of the measure)",
     )
     parser.add_argument(
         "--seed", type=int, default=1, metavar="N", help="of the first program (default: 1)"
@@ -75,8 +77,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def _run(options: argparse.Namespace) -> int:
     try:
         programs = list(_programs(options))
-        with _target(options.target) as target:
-            return _compare(options, programs, target)
+        measure = _address(options.against)
+        version = announced_version(measure)
+        with _target(options.target, version) as target:
+            return _compare(options, programs, version, measure, _address(target))
     except CannotConnect as error:
         print(f"minibroker: cannot connect: {error}", file=sys.stderr)
     except (OSError, ValueError) as error:
@@ -98,30 +102,37 @@ def _programs(options: argparse.Namespace) -> Iterator[Program]:
             raise ValueError(f"{file}: {error}") from None
 
 
+def _address(url: str) -> Address:
+    try:
+        return Address.parse(url)
+    except ValueError as error:
+        raise CannotConnect(str(error)) from None
+
+
 @contextmanager
-def _target(url: str | None) -> Iterator[str]:
+def _target(url: str | None, version: str) -> Iterator[str]:
     """Where the broker that is measured is; one is started unless there is one."""
     if url is not None:
         yield url
         return
 
+    profile = nearest_profile(version)
+    print(f"the measure announces version {version!r}: compared with the profile {profile}")
     # It is told of refusals by the thousand: they are what is looked for.
     logging.getLogger("minibroker").addHandler(logging.NullHandler())
-    with Broker(profile=PROFILE) as broker, broker.listen("127.0.0.1", 0) as server:
+    with Broker(profile=profile) as broker, broker.listen("127.0.0.1", 0) as server:
         yield server.url
 
 
-def _compare(options: argparse.Namespace, programs: list[Program], target: str) -> int:
+def _compare(
+    options: argparse.Namespace, programs: list[Program], version: str, *ends: Address
+) -> int:
     counts: Counter[str] = Counter()
-    try:
-        ends = Address.parse(options.against), Address.parse(target)
-    except ValueError as error:
-        raise CannotConnect(str(error)) from None
     with closing(Comparison(*ends)) as comparison:
         for outcome in map(comparison.compare, programs):
             counts[outcome.kind] += 1
             if outcome.difference is not None:
-                _report(outcome, options.save)
+                _report(outcome, version, options.save)
             _progress(counts, len(programs))
             if counts[DIFFERENT] >= MOST_DIFFERENCES:
                 break
@@ -129,13 +140,13 @@ def _compare(options: argparse.Namespace, programs: list[Program], target: str) 
     return DIFFERS if counts[DIFFERENT] else SAME
 
 
-def _report(outcome: Outcome, directory: str | None) -> None:
+def _report(outcome: Outcome, version: str, directory: str | None) -> None:
     assert outcome.difference is not None
     print(describe(outcome.program, outcome.difference), flush=True)
     if directory is not None:
         path = Path(directory)
         path.mkdir(parents=True, exist_ok=True)
-        saved = json.dumps(outcome.as_json(), indent=1)
+        saved = json.dumps({"version": version, **outcome.as_json()}, indent=1)
         (path / f"seed-{outcome.program.seed}.json").write_text(saved + "\n", encoding="utf-8")
 
 

@@ -11,6 +11,7 @@ import pytest
 
 from minibroker import Broker
 from minibroker.cli import main
+from minibroker.testing.differential.comparison import nearest_profile
 
 Capture = pytest.CaptureFixture[str]
 DIFFERS = {
@@ -46,20 +47,38 @@ def program(tmp_path: Path) -> Path:
 def test_no_difference_is_0(like_3_10: str, capsys: Capture) -> None:
     assert main(["differential", "--against", like_3_10, "--programs", "5", "--seed", "3"]) == 0
     captured = capsys.readouterr()
-    assert captured.out == "5 programs, 5 equal, 0 different\n"
+    assert captured.out == (
+        "the measure announces version '3.10.8': compared with the profile rabbitmq-3.10\n"
+        "5 programs, 5 equal, 0 different\n"
+    )
     assert captured.err == ""
+
+
+def test_the_profile_is_that_of_the_measure(like_4_2: str, program: Path, capsys: Capture) -> None:
+    assert main(["differential", "--against", like_4_2, "--replay", str(program)]) == 0
+    assert "compared with the profile rabbitmq-4.2\n" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("version", "profile"),
+    [("3.8.2", "3.10"), ("3.12.1", "3.13"), ("4.0.9", "4.2"), ("5.0.0-rc.1", "4.3"), ("", "3.10")],
+)
+def test_a_version_without_a_profile_gets_the_nearest(version: str, profile: str) -> None:
+    assert nearest_profile(version) == f"rabbitmq-{profile}"
 
 
 def test_a_difference_is_1_and_is_kept(
     like_4_2: str, like_3_10: str, program: Path, tmp_path: Path, capsys: Capture
 ) -> None:
     against = ["differential", "--against", like_4_2]
-    assert main([*against, "--replay", str(program), "--save", str(tmp_path / "found")]) == 1
+    saving = ["--replay", str(program), "--save", str(tmp_path / "found")]
+    assert main([*against, "--target", like_3_10, *saving]) == 1
     printed = capsys.readouterr().out
     assert " > 0: 0.1 exchange.declare(type='nonsense', exchange='~x')" in printed
     assert printed.endswith("1 programs, 0 equal, 1 different\n")
     kept = json.loads((tmp_path / "found" / "seed-0.json").read_text(encoding="utf-8"))
     assert kept["program"]["operations"] == DIFFERS["operations"]
+    assert kept["version"].startswith("4.2.")
     assert main([*against, "--target", like_3_10, "--replay", str(tmp_path / "found")]) == 1
     assert main([*against, "--target", like_4_2, "--replay", str(tmp_path / "found")]) == 0
 
@@ -83,13 +102,14 @@ def test_others_see_it_now_and_then(
 
 
 def test_after_many_differences_it_is_enough(
-    like_4_2: str, program: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch
+    like_4_2: str, like_3_10: str, program: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("minibroker.cli.differential.MOST_DIFFERENCES", 1)
     for number in range(3):
         copy = program.with_name(f"again-{number}.json")
         copy.write_text(program.read_text(encoding="utf-8"), encoding="utf-8")
-    assert main(["differential", "--against", like_4_2, "--replay", str(program.parent)]) == 1
+    ends = ["--against", like_4_2, "--target", like_3_10]
+    assert main(["differential", *ends, "--replay", str(program.parent)]) == 1
     assert capsys.readouterr().out.endswith("1 programs, 0 equal, 1 different\n")
 
 

@@ -3,16 +3,38 @@
 from __future__ import annotations
 
 import json
+import re
 import secrets
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from ...model.profile import PROFILES
 from ...wire.as_json import Json
+from .client import Client, wait_for
 from .execute import WaitLimits, execute
 from .observer import Observer
-from .program import Program
-from .raw_connection import Address
+from .program import Program, Symbols
+from .raw_connection import TIMEOUT, Address
 from .shrinking import shrink
+
+
+def announced_version(address: Address) -> str:
+    """The version that a broker tells its clients; "" for none. Raises CannotConnect."""
+    client = Client(address, Symbols(""))
+    version = client.connect().version
+    client.close()
+    wait_for([client], TIMEOUT)
+    return version
+
+
+def nearest_profile(version: str) -> str:
+    """The name of the profile that is nearest to a version of RabbitMQ; the oldest for none."""
+    return min(PROFILES, key=lambda name: abs(_rank(PROFILES[name].version) - _rank(version)))
+
+
+def _rank(version: str) -> int:
+    found = re.match(r"(\d+)\.(\d+)", version)
+    return 1000 * int(found[1]) + int(found[2]) if found else 0
 
 
 class Difference(NamedTuple):

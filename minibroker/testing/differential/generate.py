@@ -7,7 +7,15 @@ from typing import TypeAlias
 
 from ...wire.as_json import Json
 from .program import Operation, Program
-from .values import BAD_ARGUMENTS, EXCHANGE_TYPES, HOUR, KEYS, PATTERNS, Chooser
+from .values import (
+    BAD_ARGUMENTS,
+    EXCHANGE_TYPES,
+    HOUR,
+    KEYS,
+    ODD_CONSUMER_ARGUMENTS,
+    PATTERNS,
+    Chooser,
+)
 
 Where: TypeAlias = tuple[int, int]
 """A connection and a channel of it."""
@@ -83,6 +91,7 @@ class QueueMaker:
             ("x-queue-mode", random.choice(("lazy", "default"))),
             ("x-queue-type", "classic"),
             ("x-queue-version", random.choice((1, 2))),
+            ("x-consumer-timeout", HOUR),
             ("x-other", random.any_value()),
         )
         return {name: value for name, value in rare if random.chance(4)}
@@ -120,7 +129,7 @@ class QueueMaker:
             # Not reject-publish: how much a full quorum queue takes nevertheless depends on time.
             if random.chance(50):
                 table["x-overflow"] = "drop-head"
-        if random.chance(15):
+        if random.chance(25):
             table["x-single-active-consumer"] = True
         if random.chance(10):
             table["x-message-ttl"] = random.choice(_TTLS)
@@ -149,6 +158,7 @@ class ProgramBuilder:
         self._queues = QueueMaker(random, flavour)
         self.brief = flavour == "brief"
         """Whether there are queues whose messages live for a millisecond."""
+        self.quorum = flavour == "quorum"
         self.types = {f"~x{n}": random.choice(EXCHANGE_TYPES) for n in range(1, 5)}
         """The type that each exchange mostly has."""
         self.operations: list[Operation] = []
@@ -188,8 +198,9 @@ class ProgramBuilder:
             return self.random.choice(("~missing", "", "amq.none"))
         if self.random.chance(4):
             return "<queue-1>"
-        made = sorted({str(each.arguments["queue"]) for each in self._all("queue.declare")} - {""})
-        return self.random.choice(made or ["~q1"])
+        declared = {str(each.arguments["queue"]) for each in self._all("queue.declare")}
+        # What else may be done to the address of a reply is not as in RabbitMQ 4.2, on purpose.
+        return self.random.choice(sorted(declared - {"", "<reply-1>"}) or ["~q1"])
 
     def key(self, exchange: str) -> str:
         """A binding key for an exchange."""
@@ -292,6 +303,18 @@ class ProgramBuilder:
             times=random.weighted({1: 6, 2: 2, 3: 2, 5: 1}),
         )
 
+    def _backlog(self) -> None:
+        """Messages of several priorities for one queue."""
+        fields = {"exchange": "", "routing_key": self.queue()}
+        for _ in range(self.random.randint(2, 3)):
+            self.add(
+                "basic.publish",
+                fields,
+                properties={"priority": self.random.choice((0, 4, 5, 9))},
+                body=f"m{len(self.operations)}",
+                times=self.random.randint(1, 4),
+            )
+
     def _mode(self) -> None:
         method = self.random.weighted({"confirm.select": 5, "tx.select": 3})
         fields = self.random.flags(nowait=10) if method == "confirm.select" else {}
@@ -331,6 +354,8 @@ class ProgramBuilder:
             if random.chance(8):
                 value = random.choice(("1", None, [], 1.0, {"$l": 5}))
             fields["arguments"] = {"x-priority": value}
+        elif random.chance(4):
+            fields["arguments"] = dict([random.choice(ODD_CONSUMER_ARGUMENTS)])
         if random.chance(30):
             self.add("basic.qos", {"prefetch_count": random.randint(1, 3)}, where)
         self.add("basic.consume", fields, where)
@@ -346,7 +371,7 @@ class ProgramBuilder:
             self.tags.append((*where, tag))
             fields: dict[str, Json] = {"queue": queue, "consumer_tag": tag}
             fields |= self.random.flags(no_ack=10)
-            if random.chance(25):
+            if random.chance(50 if self.quorum else 25):
                 fields["arguments"] = {"x-priority": random.choice((1, 2))}
             self.add("basic.consume", fields, where)
             self.receiving.append(where)
@@ -403,7 +428,7 @@ class ProgramBuilder:
         self.add("basic.publish", target, body="reply")
         if random.chance(30):
             known = {"queue": random.choice(("<reply-1>", REPLY_TO)), "passive": True}
-            self.add("queue.declare", known)
+            self.add("queue.declare", known, (0, 4))  # RabbitMQ 4.2 does not tell the asker
 
     # -- the rest
 
@@ -443,6 +468,7 @@ TOPOLOGY: dict[Callable[[ProgramBuilder], None], float] = {
 """Operations on queues and exchanges, and how often each is done, against those of `TRAFFIC`."""
 TRAFFIC: dict[Callable[[ProgramBuilder], None], float] = {
     ProgramBuilder._publish: 24,
+    ProgramBuilder._backlog: 2,
     ProgramBuilder._get: 8,
     ProgramBuilder._consume: 8,
     ProgramBuilder._compete: 2,

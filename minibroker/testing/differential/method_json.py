@@ -1,6 +1,6 @@
 """AMQP's methods by name, and as JSON by which two brokers can be compared.
 
-Only the time of a death is left out.
+Only the time of a death is left out, and the order of headers: RabbitMQ sorts them from 3.13 on.
 """
 
 from __future__ import annotations
@@ -51,14 +51,14 @@ def as_event(
 
 
 def _readable(encoded: bytes) -> Json:
-    """Properties; the headers as a list, for their order counts."""
+    """Properties; the headers as a list, by name."""
     properties = properties_to_json(decode_properties(encoded)[0])
     headers = properties.get("headers", {})
     for death in headers.get("x-death") or ():  # an application may have set it to null
         if isinstance(death, dict) and "time" in death:
             death["time"] = "<time>"
     if headers:
-        properties["headers"] = [[name, value] for name, value in headers.items()]
+        properties["headers"] = [[name, headers[name]] for name in sorted(headers)]
     return properties
 
 

@@ -69,6 +69,8 @@ class RawConnection:
     def __init__(self, address: Address) -> None:
         self.over = False
         """Whether the other side has closed the socket."""
+        self.version = ""
+        """That the server announces."""
         self._contents = Contents()
         self._reader = FrameReader(self._take)
         self._received: list[Command] = []
@@ -86,7 +88,8 @@ class RawConnection:
 
     def _log_in(self, address: Address) -> int:
         self._socket.sendall(PROTOCOL_HEADER)
-        self._expect(spec.ConnectionStart)
+        start = self._expect(spec.ConnectionStart)
+        self.version = str(start.server_properties.get("version", ""))
         properties: Table = {
             "capabilities": dict.fromkeys(_CAPABILITIES, True),
             "product": "minibroker",

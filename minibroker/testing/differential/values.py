@@ -51,9 +51,21 @@ BAD_ARGUMENTS: dict[str, tuple[Json, ...]] = {
     "x-consumer-timeout": (HOUR, -1, "1"),
     "x-quorum-initial-group-size": (1, 0, "a"),
     "x-queue-master-locator": ("client-local", "nowhere", 1),
+    "x-queue-leader-locator": ("balanced", "nowhere", 1),
+    "x-dead-letter-strategy": ("at-most-once", "never"),
+    "x-stream-filter-size-bytes": (16, "a"),
+    "x-max-age": ("1D",),
     "x-cancel-on-ha-failover": (True,),
 }  # fmt: skip
 """Arguments of queues that are refused, or that mean something unusual."""
+ODD_CONSUMER_ARGUMENTS: tuple[tuple[str, Json], ...] = (
+    ("x-cancel-on-ha-failover", True),
+    ("x-cancel-on-ha-failover", 1),
+    ("x-stream-offset", "first"),
+    ("x-stream-filter", "a"),
+    ("x-consumer-timeout", HOUR),
+)
+"""Arguments of consumers that one version or kind of queue takes, and another one does not."""
 
 
 class Chooser(Random):

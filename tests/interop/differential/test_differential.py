@@ -1,6 +1,6 @@
-"""Random programs on MiniBroker and on a real RabbitMQ: what clients see is equal.
+"""Random programs on MiniBroker and on each real RabbitMQ: what clients see is equal.
 
-300 programs, or as many as MINIBROKER_DIFFERENTIAL says; `make differential` tries 5,000. Programs
+For each version as many as MINIBROKER_DIFFERENTIAL says; `make differential` tries 5,000. Programs
 that RabbitMQ itself does not answer the same way twice are left out, and must be few.
 """
 
@@ -8,28 +8,54 @@ from __future__ import annotations
 
 import os
 import re
+from contextlib import closing
+from pathlib import Path
 
 import pytest
 
 from minibroker.cli import main
 
-from ..servers import AmqpServer
+from ...hanging import may_take_long
+from ..servers import INSTALLED, VERSION, AmqpServer, RabbitMQServer
+from .test_programs import recorded_on
 
-PROGRAMS = int(os.environ.get("MINIBROKER_DIFFERENTIAL", "300"))
+PROGRAMS = int(os.environ.get("MINIBROKER_DIFFERENTIAL", "125"))
 AT_ONCE = 25
-"""Programs in one test: none runs long, even where much has to be tried again."""
+"""Programs in one run, of which `LEFT_OUT` may have no steady answer."""
 LEFT_OUT = 5
+SEEDS = range(1, PROGRAMS + 1, AT_ONCE)
+Capture = pytest.CaptureFixture[str]
 
 
-@pytest.mark.parametrize("seed", range(1, PROGRAMS + 1, AT_ONCE))
-@pytest.mark.parametrize("amqp_server", ["rabbitmq"], indirect=True)
-def test_clients_see_the_same(
-    amqp_server: AmqpServer, seed: int, capsys: pytest.CaptureFixture[str]
-) -> None:
-    numbers = ["--seed", str(seed), "--programs", str(AT_ONCE)]
-    status = main(["differential", "--against", amqp_server.url, *numbers])
+def count_equal(server: AmqpServer, capsys: Capture, *options: str) -> int:
+    """Compare, and fail at a difference."""
+    status = main(["differential", "--against", server.url, *options])
     printed = capsys.readouterr().out
     assert status == 0, printed
+    assert f"the profile rabbitmq-{server.version}\n" in printed
     equal = re.search(r"(\d+) equal", printed)
     assert equal is not None
-    assert int(equal[1]) >= AT_ONCE - LEFT_OUT, printed
+    return int(equal[1])
+
+
+def compare_from(seed: int, server: AmqpServer, capsys: Capture) -> None:
+    equal = count_equal(server, capsys, "--seed", str(seed), "--programs", str(AT_ONCE))
+    assert equal >= AT_ONCE - LEFT_OUT
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("amqp_server", ["rabbitmq"], indirect=True)
+def test_clients_see_the_same(amqp_server: AmqpServer, seed: int, capsys: Capture) -> None:
+    compare_from(seed, amqp_server, capsys)
+
+
+@pytest.mark.parametrize("version", [each for each in INSTALLED if each != VERSION])
+def test_they_do_on_the_other_versions(version: str, tmp_path: Path, capsys: Capture) -> None:
+    """One test for all of a version: its server is started once, however tests are shared out."""
+    may_take_long()
+    with closing(RabbitMQServer(tmp_path, version=version)) as server:
+        server.start()
+        for file in recorded_on(version):
+            count_equal(server, capsys, "--replay", str(file))
+        for seed in SEEDS:
+            compare_from(seed, server, capsys)

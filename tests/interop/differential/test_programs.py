@@ -1,53 +1,54 @@
-"""Programs in which MiniBroker once differed from RabbitMQ 3.10.8.
+"""Programs in which MiniBroker once differed from a RabbitMQ.
 
-Each file has a shrunk program and the record of what RabbitMQ does, as `minibroker differential
---save` writes it, under the name of what it is about.
+Each file has a shrunk program, the record of what RabbitMQ does and its version, as `minibroker
+differential --save` writes it, under the name of what it is about.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from minibroker import Broker
+from minibroker.testing.differential.comparison import nearest_profile
 from minibroker.testing.differential.execute import WaitLimits, execute
 from minibroker.testing.differential.observer import Observer
 from minibroker.testing.differential.program import Program
 from minibroker.testing.differential.raw_connection import Address
 
-from ..servers import AmqpServer
+from ..servers import VERSION, AmqpServer
 
-FILES = sorted((Path(__file__).parent / "programs").glob("*.json"))
-EVERY = pytest.mark.parametrize("file", FILES, ids=[file.stem for file in FILES])
+SAVED = {
+    file: json.loads(file.read_text(encoding="utf-8"))
+    for file in sorted((Path(__file__).parent / "programs").glob("*.json"))
+}
 
 
-@pytest.fixture(scope="module")
-def minibroker() -> Iterator[str]:
-    with Broker(profile="rabbitmq-3.10") as broker, broker.listen("127.0.0.1", 0) as server:
-        yield server.url
+def recorded_on(version: str) -> list[Path]:
+    """The files of a version such as "4.2"."""
+    return [file for file, saved in SAVED.items() if saved["version"].startswith(f"{version}.")]
 
 
 def check(url: str, file: Path) -> None:
-    saved = json.loads(file.read_text(encoding="utf-8"))
-    program = Program.from_json(saved["program"])
-    address = Address.parse(url)
-    observer = Observer(address, "programs")
+    program = Program.from_json(SAVED[file]["program"])
+    observer = Observer(Address.parse(url), "programs")
     try:
         record = execute(program, observer, "programs-", WaitLimits(rounds=3, pause=0.005))
     finally:
         observer.close()
-    assert record == saved["record"]
+    assert record == SAVED[file]["record"]
 
 
-@EVERY
-def test_minibroker_does_what_rabbitmq_does(minibroker: str, file: Path) -> None:
-    check(minibroker, file)
+@pytest.mark.parametrize("file", SAVED, ids=lambda file: file.stem)
+def test_minibroker_does_what_rabbitmq_does(file: Path) -> None:
+    profile = nearest_profile(SAVED[file]["version"])
+    with Broker(profile=profile) as broker, broker.listen("127.0.0.1", 0) as server:
+        check(server.url, file)
 
 
-@EVERY
+@pytest.mark.parametrize("file", recorded_on(VERSION), ids=lambda file: file.stem)
 @pytest.mark.parametrize("amqp_server", ["rabbitmq"], indirect=True)
 def test_rabbitmq_does_what_was_recorded(amqp_server: AmqpServer, file: Path) -> None:
     check(amqp_server.url, file)

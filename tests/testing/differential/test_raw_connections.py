@@ -134,7 +134,7 @@ def test_content_is_shown_and_a_long_body_by_its_hash() -> None:
     assert body.startswith("x" * 100 + "... (200 bytes, sha256 ")
 
 
-def test_the_time_of_a_death_is_left_out() -> None:
+def test_the_time_of_a_death_and_the_order_of_headers_are_left_out() -> None:
     def headers(death: Json) -> Json:
         table = table_from_json({"x-death": death, "a": {"$T": 5}})
         encoded = encode_properties(Properties(headers=table))
@@ -142,5 +142,5 @@ def test_the_time_of_a_death_is_left_out() -> None:
 
     death = [{"count": {"$l": 1}, "time": {"$T": 1_700_000_000}}, 1]
     timeless = [{"count": {"$l": 1}, "time": "<time>"}, 1]
-    assert headers(death) == [["x-death", timeless], ["a", {"$T": 5}]]
-    assert headers("x") == [["x-death", "x"], ["a", {"$T": 5}]]
+    assert headers(death) == [["a", {"$T": 5}], ["x-death", timeless]]
+    assert headers("x") == [["a", {"$T": 5}], ["x-death", "x"]]
