@@ -14,9 +14,8 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from itertools import chain, count
-from math import inf
 from types import SimpleNamespace
-from typing import Any, Generic, Self, TypeVar, overload
+from typing import Any, Self
 from weakref import WeakSet
 
 from minibroker.common import forks
@@ -25,25 +24,27 @@ from minibroker.common.urls import is_url
 
 from .channel import Channel, maybe_channel
 from .connection_pool import ChannelPool, ConnectionPool
+from .connection_settings import ConnectionSettings
 from .consumer import Consumer
 from .exceptions import MiniBrokerClientError, OperationalError, RecoverableConnectionError
 from .producer import Producer
 from .queue import Queue
 from .resilience.buffering.buffer import Buffer
 from .resilience.buffering.offline import OFFLINE
+from .resilience.ensuring import call_again
 from .resilience.failover import FAILOVER_STRATEGIES
 from .resilience.recovery import restore
 from .resilience.retry import RetryPolicy, retry_over_time
 from .resilience.steps import run
 from .resilience.topology import Topology
 from .settings.options import checked_options
-from .settings.parameters import MASK, QUERY_PARTS, URL_PARTS, Parameters, Password, destinations
+from .settings.parameters import Parameters, Password, destinations
 from .settings.spelling import spelled
 from .simple import SimpleBuffer, SimpleQueue
 from .transport import get_transport
-from .transport.base import Capabilities, EmbeddedBroker, Transport
 from .transport.base import Connection as TransportConnection
-from .transport.kombu import KombuTransport, class_of
+from .transport.base import EmbeddedBroker, Transport
+from .transport.kombu import KombuTransport
 
 __all__ = [
     "BrokerConnection", "ChannelPool", "Connection", "ConnectionPool", "is_connection",
@@ -51,53 +52,14 @@ __all__ = [
 ]  # fmt: skip
 
 logger = logging.getLogger(__name__)
-T = TypeVar("T")
 SHORTEST_ATTEMPT = 0.25
 """Seconds that an attempt to connect gets at least, also when the time for all of them is over."""
 FAILOVER_OPTIONS = (
     "max_retries", "interval_start", "interval_step", "interval_max", "errback", "callback",
 )  # fmt: skip
-TLS_PORTS: dict[str, int] = dict.fromkeys(("amqp", "amqps", "minibroker", "minibrokers"), 5671)
-"""Ports of transports where `ssl` takes another one."""
 GLOBAL_PREFETCH = (3, 3), (4, 0)
 """The versions of RabbitMQ since which `basic.qos` has its own meaning of `global`, and for classic
 queues none any more. Source: its documentation of consumer prefetch."""
-
-
-class Parameter(Generic[T]):
-    """One of the parameters: can be set, which counts when it connects the next time."""
-
-    def __init__(self, default: Callable[[Connection], T] | None = None) -> None:
-        self._default = default
-
-    def __set_name__(self, owner: type, name: str) -> None:
-        self._name = name
-
-    @overload
-    def __get__(self, connection: None, owner: type) -> Self: ...
-    @overload
-    def __get__(self, connection: Connection, owner: type) -> T: ...
-    def __get__(self, connection: Connection | None, owner: type) -> T | Self:
-        if connection is None:
-            return self
-        value: T = getattr(connection.parameters, self._name)
-        return self._default(connection) if value is None and self._default else value
-
-    def __set__(self, connection: Connection, value: T) -> None:
-        changed: dict[str, Any] = {self._name: value}
-        connection.parameters = replace(connection.parameters, **changed)
-
-
-def _default_port(connection: Connection) -> int | None:
-    parameters = connection.parameters
-    if (parameters.hostname or "").startswith("/"):
-        return None
-    default = connection.get_transport_cls().default_port
-    return TLS_PORTS.get(parameters.transport, default) if connection.ssl else default
-
-
-def _default_user(connection: Connection) -> str | None:
-    return "guest" if connection.get_transport_cls().driver_type == "amqp" else None
 
 
 def roundrobin_failover(urls: list[str]) -> Iterator[str]:
@@ -113,7 +75,7 @@ class _RetryScope(threading.local):
     """When its time is over, on the clock `monotonic`."""
 
 
-class Connection:
+class Connection(ConnectionSettings):
     """A connection to a broker, opened when it is first needed; `with` closes it.
 
     `hostname` is a URL such as `memory://name`, or several of them (a list, or separated by `;`)
@@ -151,14 +113,6 @@ class Connection:
 
     transport_of: Callable[[str], Transport] = staticmethod(get_transport)
     """Which transport speaks a URL scheme."""
-
-    hostname = Parameter["str | None"]()
-    userid = Parameter["str | None"](_default_user)
-    password = Parameter[Password](_default_user)
-    virtual_host = Parameter[str]()
-    port = Parameter["int | None"](_default_port)
-    connect_timeout = Parameter["float | None"]()
-    heartbeat = Parameter["float | None"]()
 
     @spelled
     def __init__(  # noqa: PLR0913 -- Kombu's signature
@@ -257,11 +211,6 @@ class Connection:
     def connected(self) -> bool:
         """Whether there is an open connection."""
         return self._link is not None and not self._link.closed
-
-    @property
-    def capabilities(self) -> Capabilities:
-        """What the transport can do."""
-        return self._transport.capabilities
 
     def connect(self) -> Self:
         """Connect now, unless it is connected: one attempt, for each alternate if there are any.
@@ -659,32 +608,7 @@ class Connection:
         """A pool of channels of this connection. None: any number."""
         return ChannelPool(self, limit)
 
-    # -- what it says of itself
-
-    @property
-    def ssl(self) -> bool | Mapping[str, Any]:
-        """Whether it speaks TLS, or how."""
-        return self.parameters.ssl or self.parameters.transport in {"amqps", "minibrokers"}
-
-    @ssl.setter
-    def ssl(self, ssl: bool | Mapping[str, Any]) -> None:
-        self.parameters = replace(self.parameters, ssl=ssl)
-
-    @property
-    def host(self) -> str:
-        """Host and port, with a colon between them."""
-        return f"{self.hostname or ''}:{self.port or ''}".removesuffix(":")
-
-    @property
-    def transport_cls(self) -> str:
-        """The scheme of its URL, as that is written: `pyamqp` is `amqp`."""
-        return self.scheme or self.parameters.transport
-
-    def get_transport_cls(self) -> type[KombuTransport]:
-        """The class of `transport`."""
-        return class_of(
-            self.parameters.transport, self._transport.capabilities, self._transport.default_port
-        )
+    # -- what it says of its transport and its broker
 
     def create_transport(self) -> KombuTransport:
         """A new `transport`."""
@@ -704,11 +628,6 @@ class Connection:
     def connection(self) -> Self | None:
         """Itself, connected; None once it was closed. Kombu has the library's own object here."""
         return None if self.is_closed else self.connect()
-
-    @property
-    def supports_heartbeats(self) -> bool:
-        """Whether the other side hears that this one is there."""
-        return self.capabilities.heartbeats
 
     @property
     def is_evented(self) -> bool:
@@ -748,47 +667,6 @@ class Connection:
     def get_manager(self, *args: Any, **kwargs: Any) -> Any:
         """A client of RabbitMQ's management API; see `KombuTransport.get_manager`."""
         return self.transport.get_manager(*args, **kwargs)
-
-    def completes_cycle(self, retries: int) -> bool:
-        """Whether each of its URLs had its turn after so many retries."""
-        return not self.alt or not (retries + 1) % len(self.alt)
-
-    def settings(self) -> dict[str, Any]:
-        """The arguments that were given for it."""
-        parameters = self.parameters
-        return {
-            "hostname": parameters.broker or parameters.hostname,
-            "userid": parameters.userid,
-            "password": parameters.password,
-            "virtual_host": parameters.virtual_host,
-            "port": parameters.port,
-            "ssl": parameters.ssl,
-            "transport": parameters.transport,
-            "connect_timeout": parameters.connect_timeout,
-            "transport_options": self.transport_options,
-            "heartbeat": parameters.heartbeat,
-            "failover_strategy": self.failover_strategy,
-            "alternates": self.alt,
-            "login_method": self.login_method,
-        }
-
-    def info(self) -> dict[str, Any]:
-        """The arguments that make a connection like this one, with what counts by default."""
-        shown = {name: getattr(self, name) for name in ("userid", "password", "port")}
-        return {**self.settings(), **shown}
-
-    def as_uri(self, include_password: bool = False, mask: str = MASK) -> str:
-        """The URL; the password is masked unless asked for."""
-        return self.parameters.as_uri(include_password, mask)
-
-    def identity(self) -> tuple[object, ...]:
-        """Equal for connections to the same place, as the same user, with the same options."""
-        options = repr(self.parameters.ssl), repr(self.transport_options)
-        return (*self.parameters.identity(), self.login_method, *options)
-
-    def supports_exchange_type(self, exchange_type: str) -> bool:
-        """Whether the transport has this type of exchange."""
-        return exchange_type in self.capabilities.exchange_types
 
     # -- calls that are tried again
 
@@ -833,68 +711,7 @@ class Connection:
 
     def call_by_policy(self, obj: Any, call: Callable[[], Any], policy: RetryPolicy) -> Any:
         """Call until it does not fail, as often as a policy says: see `ensure`."""
-        return self.retrying(partial(self._call_again, obj, call, policy), policy, policy.timeout)
-
-    def _call_again(self, obj: Any, call: Callable[[], Any], policy: RetryPolicy) -> Any:
-        intervals: Iterator[float] | None = None
-        end = inf if policy.timeout is None else self.monotonic() + policy.timeout
-        most = inf if policy.max_retries is None else policy.max_retries
-        failed: BaseException | None = None
-        wait, retries = 0.0, 0
-        while True:
-            try:
-                if failed is not None:  # what is lost while it comes back is lost once more
-                    self._recover(obj, failed, policy, wait, retries)
-                    failed = None  # it refers to this frame
-                return call()
-            except (
-                *policy.retry_errors,
-                *self.recoverable_connection_errors,
-                *self.recoverable_channel_errors,
-            ) as error:
-                if retries >= most or self.monotonic() >= end:
-                    if isinstance(error, policy.retry_errors):
-                        raise
-                    raise OperationalError(str(error)) from error
-                failed = error
-            retries += 1
-            intervals = intervals or policy.intervals()
-            wait = max(0.0, min(next(intervals), end - self.monotonic()))
-            assert failed is not None
-            self._tell(failed, policy, wait)
-
-    def _tell(self, error: BaseException, policy: RetryPolicy, wait: float) -> None:
-        """Drop a lost connection, and call `errback`: what that raises ends all attempts."""
-        if isinstance(error, self.recoverable_connection_errors):
-            wait = 0
-            if not self.connected:
-                self.maybe_switch_next()
-                self.collect()
-        if policy.errback is not None:
-            policy.errback(error, wait)
-
-    def _recover(
-        self, obj: Any, error: BaseException, policy: RetryPolicy, wait: float, retries: int
-    ) -> None:
-        """Do what it takes before a call can be tried again, for the `retries`th time."""
-        if isinstance(error, self.recoverable_connection_errors):
-            most = policy.max_retries
-            self.ensure_connection(
-                policy.errback, None if most is None else max(most - retries + 1, 1),
-                policy.interval_start, policy.interval_step, policy.interval_max,
-            )  # fmt: skip
-        else:
-            self.sleep(wait)
-        channel, own = self.default_channel, getattr(obj, "_channel", None)
-        if (
-            isinstance(own, Channel)
-            and own in self.channels
-            and (own.confirming or own.transactional)
-        ):
-            channel = own  # the default one may be in neither mode
-        obj.revive(channel)
-        if policy.on_revive is not None:
-            policy.on_revive(channel)
+        return self.retrying(partial(call_again, self, obj, call, policy), policy, policy.timeout)
 
     def autoretry(
         self, fun: Callable[..., Any], channel: Channel | None = None, **ensure_options: Any
@@ -981,11 +798,6 @@ class Connection:
             return Connection(**settings)
         base = {name: value for name, value in self._overridden().items() if name not in kwargs}
         return _unpickled(settings, base, self.parameters.query)
-
-    def _overridden(self) -> dict[str, Any]:
-        """What the arguments and options have said where the URL in use says something else."""
-        base = {name: getattr(self.base, name) for name in (*URL_PARTS, *QUERY_PARTS)}
-        return {name: said for name, said in base.items() if said != getattr(self.parameters, name)}
 
     def release(self) -> None:
         """Close it, or give it back to its pool."""
