@@ -54,6 +54,8 @@ __all__ = [
 logger = logging.getLogger(__name__)
 SHORTEST_ATTEMPT = 0.25
 """Seconds that an attempt to connect gets at least, also when the time for all of them is over."""
+LINGERING = 180
+"""Seconds that a broker may take to notice that a connection is lost: three of its heartbeats."""
 FAILOVER_OPTIONS = (
     "max_retries", "interval_start", "interval_step", "interval_max", "errback", "callback",
 )  # fmt: skip
@@ -165,6 +167,8 @@ class Connection(ConnectionSettings):
         self._link: TransportConnection | None = None
         self._restoring = False
         """Whether a thread is bringing back what the last connection had. It has the lock."""
+        self._back_since: float | None = None
+        """When the broker was reached again, until all has come back."""
         self._drain: Callable[[float | None], None] = self._connect_and_drain
         self.cycle = self._failover_order(places) if self.alt else None
         options = self.transport_options
@@ -337,7 +341,10 @@ class Connection(ConnectionSettings):
         self.is_closed = False
         try:
             if lost or self.buffer is not None:
-                run(restore(self.topology, link, lost))
+                now = self.monotonic()
+                self._back_since = now if self._back_since is None else self._back_since
+                run(restore(self.topology, link, lost, now < self._back_since + LINGERING))
+            self._back_since = None
             if self.buffer is not None:
                 self.buffer.connected()
         except BaseException:

@@ -13,7 +13,7 @@ from typing import Any
 
 from minibroker.wire.amqp import spec
 
-from ..exceptions import ChannelException
+from ..exceptions import ChannelException, RecoverableConnectionError, ResourceLocked
 from ..transport.base import Listener, name_of
 from .channel_state import ChannelState, Prefetch
 from .leaving import stop_consumer
@@ -23,19 +23,24 @@ from .topology import Topology
 logger = logging.getLogger(__name__)
 
 
-async def restore(topology: Topology, transport: Any, channels: Sequence[Any] = ()) -> None:
+async def restore(
+    topology: Topology, transport: Any, channels: Sequence[Any] = (), insists: bool = False
+) -> None:
     """Declare everything on a new connection of a transport, then reopen the channels.
 
     What the broker refuses now (a queue was made anew with other arguments, a permission is gone)
-    is logged and left out.
+    is logged and left out. With `insists`, a queue that another connection has for itself raises
+    `RecoverableConnectionError`: that is the lost one, until the broker notices.
     """
     if topology.exchanges or topology.queues or topology.bindings:
-        await _declare_again(topology, transport, channels)
+        await _declare_again(topology, transport, channels, insists)
     for channel in channels:
         await reopen_channel(channel, transport)
 
 
-async def _declare_again(topology: Topology, transport: Any, channels: Sequence[Any]) -> None:
+async def _declare_again(
+    topology: Topology, transport: Any, channels: Sequence[Any], insists: bool
+) -> None:
     raw = await resolve(transport.channel(Listener()))
 
     async def declare(method: Any) -> Any:
@@ -44,6 +49,10 @@ async def _declare_again(topology: Topology, transport: Any, channels: Sequence[
         try:
             return await resolve(raw.call(method))
         except ChannelException as error:
+            if insists and isinstance(error, ResourceLocked):
+                raise RecoverableConnectionError(
+                    f"an earlier connection lingers: {error}"
+                ) from error
             logger.warning("%s %r did not come back: %s", name_of(method), method[0], error)
         raw = await resolve(transport.channel(Listener()))
         return None

@@ -183,6 +183,24 @@ def test_a_queue_that_was_declared_anew_with_other_arguments_is_left_out(
         assert channel.declare_queue("kept", passive=True).consumer_count == 1
 
 
+@pytest.mark.parametrize("held", [10, 1000])
+def test_an_exclusive_queue_that_the_lost_connection_still_has_is_waited_for(broker, held):
+    def sleep(seconds: float) -> None:
+        waited.append(seconds)
+        if sum(waited) >= held:
+            lingering.close()
+
+    waited: list[float] = []
+    with Connection(broker) as connection, Connection(broker) as lingering:
+        connection.sleep, connection.monotonic = sleep, lambda: sum(waited)
+        channel = connection.channel()
+        channel.consume(channel.declare_queue("mine", exclusive=True).queue, print)
+        connection.collect()
+        lingering.channel().declare_queue("mine", exclusive=True)
+        connection.ensure_connection(interval_max=1)
+        assert (sum(waited), len(channel.consumers)) == ((10, 1) if held == 10 else (180, 0))
+
+
 def test_a_consumer_whose_queue_is_gone_is_cancelled(
     proxy: Proxy, scheme: str, real_broker: Broker
 ) -> None:
