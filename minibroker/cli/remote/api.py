@@ -37,7 +37,6 @@ class Unreachable(Exception):
 PORTS = {"http": 15672, "https": 443}
 """Without a port: who has TLS in front of the API has it where browsers look for it."""
 IN_VHOSTS = {
-    "bindings": "binding",
     "exchanges": "exchange",
     "permissions": "permission",
     "policies": "policy",
@@ -142,6 +141,8 @@ class Api:
         words = reason if isinstance(reason, str) else json.dumps(reason)
         if status == 401 and words.lower().replace("_", " ") in WRONG_PASSWORD:
             raise Unreachable(f"{self.place} refuses the password of user {self.user!r}")
+        if status == 404 and words.startswith("no "):  # the words of AMQP name what is missing
+            raise NotThere(f"there is {words}")
         if status in {404, 405}:  # the latter of a RabbitMQ to a request that it does not know
             raise NotThere(f"there is no {_named(names)}")
         raise Refused(words or f"{self.place} answered with status {status}")
@@ -152,6 +153,10 @@ def _named(path: tuple[str, ...]) -> str:
     if len(path) >= 3 and path[0] in IN_VHOSTS:
         return f"{IN_VHOSTS[path[0]]} {path[2]!r} in virtual host {path[1]!r}"
     if len(path) >= 2:
-        kind = "virtual host" if path[0] in {*IN_VHOSTS, "vhosts"} else path[0].removesuffix("s")
+        kind = (
+            "virtual host"
+            if path[0] in {*IN_VHOSTS, "bindings", "vhosts"}
+            else path[0].removesuffix("s")
+        )
         return f"{kind} {path[1]!r}"
     return "such thing"

@@ -179,7 +179,8 @@ def _change_messages(
     if options.json:
         say_json(found)
     else:
-        say(f"{'all' if found['count'] is None else found['count']} {done}")
+        uncounted = "not all" if found["left"] else "all"
+        say(f"{uncounted if found['count'] is None else found['count']} {done}")
         for each in found["left"]:
             print(f"{each['count']} stay: {escaped(each['reason'])}", file=sys.stderr)
     return 1 if found["left"] else 0

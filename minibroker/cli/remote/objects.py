@@ -104,9 +104,11 @@ def run_declare(api: Api, options: Namespace) -> None:
         body = {"routing_key": options.key, "arguments": pairs(options.argument)}
         api.ask("POST", *_path(options), body=body)
         say(f"{escaped(options.source)} sends to {escaped(options.name)}")
-    else:
+        return
+    # A virtual host that is put again would lose its description and its default queue type.
+    if options.object != "vhost" or all(it["name"] != options.name for it in api.get("vhosts")):
         api.ask("PUT", *_path(options), body=OBJECTS[options.object].body(options))
-        say(f"{options.object} {escaped(options.name)} is there")
+    say(f"{options.object} {escaped(options.name)} is there")
 
 
 def run_delete(api: Api, options: Namespace) -> None:

@@ -17,20 +17,23 @@ PAUSE = 0.3
 """Seconds between two looks at whether a shovel has ended."""
 STUCK_AFTER = 30.0
 """Seconds without any progress after which it is taken for stuck."""
+LOOK = {"count": 1, "encoding": "auto", "ackmode": "ack_requeue_true"}
+"""What takes the first message, and puts it back."""
 
 
 def peek(api: Api, vhost: str, queue: str, wanted: dict[str, Any]) -> dict[str, Any]:
     """The head of a queue. Says what that does to the messages."""
     if wanted.get("unacked") or wanted.get("after") is not None:
         raise Refused("a RabbitMQ shows the first messages of a queue alone")
-    body = {"count": wanted["count"], "encoding": "auto", "ackmode": "ack_requeue_true"}
+    body = {**LOOK, "count": wanted["count"]}
     if "truncate" in wanted:
         body["truncate"] = wanted["truncate"]
     found = api.ask("POST", "queues", vhost, queue, "get", body=body)
     if found:
         print(
             "minibroker peek: RabbitMQ takes messages to show them, and puts them back: they are "
-            "marked as redelivered now",
+            "marked as redelivered now, and each look counts towards the delivery limit of a "
+            "quorum queue, which then gives them up",
             file=sys.stderr,
         )
     return {"messages": found, "next": None}
@@ -42,6 +45,10 @@ def send_on(api: Api, vhost: str, queue: str, verb: str, wanted: dict[str, Any])
         raise Refused(
             "a RabbitMQ can only move all messages of a queue: minibroker move QUEUE TARGET"
         )
+    if api.get("queues", vhost, queue).get("type") == "stream":
+        raise Refused("a stream keeps its messages: none can be moved out of it")
+    if "exchange" in wanted:
+        _ensure_routes(api, vhost, wanted["exchange"] or "amq.default")
     uri = f"amqp:///{quote(vhost, safe='')}"
     value = {
         "src-protocol": "amqp091", "src-uri": uri, "src-queue": queue,
@@ -64,7 +71,19 @@ def send_on(api: Api, vhost: str, queue: str, verb: str, wanted: dict[str, Any])
             f"(rabbitmq-plugins enable rabbitmq_shovel): {error}"
         ) from None
     _wait(api, path, (vhost, queue))
-    return {"count": None, "left": []}  # its counts are some seconds old
+    # A shovel ends also when its target refused messages. Counts are seconds old; `get` is not.
+    first = api.ask("POST", "queues", vhost, queue, "get", body={**LOOK, "truncate": 1})
+    reason = "the target refused them, or they came meanwhile"
+    left = [{"reason": reason, "count": each["message_count"] + 1} for each in first]
+    return {"count": None, "left": left}
+
+
+def _ensure_routes(api: Api, vhost: str, name: str) -> None:
+    """A shovel drops what no queue takes: raise Refused for an exchange where that is all."""
+    exchange = api.get("exchanges", vhost, name)
+    may_pass_on = exchange.get("policy") or "alternate-exchange" in exchange["arguments"]
+    if not (may_pass_on or api.get("exchanges", vhost, name, "bindings", "source")):
+        raise Refused(f"exchange {name!r} has no bindings: the messages would be lost")
 
 
 def _wait(api: Api, path: tuple[str, ...], source: tuple[str, str]) -> None:

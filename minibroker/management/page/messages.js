@@ -250,7 +250,7 @@ export class Messages {
             "div",
             { class: "bar" },
             button("Look at the first messages", () => this.take().catch((error) => this.page.tell(error.message))),
-            h("span", { class: "quiet" }, "RabbitMQ takes them out and puts them back: they are marked as redelivered."),
+            h("span", { class: "quiet" }, "RabbitMQ takes them out and puts them back: they are marked as redelivered, and it counts towards the delivery limit of a quorum queue."),
             this.asking("Purge …", (amount) => this.remove(amount), "danger"),
           ),
       (this.found || !this.peeks) &&

@@ -10,6 +10,7 @@ import pytest
 
 import minibroker
 from minibroker import Properties
+from minibroker.cli.remote.api import Api
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -100,6 +101,47 @@ def test_all_messages_move(command: Command, name: Callable[[str], str]) -> None
     found = command.json("get", there, "--count", "5")
     assert [each["payload"] for each in found] == ["1", "2"]
     assert command.json("get", here) == []
+
+
+def test_what_the_target_refuses_stays_and_is_told(
+    command: Command, name: Callable[[str], str]
+) -> None:
+    here, full = name("here"), name("full")
+    command("declare", "queue", here)
+    limits = "--argument", "x-max-length=1", "--argument", "x-overflow=reject-publish"
+    command("declare", "queue", full, *limits)
+    for body in ("1", "2", "3"):
+        command("publish", here, body)
+    command("move", here, full, status=1)
+    assert command.errors.startswith("2 stay: ")
+
+
+def test_nothing_moves_out_of_a_stream_or_into_an_exchange_without_bindings(
+    command: Command, name: Callable[[str], str]
+) -> None:
+    queue, stream, exchange = name("q"), name("s"), name("e")
+    command("declare", "queue", queue)
+    command("declare", "queue", stream, "--type", "stream")
+    command("declare", "exchange", exchange)
+    command("publish", queue, "1")
+    command("move", stream, queue, status=1)
+    command("move", queue, "--exchange", exchange, status=1)
+    assert len(command.json("get", queue)) == 1
+
+
+def test_a_virtual_host_that_is_declared_again_keeps_its_settings(
+    command: Command, name: Callable[[str], str]
+) -> None:
+    vhost = name("v")
+    Api(command.url).ask("PUT", "vhosts", vhost, body={"description": "kept"})
+    command("declare", "vhost", vhost)
+    assert command.json("vhosts", vhost)[0]["description"] == "kept"
+    command("delete", "vhost", vhost)
+
+
+def test_the_missing_end_of_a_binding_is_named(command: Command) -> None:
+    command("declare", "binding", "amq.direct", "nope", status=1)
+    assert "no queue 'nope' in v" in command.errors
 
 
 def test_what_there_is_not_is_named(command: Command) -> None:
