@@ -112,6 +112,12 @@ def _policy_settings(policy: Policy) -> Row:
     }
 
 
+def vhost_metadata(vhost: VHost) -> Row:
+    """What was said of a virtual host, and what RabbitMQ has where nothing was."""
+    description = "Default virtual host" if vhost.name == "/" else ""
+    return {"description": description, "tags": [], **vhost.metadata}
+
+
 def vhost_limits(vhost: VHost) -> dict[str, int]:
     """The limits that a virtual host has, by RabbitMQ's names."""
     found = {name: getattr(vhost.limits, ours) for name, ours in VHOST_LIMITS.items()}

@@ -442,3 +442,25 @@ def test_a_preview_says_what_an_import_changes_also_of_guest(
 def test_a_download_may_have_a_name_in_any_script(ask):
     saved = ask("GET", "/definitions?download=%E6%97%A5.json")
     assert saved.headers["content-disposition"] == "attachment; filename*=utf-8''%E6%97%A5.json"
+
+
+def test_a_classic_queue_stays_one_where_the_default_is_another_type(broker: Broker) -> None:
+    broker.connect().channel().declare_queue("old", durable=True)
+    broker.describe_vhost("/", default_queue_type="quorum")
+    with Broker(clock=ManualClock()) as other:
+        import_definitions(other, export_definitions(broker))
+        assert other.vhosts["/"].queues["old"].kind == "classic"
+
+
+def test_a_new_default_type_changes_no_queue_and_an_own_export_nothing(broker: Broker) -> None:
+    broker.connect().channel().declare_queue("old", durable=True)
+    changes = import_definitions(
+        broker, {"vhosts": [{"name": "/", "default_queue_type": "quorum"}]}
+    )
+    assert changes.changed == ["vhost '/'"]
+    changes = import_definitions(broker, export_definitions(broker))
+    assert (changes.changed, changes.left_out) == ([], [])
+
+
+def test_the_default_virtual_host_is_exported_with_its_description(broker: Broker) -> None:
+    assert export_definitions(broker)["vhosts"][0]["description"] == "Default virtual host"

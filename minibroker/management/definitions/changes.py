@@ -55,7 +55,8 @@ def difference(before: Mapping[str, Any], after: Mapping[str, Any]) -> Changes:
         old = {_named(words, item): item for item in before[section]}
         new = {_named(words, item): item for item in after[section]}
         changes.created += [name for name in new if name not in old]
-        changes.changed += [name for name in new if name in old and new[name] != old[name]]
+        if section != "queues":  # they stay, though an export may begin to name their type
+            changes.changed += [name for name in new if name in old and new[name] != old[name]]
         changes.removed += [name for name in old if name not in new]
     return changes
 

@@ -15,6 +15,7 @@ from ..to_json import (
     policy_rows,
     topic_permission_rows,
     user_row,
+    vhost_metadata,
 )
 
 if TYPE_CHECKING:
@@ -71,14 +72,17 @@ def export_definitions(
 
 
 def _vhost(vhost: VHost) -> Row:
-    metadata = {"description": "", "tags": [], **vhost.metadata}
+    metadata = vhost_metadata(vhost)
     exchanges = vhost.limits.exchanges  # a limit that RabbitMQ does not have, and refuses elsewhere
     limits = {} if exchanges is None else {"max-exchanges": exchanges}
     return {"name": vhost.name, **metadata, "metadata": metadata, "limits": limits}
 
 
 def _queues(vhost: VHost, transient: bool) -> Iterator[Row]:
+    # A queue that names no type would be imported as one of the default type.
+    is_classic = vhost.metadata.get("default_queue_type", "classic") == "classic"
     for queue in vhost.queues.values():
+        kind = {} if is_classic else {"x-queue-type": queue.kind}
         declared = queue.declaration
         if queue.owner is None and (declared.durable or transient):
             yield {
@@ -86,7 +90,7 @@ def _queues(vhost: VHost, transient: bool) -> Iterator[Row]:
                 "vhost": vhost.name,
                 "durable": declared.durable,
                 "auto_delete": declared.auto_delete,
-                "arguments": as_json(declared.arguments),
+                "arguments": as_json({**declared.arguments, **kind}),
             }
 
 
