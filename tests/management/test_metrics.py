@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import urllib.error
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -22,8 +23,8 @@ if TYPE_CHECKING:
 
     from minibroker import Broker, ManualClock
 
-OF_RABBITMQ_3_10 = (Path(__file__).parent / "rabbitmq-3.10-metrics.txt").read_text()
-"""What a running RabbitMQ 3.10.8 answered at `/metrics`."""
+OF_RABBITMQ = (Path(__file__).parent / "rabbitmq-4.2-metrics.txt").read_text()
+"""A sample of each name that a running RabbitMQ 4.2.5 had at `/metrics`, without Erlang's."""
 DASHBOARD = """
     queue_messages_ready queue_messages_unacked connections channels queues process_open_fds
     process_max_fds process_resident_memory_bytes resident_memory_limit_bytes
@@ -84,18 +85,14 @@ def test_all_that_rabbitmqs_dashboard_asks_is_there(scrape: Callable[[], Scrape]
 
 
 def test_names_types_and_labels_are_those_of_a_real_rabbitmq(scrape: Callable[[], Scrape]) -> None:
-    real, ours = Scrape(OF_RABBITMQ_3_10), scrape()
-    newer = {"rabbitmq_identity_info": {"rabbitmq_endpoint"}}  # since 4.1
-    common = real.labels.keys() & ours.labels.keys()
-    assert {name: ours.labels[name] - newer.get(name, set()) for name in common} == {
-        name: real.labels[name] for name in common
+    real, ours = Scrape(OF_RABBITMQ), scrape()
+    assert real.labels.keys() ^ ours.labels.keys() == {
+        "rabbitmq_queue_disk_reads_total",
+        "rabbitmq_queue_disk_writes_total",
+        "rabbitmq_queue_messages_persistent_bytes",
     }
-    untyped = {name for name, kind in real.types.items() if kind == "unknown"}
-    assert {name: kind for name, kind in ours.types.items() if name not in untyped}.items() <= (
-        real.types
-        | {"rabbitmq_queue_messages_persistent_bytes": "gauge"}
-        | {"rabbitmq_message_size_bytes": "histogram"}  # since 4.1
-    ).items()
+    assert all(real.labels.get(name, labels) == labels for name, labels in ours.labels.items())
+    assert all(real.types.get(name, kind) in {kind, "unknown"} for name, kind in ours.types.items())
 
 
 def test_what_happens_to_messages_is_counted(broker: Broker, scrape: Callable[[], Scrape]) -> None:
@@ -239,7 +236,8 @@ def test_details_are_those_of_the_families_and_vhosts_that_are_asked_for(broker:
             assert Scrape(answer.read().decode())("queues") == 4
     assert found("detailed_queue_messages", queue="jobs", vhost="shop") == 0
     assert found("cluster_vhost_status", vhost="shop") == 1
-    assert len(found.samples) == 4
+    assert found("detailed_queue_info", queue="jobs", queue_type="rabbit_classic_queue") == 1
+    assert len(found.samples) == 7
 
 
 def test_beside_the_api_metrics_are_for_who_may_see_the_whole_broker(
@@ -253,3 +251,40 @@ def test_beside_the_api_metrics_are_for_who_may_see_the_whole_broker(
         except urllib.error.HTTPError as error:
             assert error.code == status
             error.close()
+
+
+def test_the_system_is_not_asked_under_the_lock(
+    broker: Broker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def open_files() -> int:
+        with ThreadPoolExecutor(1) as other:
+            return int(other.submit(is_free).result())
+
+    def is_free() -> bool:
+        if found := broker.model.guard.acquire(False):
+            broker.model.guard.release()
+        return found
+
+    monkeypatch.setattr("minibroker.management.routes.nodes.open_files", open_files)
+    metrics = metrics_of(broker)
+    for text in (metrics.aggregated(), metrics.per_object()):
+        assert Scrape(text)("process_open_fds") == 1
+
+
+def test_each_path_names_itself_and_has_the_names_of_rabbitmq_4(broker: Broker) -> None:
+    channel = broker.connect().channel()
+    channel.declare_queue("jobs")
+    channel.publish("", "jobs", b"")
+    channel.get("jobs")
+    metrics = metrics_of(broker)
+    families = "queue_delivery_metrics", "exchange_metrics", "connection_churn_metrics"
+    for endpoint, text, prefix in (
+        ("aggregated", metrics.aggregated(), ""),
+        ("per-object", metrics.per_object(), ""),
+        ("detailed", metrics.detailed(families, (), ()), "detailed_"),
+    ):
+        found = Scrape(text)
+        assert found("identity_info", rabbitmq_endpoint=endpoint) == 1
+        assert found(f"{prefix}queue_get_ack_total") == found(f"{prefix}queues_created_total") == 1
+        labels = {} if endpoint == "aggregated" else {"exchange": ""}
+        assert found(f"{prefix}exchange_messages_published_total", **labels) == 1

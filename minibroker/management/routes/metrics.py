@@ -1,8 +1,8 @@
 """`/metrics` for Prometheus, with RabbitMQ's names: its dashboards and alerts work here, too.
 
 What an object is measured by is a field of the HTTP API; the tables here say which. Source:
-RabbitMQ documentation, "Monitoring with Prometheus and Grafana"; a running RabbitMQ 3.10 for names,
-types and labels, `prometheus_rabbitmq_core_metrics_collector` for those of 4.
+RabbitMQ documentation, "Monitoring with Prometheus and Grafana"; running RabbitMQs 3.10 and 4.2 for
+names, types and labels.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from itertools import accumulate
+from itertools import accumulate, product
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 
 from starlette.applications import Starlette
@@ -144,22 +144,32 @@ DEATHS = {
 }
 """By kind of queue: why it gives messages up, and what can become of them."""
 NODE = {
-    "alarms_free_disk_space_watermark": "disk_free_alarm",
-    "alarms_memory_used_watermark": "mem_alarm",
-    "disk_space_available_bytes": "disk_free",
-    "disk_space_available_limit_bytes": "disk_free_limit",
-    "process_max_fds": "fd_total",
-    "process_open_fds": "fd_used",
-    "process_resident_memory_bytes": "mem_used",
-    "resident_memory_limit_bytes": "mem_limit",
-    "connections_opened_total": "connection_created",
-    "connections_closed_total": "connection_closed",
-    "channels_opened_total": "channel_created",
-    "channels_closed_total": "channel_closed",
-    "queues_declared_total": "queue_declared",
-    "queues_created_total": "queue_created",
-    "queues_deleted_total": "queue_deleted",
+    "alarms": {
+        "alarms_free_disk_space_watermark": "disk_free_alarm",
+        "alarms_memory_used_watermark": "mem_alarm",
+    },
+    "node_coarse_metrics": {
+        "disk_space_available_bytes": "disk_free",
+        "process_open_fds": "fd_used",
+        "process_resident_memory_bytes": "mem_used",
+    },
+    "node_metrics": {
+        "disk_space_available_limit_bytes": "disk_free_limit",
+        "process_max_fds": "fd_total",
+        "resident_memory_limit_bytes": "mem_limit",
+    },
+    "connection_churn_metrics": {
+        "connections_opened_total": "connection_created",
+        "connections_closed_total": "connection_closed",
+        "channels_opened_total": "channel_created",
+        "channels_closed_total": "channel_closed",
+        "queues_declared_total": "queue_declared",
+        "queues_created_total": "queue_created",
+        "queues_deleted_total": "queue_deleted",
+    },
 }
+NEVER = ("alarms_file_descriptor_limit", "unreachable_cluster_peers_count")
+"""What alerts ask for, and is always 0 here."""
 
 
 class Sample(NamedTuple):
@@ -192,10 +202,11 @@ class Metrics:
 
     def aggregated(self) -> str:
         """`/metrics`: the broker as a whole."""
+        found = [*_identity(self._node, "aggregated"), *self._of_node()]
         with self._guard:
             vhosts = list(self._broker.vhosts.values())
             counts = add_up(map(vhost_counts, vhosts))
-            found = [*self._about_all(vhosts, counts), *_totals(vhosts, counts)]
+            found += [*self._about_all(vhosts, counts), *_totals(vhosts, counts)]
             # Most of thousands of queues are idle, and add nothing.
             used = [it for it in _queues(vhosts) if it.message_count or it.unacked or it.consumers]
         for objects, metrics, _ in self._groups(vhosts, used):
@@ -207,11 +218,15 @@ class Metrics:
 
     def per_object(self) -> str:
         """`/metrics/per-object`: each queue, channel and connection by itself."""
+        found = [*_identity(self._node, "per-object"), *self._of_node()]
         with self._guard:
             vhosts = list(self._broker.vhosts.values())
             counts, queues = add_up(map(vhost_counts, vhosts)), _queues(vhosts)
-            found = [*self._about_all(vhosts, counts), *_published(vhosts)]
-        found += self._deliveries(queues, "channel_")
+            found += [
+                *self._about_all(vhosts, counts),
+                *_published(vhosts, "channel_", "exchange_"),
+            ]
+        found += [*self._deliveries(queues, "channel_", "queue_"), *map(_queue_info, queues)]
         found += self._of_objects(self._groups(vhosts, queues))
         return _as_text(found, "rabbitmq_")
 
@@ -222,12 +237,22 @@ class Metrics:
         vhosts = list(self._broker.vhosts.values())
         vhosts = [each for each in vhosts if not vhost_names or each.name in vhost_names]
         queues = [each for each in _queues(vhosts) if not queue_names or each.name in queue_names]
-        found = list(self._of_objects(self._groups(vhosts, queues, families)))
+        found = [
+            *self._of_node(families),
+            *self._of_objects(self._groups(vhosts, queues, families)),
+        ]
+        if not QUEUES.keys().isdisjoint(families):
+            found += map(_queue_info, queues)
         if "queue_delivery_metrics" in families:
             found += self._deliveries(queues, "queue_")
         with self._guard:
+            found += _published(vhosts, "exchange_") if "exchange_metrics" in families else ()
             cluster = list(_cluster(vhosts, families))
-        return _as_text(found, "rabbitmq_detailed_") + _as_text(cluster, "rabbitmq_cluster_")
+        return (
+            _as_text(_identity(self._node, "detailed"), "rabbitmq_")
+            + _as_text(found, "rabbitmq_detailed_")
+            + _as_text(cluster, "rabbitmq_cluster_")
+        )
 
     def _never_falling(self, sample: Sample) -> Sample:
         """A sum of counters, with what those had counted that have gone away.
@@ -241,15 +266,20 @@ class Metrics:
         self._last[series] = sample.value
         return sample._replace(value=sample.value + self._gone[series])
 
+    def _of_node(self, families: Collection[str] | None = None) -> Iterator[Sample]:
+        """These families, or all. Not under the lock: it asks the disk, and lists open files."""
+        node = node_row(self._node)
+        for name, field in _chosen(NODE, families).items():
+            yield Sample(name, int(node[field]), {})
+        if families is None:
+            yield Sample("erlang_uptime_seconds", node["uptime"] / 1000, {})
+            yield from (Sample(name, 0, {}) for name in NEVER)
+
     def _about_all(self, vhosts: list[VHost], counts: Counts) -> Iterator[Sample]:
-        broker, node, totals = self._broker, node_row(self._node), object_totals(vhosts)
+        broker, totals = self._broker, object_totals(vhosts)
         for name in ("connections", "channels", "consumers", "queues"):
             yield Sample(name, totals[name], {})
         yield Sample("global_consumers", totals["consumers"], PROTOCOL)
-        yield Sample("erlang_uptime_seconds", node["uptime"] / 1000, {})
-        for name, field in NODE.items():
-            yield Sample(name, int(node[field]), {})
-        yield from _identity(self._node)
         for row in login_attempts(broker):
             for name in ("auth_attempts", "auth_attempts_succeeded", "auth_attempts_failed"):
                 yield Sample(f"{name}_total", row[name], {"protocol": row["protocol"]})
@@ -263,17 +293,15 @@ class Metrics:
         """These queues, with all channels and connections, and the families of each, or all."""
 
         def chosen(tables: Mapping[str, dict[str, str]], fields: Fields[Any]) -> Fields[Any]:
-            names = [name for name in tables if families is None or name in families]
-            return {
-                metric: fields[field] for name in names for metric, field in tables[name].items()
-            }
+            return {metric: fields[field] for metric, field in _chosen(tables, families).items()}
 
         yield Group(queues, chosen(QUEUES, queue_fields(self._node)), _queue_labels)
         connections = connections_of(vhosts)
         metrics = chosen(CHANNELS, channel_fields(self._node))
         yield Group(channels_of(connections), metrics, lambda each: {"channel": channel_name(each)})
         metrics = chosen(CONNECTIONS, connection_fields(self._node))
-        yield Group(connections, metrics, lambda each: {"connection": each.address})
+        # RabbitMQ calls this label so for connections, too.
+        yield Group(connections, metrics, lambda each: {"channel": each.address})
 
     def _of_objects(self, groups: Iterable[Group]) -> Iterator[Sample]:
         for objects, metrics, labels in groups:
@@ -281,14 +309,22 @@ class Metrics:
             for place, row in zip(map(labels, objects), rows, strict=True):
                 yield from (Sample(name, it, place) for name, it in row.items() if it is not None)
 
-    def _deliveries(self, queues: list[BaseQueue], prefix: str) -> Iterator[Sample]:
+    def _deliveries(self, queues: list[BaseQueue], *prefixes: str) -> Iterator[Sample]:
         rows = of_each(self._guard, queues, lambda queue: queue_counts((queue,)))
         for labels, counts in zip(map(_queue_labels, queues), rows, strict=True):
-            for name, count in DELIVERED.items():
+            for prefix, (name, count) in product(prefixes, DELIVERED.items()):
                 yield Sample(prefix + name, counts[count], labels)
 
 
-def _identity(node: Node) -> Iterator[Sample]:
+def _chosen(
+    tables: Mapping[str, dict[str, str]], families: Collection[str] | None
+) -> dict[str, str]:
+    """The metrics of these families, or of all."""
+    names = [name for name in tables if families is None or name in families]
+    return {metric: field for name in names for metric, field in tables[name].items()}
+
+
+def _identity(node: Node, endpoint: str) -> Iterator[Sample]:
     version = node.broker.profile.version
     build = {
         "rabbitmq_version": version,
@@ -301,7 +337,7 @@ def _identity(node: Node) -> Iterator[Sample]:
         "rabbitmq_node": node.name,
         "rabbitmq_cluster": node.cluster_name,
         "rabbitmq_cluster_permanent_id": node.cluster_id,
-        "rabbitmq_endpoint": "aggregated",
+        "rabbitmq_endpoint": endpoint,
     }
     yield Sample("identity_info", 1, names)
 
@@ -329,6 +365,11 @@ def _queue_labels(queue: BaseQueue) -> Labels:
     return {"vhost": queue.vhost.name, "queue": queue.name}
 
 
+def _queue_info(queue: BaseQueue) -> Sample:
+    labels = {"queue_type": f"rabbit_{queue.kind}_queue", "membership": "leader"}
+    return Sample("queue_info", 1, _queue_labels(queue) | labels)
+
+
 # -- what happened to messages since the broker began
 
 
@@ -338,17 +379,22 @@ def _routed(vhosts: Iterable[VHost]) -> int:
 
 
 def _totals(vhosts: list[VHost], counts: Counts) -> Iterator[Sample]:
-    yield Sample("queue_messages_published_total", _routed(vhosts), {})
-    for name, count in (PUBLISHED | DELIVERED).items():
-        yield Sample(f"channel_{name}", counts.get(count, 0), {})
+    for prefix in ("queue_", "queue_exchange_"):
+        yield Sample(f"{prefix}messages_published_total", _routed(vhosts), {})
+    for prefix, table in (
+        ("channel_", PUBLISHED | DELIVERED),
+        ("exchange_", PUBLISHED),
+        ("queue_", DELIVERED),
+    ):
+        yield from (Sample(prefix + name, counts.get(it, 0), {}) for name, it in table.items())
 
 
-def _published(vhosts: list[VHost]) -> Iterator[Sample]:
+def _published(vhosts: list[VHost], *prefixes: str) -> Iterator[Sample]:
     """The same by exchange; RabbitMQ has them by channel, too."""
     for vhost in vhosts:
-        for exchange in vhost.exchanges.values():
+        for prefix, exchange in product(prefixes, vhost.exchanges.values()):
             labels = {"vhost": vhost.name, "exchange": exchange.name}
-            yield Sample("channel_messages_published_total", exchange.published, labels)
+            yield Sample(f"{prefix}messages_published_total", exchange.published, labels)
 
 
 def _by_protocol(vhosts: list[VHost], channels: list[Channel], counts: Counts) -> Iterator[Sample]:
@@ -376,9 +422,12 @@ def _cluster(vhosts: Iterable[VHost], families: Collection[str]) -> Iterator[Sam
     for vhost in vhosts:
         if "vhost_status" in families:
             yield Sample("vhost_status", 1, {"vhost": vhost.name})
-        for exchange in vhost.exchanges.values() if "exchange_bindings" in families else ():
+        for exchange in vhost.exchanges.values():
             labels = {"vhost": vhost.name, "exchange": exchange.name, "type": exchange.type}
-            yield Sample("exchange_bindings", len(exchange.bindings), labels)
+            if "exchange_bindings" in families:
+                yield Sample("exchange_bindings", len(exchange.bindings), labels)
+            if "exchange_names" in families:
+                yield Sample("exchange_name", 1, labels)
 
 
 # -- the text
