@@ -61,6 +61,13 @@ class JsonObject:
             raise wrong_type(name, "an object", found)
         return found
 
+    def amqp_table(self, name: str) -> dict[str, Any]:
+        """An object that becomes a table of AMQP. RabbitMQ takes no null anywhere in it."""
+        found = self.table(name)
+        if _has_null(found):
+            raise ValueError(f"{name}: null is no value")
+        return found
+
     def inner(self, name: str) -> JsonObject:
         """An object within, to be read like this one."""
         return JsonObject(self.table(name), self.place)
@@ -73,6 +80,12 @@ class JsonObject:
         if default is REQUIRED:
             raise ValueError(f"{name} is missing") if self.place else _keys_missing(name)
         return default
+
+
+def _has_null(value: object) -> bool:
+    if isinstance(value, dict):
+        value = list(value.values())
+    return any(map(_has_null, value)) if isinstance(value, list) else value is None
 
 
 def wrong_type(name: str, wanted: str, found: object) -> ValueError:

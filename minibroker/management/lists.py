@@ -50,8 +50,8 @@ def paged(request: ApiRequest, found: Sequence[T], fields: Fields[T] | None = No
         matches = _matcher(query["name"], request.asks_for("use_regex"))
         name_of = _field(fields, "name")
         meant = [each for each in found if matches(str(name_of(each)))]
-    count = max(-(-len(meant) // size), 1)
-    if number > count:
+    count = -(-len(meant) // size)
+    if number > max(count, 1):
         reason = f"page {number} is out of range: there are {count} of {size}"
         raise Refused(400, "page_out_of_range", reason)
     items = _sorted(request, meant, fields)[(number - 1) * size : number * size]
@@ -94,16 +94,19 @@ def _matcher(name: str, is_pattern: bool) -> Callable[[str], object]:
 
 
 def _sorted(request: ApiRequest, found: Sequence[T], fields: Fields[T] | None) -> Sequence[T]:
-    """By a column, objects without it first; those that are alike stay in their order."""
+    """By a column, objects without it first; those that are alike stay in their order.
+
+    Reversed, it is the same list from its end.
+    """
     first, *inner = request.query.get("sort", "").split(".")
+    step = -1 if request.asks_for("sort_reverse") else 1
     if not first:
-        return found
+        return found[::step]
     values: list[Any] = of_each(request.broker.model.guard, found, _field(fields, first))
     if inner or set(map(type, values)) != {int}:  # numbers alone need no ranks
         values = [_rank(value, inner) for value in values]
-    reverse = request.asks_for("sort_reverse")
-    order = sorted(range(len(found)), key=values.__getitem__, reverse=reverse)
-    return [found[place] for place in order]
+    order = sorted(range(len(found)), key=values.__getitem__)
+    return [found[place] for place in order[::step]]
 
 
 def _rank(value: object, inner: Sequence[str]) -> tuple[int, Any]:

@@ -64,7 +64,7 @@ def credentials(header: str | None) -> tuple[str, bytes]:
         raise Refused(401, "", "")
     scheme, _, encoded = header.partition(" ")
     if scheme.lower() != "basic":
-        raise Refused(401, "not_authorized", "Not_Authorized")
+        raise _unknown()
     with suppress(binascii.Error, UnicodeDecodeError):
         name, colon, password = base64.b64decode(encoded.strip(), validate=True).partition(b":")
         if colon:
@@ -80,7 +80,7 @@ def log_in(broker: Broker, name: str, password: bytes, from_here: bool) -> Login
         may_come = from_here or name not in users.loopback
         users.attempts["http", is_right and may_come] += 1
         if not is_right:
-            raise not_authorised("Login failed")
+            raise _unknown()
         if not may_come:
             raise not_authorised("User can only log in via localhost")
         user = users.by_name.get(name)
@@ -88,6 +88,10 @@ def log_in(broker: Broker, name: str, password: bytes, from_here: bool) -> Login
         login = Login(name, frozenset({"administrator"}) if user is None else user.tags)
     login.ensure("management")
     return login
+
+
+def _unknown() -> Refused:
+    return Refused(401, "not_authorized", "Not_Authorized")
 
 
 def ensure_own_page(headers: Mapping[str, str], origins: Collection[str]) -> None:

@@ -55,6 +55,7 @@ class Node:
                 "node": self.name,
                 "description": "RabbitMQ Management",
                 "path": "/",
+                "protocol": "http",
                 "ip": each.address,
                 "port": str(each.port),
                 "ssl_opts": [],

@@ -8,6 +8,7 @@ from collections.abc import Hashable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from ..model.counts import add_up, vhost_counts
+from ..model.queues import BaseQueue
 from ..model.vhost import VHost
 
 if TYPE_CHECKING:
@@ -28,15 +29,20 @@ def _now() -> int:
     return time.time_ns() // 1_000_000
 
 
+def unacked(queue: BaseQueue) -> int:
+    """Messages that are with consumers, and so not ready. Those of a stream stay ready."""
+    return 0 if queue.kind == "stream" else queue.unacked
+
+
 def message_totals(vhosts: Iterable[VHost]) -> dict[str, int]:
     """How many messages there are in virtual hosts."""
     queues = [queue for vhost in vhosts for queue in vhost.queues.values()]
     ready = sum([queue.message_count for queue in queues])
-    unacked = sum([queue.unacked for queue in queues])
+    out = sum(map(unacked, queues))
     return {
-        "messages": ready + unacked,
+        "messages": ready + out,
         "messages_ready": ready,
-        "messages_unacknowledged": unacked,
+        "messages_unacknowledged": out,
     }
 
 

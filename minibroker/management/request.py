@@ -64,22 +64,22 @@ class ApiRequest:
         """Whether the query says `name=true`."""
         return self.query.get(name, "").lower() == "true"
 
-    def vhost(self) -> VHost:
-        """The virtual host of the path, if the user may see it."""
+    def vhost(self, sees_all: Tag = "administrator") -> VHost:
+        """The virtual host of the path, if the user has permissions there, or that tag."""
         found = or_not_found(self.broker.vhosts.get(self.names["vhost"]))
-        if not self._may_see(found):
+        if not (self.login.has(sees_all) or self._may_enter(found)):
             raise not_authorised(NO_ACCESS)
         return found
 
-    def vhosts(self) -> list[VHost]:
+    def vhosts(self, sees_all: Tag = "administrator") -> list[VHost]:
         """The virtual host of the path or of `X-Vhost`, or all that the user may see, by name."""
         if "vhost" in self.names:
-            return [self.vhost()]
+            return [self.vhost(sees_all)]
         only = self.headers.get("x-vhost")
         return [
             each
             for _, each in sorted(self.broker.vhosts.items())
-            if self._may_see(each) and only in {None, each.name}
+            if only in {None, each.name} and (self.login.has(sees_all) or self._may_enter(each))
         ]
 
     def queue(self) -> BaseQueue:
@@ -105,9 +105,6 @@ class ApiRequest:
         with self.broker.connect(vhost.name, self.login.name) as connection:
             connection.listed = False
             yield connection.channel()
-
-    def _may_see(self, vhost: VHost) -> bool:
-        return self.login.has("monitoring") or self._may_enter(vhost)
 
     def _may_enter(self, vhost: VHost) -> bool:
         try:

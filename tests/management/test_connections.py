@@ -85,10 +85,19 @@ def test_a_list_of_connections_outlasts_the_end_of_a_virtual_host(broker, ask, m
     broker.add_vhost("v")
     vhosts = ApiRequest.vhosts
 
-    def before_its_end(request):
-        found = vhosts(request)
+    def before_its_end(request, sees_all):
+        found = vhosts(request, sees_all)
         broker.delete_vhost("v")
         return found
 
     monkeypatch.setattr(ApiRequest, "vhosts", before_its_end)
     assert ask.get("/connections") == []
+
+
+def test_the_single_active_consumer_is_told_from_those_that_wait(broker, ask):
+    channel = broker.connect().channel()
+    channel.declare_queue("q", arguments={"x-single-active-consumer": True})
+    channel.consume("q")
+    channel.consume("q")
+    found = ask.get("/queues/%2F/q?columns=consumer_details")["consumer_details"]
+    assert [each["activity_status"] for each in found] == ["single_active", "waiting"]

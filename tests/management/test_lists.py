@@ -74,3 +74,14 @@ def test_a_name_filters_only_pages(ask):
 def test_a_page_that_cannot_be_is_refused(ask, query, error):
     answer = ask("GET", f"/queues?{query}")
     assert (answer.status, answer.json["error"]) == (400, error)
+
+
+def test_a_reversed_list_is_reversed_as_a_whole(ask):
+    for order in ("", "sort=messages&"):
+        backwards = names(ask.get(f"/queues?{order}sort_reverse=true"))
+        assert backwards[::-1] == names(ask.get(f"/queues?{order}"))
+
+
+def test_nothing_has_no_pages(ask):
+    page = ask.get("/queues?page=1&name=none")
+    assert (page["items"], page["page_count"]) == ([], 0)

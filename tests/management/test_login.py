@@ -15,7 +15,7 @@ def test_without_credentials_a_client_is_told_to_send_some(url):
 
 def test_a_wrong_password_is_refused(url):
     answer = ApiClient(url, "guest", "wrong")("GET", "/overview")
-    assert (answer.status, answer.reason) == (401, "Login failed")
+    assert (answer.status, answer.reason) == (401, "Not_Authorized")
 
 
 @pytest.mark.parametrize("header", ["Basic ?", "Basic Zm9v", "Bearer x", "Basic"])
@@ -38,9 +38,35 @@ def test_a_manager_sees_the_virtual_hosts_that_it_has_permissions_in(as_user, br
     assert "node" not in ask.get("/overview")
 
 
-def test_a_monitoring_user_sees_all_and_changes_what_amqp_allows(as_user, broker):
+def test_a_monitoring_user_sees_all_clients_but_queues_only_with_permissions(as_user, broker):
+    broker.connect().channel().declare_queue("q")
     ask = as_user("eye", "monitoring")
-    assert [each["name"] for each in ask.get("/vhosts")] == ["/"]
+    assert len(ask.get("/vhosts")) == len(ask.get("/connections")) == len(ask.get("/channels")) == 1
+    assert ask.get("/overview")["object_totals"]["queues"] == 1
+    assert ask.get("/queues") == ask.get("/exchanges") == ask.get("/bindings") == []
+    assert ask("GET", "/queues/%2F/q").status == 401
+    broker.set_permissions("eye", configure="", write="", read="")
+    assert ask.get("/queues/%2F/q")["name"] == "q"
+
+
+@pytest.mark.parametrize("path", ["/vhosts/%2F", "/policies/%2F/p"])
+def test_a_manager_sees_some_things_only_in_lists(as_user, broker, path):
+    ask = as_user("ann")
+    broker.set_permissions("ann")
+    broker.set_policy("p", "", {"max-length": 1})
+    assert ask("GET", path).status == 401
+    assert len(ask.get(path.rpartition("/")[0])) == 1
+
+
+def test_a_manager_may_ask_whether_all_is_well_whatever_it_may_declare(as_user, broker):
+    ask = as_user("ann")
+    assert ask("GET", "/aliveness-test/%2F").status == 401
+    broker.set_permissions("ann", configure="^aliveness-test$")
+    assert ask.get("/aliveness-test/%2F") == ask.get("/healthchecks/node") == {"status": "ok"}
+
+
+def test_a_monitoring_user_changes_what_amqp_allows(as_user, broker):
+    ask = as_user("eye", "monitoring")
     assert "node" in ask.get("/overview")
     assert ask("PUT", "/queues/%2F/q", {}).status == 401
     broker.set_permissions("eye", configure="^mine")

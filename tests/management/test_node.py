@@ -88,3 +88,21 @@ def test_a_broker_whose_publishers_wait_is_not_alive(ask, broker):
         broker.model.gate.shut("memory", lambda: "full")
     answer = ask("GET", "/aliveness-test/%2F")
     assert (answer.status, answer.json["status"]) == (503, "failed")
+
+
+@pytest.mark.parametrize(
+    ("check", "status"),
+    [
+        ("protocol-listener/amqp,http", 200),
+        ("protocol-listener/AMQP0-9-1,amqp1.0,management", 200),
+        ("protocol-listener/amqp,mqtt", 503),
+        ("protocol-listener/amqps", 503),
+        ("port-listener/x", 400),
+        ("certificate-expiration/1/hours", 400),
+        ("metadata-store/initialized/with-data", 200),
+        ("quorum-queues-without-elected-leaders/vhost/%2F/pattern/q", 200),
+    ],
+)
+def test_a_check_passes_if_all_that_it_names_is_there(ask, broker, check, status):
+    with broker.listen("127.0.0.1"):
+        assert ask("GET", f"/health/checks/{check}").status == status

@@ -89,3 +89,11 @@ def test_a_property_that_cannot_be_is_named(ask, wrong):
 def test_missing_keys_are_named_together(ask):
     answer = ask("POST", "/exchanges/%2F/amq.default/publish", {"payload": "x", "properties": {}})
     assert answer.reason == "[{key_missing,routing_key},{key_missing,payload_encoding}]"
+
+
+def test_a_publish_that_is_not_allowed_is_no_question_for_another_password(ask):
+    ask("PUT", "/exchanges/%2F/inner", {"internal": True})
+    said = {"routing_key": "", "payload": "", "payload_encoding": "string", "properties": {}}
+    answer = ask("POST", "/exchanges/%2F/inner/publish", said)
+    assert answer.status == 400
+    assert answer.reason.startswith("403 ACCESS_REFUSED - cannot publish to internal exchange")

@@ -141,3 +141,39 @@ def test_a_protected_virtual_host_stays_until_it_is_not(ask):
     assert ask("DELETE", "/vhosts/v").status == 204
     ask("POST", "/definitions", kept)
     assert ask("DELETE", "/vhosts/v").status == 412
+
+
+def test_a_virtual_host_that_is_put_again_loses_the_words_that_are_not_said_again(ask):
+    ask("PUT", "/vhosts/v", {"description": "for tests", "tags": "a"})
+    ask("PUT", "/vhosts/v", {})
+    assert ask.get("/vhosts/v?columns=description,tags") == {"description": "", "tags": []}
+
+
+@pytest.mark.parametrize("wrong", [{}, {"value": {"max-queue": 2}}])
+def test_limits_that_are_none_do_not_replace_those_that_hold(ask, broker, wrong):
+    broker.set_limits(queues=1)
+    assert ask("PUT", "/parameters/vhost-limits/%2F/limits", wrong).status == 400
+    assert broker.vhosts["/"].limits.queues == 1
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "body"),
+    [
+        ("PUT", "/queues/%2F/q", {"arguments": {"a": None}}),
+        ("PUT", "/exchanges/%2F/e", {"arguments": {"a": [None]}}),
+        ("POST", "/bindings/%2F/e/amq.headers/e/amq.topic", {"arguments": {"a": None}}),
+        ("PUT", "/policies/%2F/p", {"pattern": "", "definition": {}}),
+    ],
+)
+def test_null_among_arguments_and_a_policy_without_settings_are_refused(ask, method, path, body):
+    assert ask(method, path, body).status == 400
+
+
+def test_what_a_consumer_has_of_a_stream_is_not_counted_twice(ask, broker):
+    channel = broker.connect().channel()
+    channel.declare_queue("s", durable=True, arguments={"x-queue-type": "stream"})
+    channel.publish("", "s", b"")
+    channel.qos(1)
+    channel.consume("s", arguments={"x-stream-offset": "first"})
+    for found in (ask.get("/queues/%2F/s"), ask.get("/overview")["queue_totals"]):
+        assert (found["messages"], found["messages_unacknowledged"]) == (1, 0)

@@ -119,3 +119,27 @@ def test_permissions_are_listed_on_a_broker_without_the_default_virtual_host(ask
     for path in ("/permissions", "/users/guest/permissions"):
         assert ask.get(path) == [{"user": "guest", "vhost": "shop", **ALL}]
     assert ask.get("/topic-permissions") == []
+
+
+def test_a_user_comes_with_its_limits_and_permissions(ask):
+    ask("PUT", "/users/ann", {"tags": "", "limits": {"max-channels": 2}})
+    more = {"limits": {"max-connections": 3}, "permissions": {"/": ALL}}
+    assert ask("PUT", "/users/ann", {"tags": "", **more}).status == 204
+    assert ask.get("/users/ann")["limits"] == {"max-channels": 2, "max-connections": 3}
+    assert ask.get("/users/ann/permissions") == [{"user": "ann", "vhost": "/", **ALL}]
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    [
+        {"password": "secret", "password_hash": ""},
+        {"tags": None},
+        {"limits": {"max-queues": 1}},
+        {"permissions": {"none": ALL}},
+        {"permissions": {"/": {"read": ".*"}}},
+        {"permissions": {"/": {**ALL, "read": "("}}},
+    ],
+)
+def test_a_user_that_is_refused_is_not_made(ask, wrong):
+    assert ask("PUT", "/users/ann", {"tags": "", **wrong}).status == 400
+    assert ask("GET", "/users/ann").status == 404

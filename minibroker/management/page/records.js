@@ -46,7 +46,8 @@ const KINDS = {
       { name: "name", title: "Name", value: each?.name, wanted: true },
       { name: "description", title: "Description", value: each?.description },
     ],
-    body: ({ description }) => ({ description }),
+    // What is not said again would be lost.
+    body: ({ description }, each) => ({ description, tags: each?.tags, default_queue_type: each?.default_queue_type }),
   },
   policies: {
     title: "Policies",

@@ -37,6 +37,9 @@ def _feature_flags(_: ApiRequest) -> object:
             "state": "enabled",
             "stability": "stable",
             "provided_by": "rabbit",
+            "require_level": "none",
+            "experiment_level": "supported",
+            "callbacks": [],
         }
         for kind in KINDS
         if kind != "classic"
@@ -104,7 +107,7 @@ RESOURCES = (
     Resource("/rebalance/queues", {"POST": lambda _: None}, "administrator"),
     Resource("/extensions", {"GET": _empty}),
     *(Resource(path + end, {"GET": _empty}) for path in PLUGIN_LISTS for end in ("", "/{vhost}")),
-    Resource("/queues/quorum/{vhost}/{queue}/status", {"GET": _quorum_status}, "monitoring"),
+    Resource("/queues/quorum/{vhost}/{queue}/status", {"GET": _quorum_status}),
     Resource(REPLICAS_ON + "/{node}/grow", {"POST": lambda _: None}, "administrator"),
     Resource(REPLICAS_ON + "/{any_node}/shrink", {"DELETE": _shrink}, "administrator"),
     Resource(f"{REPLICAS}/add", {"POST": _add_replica}, "administrator"),

@@ -17,7 +17,7 @@ from ..lists import detailed, listed, paged
 from ..node import Node
 from ..refusals import not_authorised, not_found, or_not_found
 from ..request import ApiRequest, Resource
-from ..to_json import LEFT_OUT, Fields, Row, as_json
+from ..to_json import LEFT_OUT, Fields, Row, as_json, row_of
 
 SHORT_NAMES = {
     "commonName": "CN",
@@ -121,7 +121,8 @@ def connections_of(vhosts: Iterable[VHost]) -> list[Connection]:
 
 def _visible(request: ApiRequest) -> list[Connection]:
     """The connections that the user may see: its own, or with a tag all."""
-    found, login = connections_of(request.vhosts()), request.login
+    vhosts = request.vhosts("administrator" if "vhost" in request.names else "monitoring")
+    found, login = connections_of(vhosts), request.login
     return [each for each in found if login.has("monitoring") or each.user == login.name]
 
 
@@ -228,11 +229,13 @@ def _channels(request: ApiRequest) -> object:
 def _channel(request: ApiRequest) -> object:
     name, channels = request.names["channel"], channels_of(_visible(request))
     channel = or_not_found(next((each for each in channels if channel_name(each) == name), None))
-    row = detailed(request, channel, channel_fields(request.node))
-    if "columns" in request.query:
-        return row
-    consumers = listed(request, list(channel.consumers.values()), consumer_fields(request.node))
-    return {**row, "consumer_details": consumers, "publishes": [], "deliveries": []}
+    consumers = consumer_fields(request.node)
+    more: Fields[Channel] = {
+        "consumer_details": lambda it: [row_of(consumers, each) for each in it.consumers.values()],
+        "publishes": lambda _: [],
+        "deliveries": lambda _: [],
+    }
+    return detailed(request, channel, {**channel_fields(request.node), **more})
 
 
 # -- consumers
@@ -253,7 +256,7 @@ def consumer_fields(node: Node) -> Fields[Consumer]:
         },
         "ack_required": lambda consumer: not consumer.no_ack,
         "active": lambda consumer: consumer.active,
-        "activity_status": lambda consumer: "up" if consumer.active else "waiting",
+        "activity_status": _activity,
         "exclusive": lambda consumer: consumer.exclusive,
         "prefetch_count": lambda consumer: consumer.prefetch,
         "arguments": lambda consumer: as_json(consumer.arguments),
@@ -269,8 +272,15 @@ def consumer_fields(node: Node) -> Fields[Consumer]:
     }
 
 
+def _activity(consumer: Consumer) -> str:
+    if not consumer.queue.settings.single_active_consumer:
+        return "up"
+    return "single_active" if consumer.active else "waiting"
+
+
 def _consumers(request: ApiRequest) -> object:
-    queues = [queue for vhost in request.vhosts() for queue in list(vhost.queues.values())]
+    vhosts = request.vhosts("monitoring")
+    queues = [queue for vhost in vhosts for queue in list(vhost.queues.values())]
     found = [consumer for queue in queues for consumer in queue.consumers.all]
     return listed(request, found, consumer_fields(request.node))
 

@@ -76,7 +76,7 @@ def _put(request: ApiRequest) -> object:
             durable=body.flag("durable"),
             auto_delete=body.flag("auto_delete"),
             internal=body.flag("internal"),
-            arguments=body.table("arguments"),
+            arguments=body.amqp_table("arguments"),
         )
     return put_response(was_there)
 
@@ -169,7 +169,7 @@ def _binding(request: ApiRequest) -> object:
 
 def _bind(request: ApiRequest) -> object:
     source, kind, destination = _ends(request)
-    key, arguments = request.body.text("routing_key", ""), request.body.table("arguments")
+    key, arguments = request.body.text("routing_key", ""), request.body.amqp_table("arguments")
     with request.channel() as channel:
         bind = channel.bind_queue if kind == "queue" else channel.bind_exchange
         bind(destination, source, key, arguments)

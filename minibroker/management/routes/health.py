@@ -4,12 +4,21 @@ from __future__ import annotations
 
 import time
 
-from ...errors import PublisherBlocked
 from ...server.tls import ServerContext
+from ..refusals import bad_request
 from ..request import ApiRequest, Handler, Resource, json_response
 
 OK = {"status": "ok"}
 SECONDS = {"days": 86_400, "weeks": 604_800, "months": 2_592_000, "years": 31_536_000}
+OTHER_NAMES = {
+    "amqp": "amqp091 amqp0-9-1 amqp0.9.1 amqp10 amqp1-0 amqp1.0",
+    "amqp/ssl": "amqps",
+    "mqtt": "mqtt311 mqtt3.1.1",
+    "mqtt/ssl": "mqtts",
+    "http": "http/api management ui",
+}
+"""What the protocols of listeners may be called, too."""
+PROTOCOLS = {other: name for name, others in OTHER_NAMES.items() for other in others.split()}
 
 
 def _failed(reason: str, **more: object) -> object:
@@ -17,16 +26,10 @@ def _failed(reason: str, **more: object) -> object:
 
 
 def _aliveness(request: ApiRequest) -> object:
-    """A message goes through a queue of the virtual host."""
-    request.vhost()  # 404 without one
-    with request.channel() as channel:
-        queue = channel.declare_queue(exclusive=True).queue
-        try:
-            channel.publish("", queue, b"test_message", timeout=0)
-        except PublisherBlocked as error:
-            return _failed(str(error))
-        got = channel.get(queue, no_ack=True)
-    return OK if got is not None else _failed("the message did not come back")
+    """A message could be published in the virtual host. As in RabbitMQ 4, none is."""
+    request.vhost("monitoring")
+    blocked = request.broker.blocked
+    return OK if blocked is None else _failed(blocked)
 
 
 def _alarms(request: ApiRequest) -> object:
@@ -40,7 +43,9 @@ def _alarms(request: ApiRequest) -> object:
 
 def _port(request: ApiRequest) -> object:
     text = request.names["port"]
-    port = int(text) if text.isdecimal() else text
+    if not text.isdecimal():
+        raise bad_request("Invalid port")
+    port = int(text)
     ports = sorted({listener.port for listener in request.broker.listeners})
     if port in ports:
         return {**OK, "port": port}
@@ -48,20 +53,20 @@ def _port(request: ApiRequest) -> object:
 
 
 def _protocol(request: ApiRequest) -> object:
-    """One of these protocols, or several with commas between them, is spoken."""
-    text = request.names["protocol"]
+    """A protocol is spoken; of several, with commas between them, each."""
+    names = [each.strip().lower() for each in request.names["protocol"].split(",")]
+    wanted = [PROTOCOLS.get(name, name) for name in names]
     protocols = sorted({listener.protocol for listener in request.broker.listeners})
-    wanted = [each.strip().lower().replace("amqp091", "amqp") for each in text.split(",")]
-    if not set(protocols).isdisjoint(wanted):
-        return {**OK, "protocol": text}
-    return _failed("No active listener", missing=text, protocols=protocols)
+    if missing := [each for each in wanted if each not in protocols]:
+        return _failed("No active listener", missing=missing, protocols=protocols)
+    return {**OK, "protocol": ",".join(wanted), "protocols": protocols}
 
 
 def _certificates(request: ApiRequest) -> object:
     """No certificate that the broker shows expires within this time."""
     within, unit = request.names["within"], request.names["unit"]
     if not within.isdecimal() or unit not in SECONDS:
-        return _failed(f"a number of {', '.join(SECONDS)} is wanted, not {within} {unit}")
+        raise bad_request(f"a number of {', '.join(SECONDS)} is wanted, not {within} {unit}")
     latest = time.time() + int(within) * SECONDS[unit]
     expired = [
         {"node": request.node.name, "protocol": each.protocol, "port": each.port}
@@ -77,8 +82,8 @@ def _check(name: str, handler: Handler = lambda _: OK) -> Resource:
 
 RESOURCES = (
     Resource("/aliveness-test/{vhost}", {"GET": _aliveness}),
-    Resource("/healthchecks/node", {"GET": _alarms}, "monitoring"),
-    Resource("/healthchecks/node/{any_node}", {"GET": _alarms}, "monitoring"),
+    Resource("/healthchecks/node", {"GET": _alarms}),
+    Resource("/healthchecks/node/{any_node}", {"GET": _alarms}),
     _check("alarms", _alarms),
     _check("local-alarms", _alarms),
     _check("virtual-hosts"),
@@ -88,10 +93,14 @@ RESOURCES = (
     _check("protocol-listener/{protocol}", _protocol),
     _check("certificate-expiration/{within}/{unit}", _certificates),
     _check("metadata-store/initialized"),
+    _check("metadata-store/initialized/with-data"),
     _check("is-in-service"),
     _check("below-node-connection-limit"),
     _check("ready-to-serve-clients"),
-    _check("quorum-queues-without-elected-leaders/all-vhosts"),
-    _check("quorum-queues-without-elected-leaders/vhost/{vhost}"),
+    *(
+        _check(f"quorum-queues-without-elected-leaders/{where}{which}")
+        for where in ("all-vhosts", "vhost/{vhost}")
+        for which in ("", "/pattern/{pattern}")
+    ),
     _check("reached-target-cluster-size"),
 )

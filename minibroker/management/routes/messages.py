@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal
 
-from ...errors import PublisherBlocked
+from ...errors import ChannelException, PublisherBlocked
 from ...events import Blocked, Confirmed, Returned, Unblocked
 from ...model.channel import Channel
 from ...model.explaining import explain
@@ -59,6 +59,8 @@ def _publish(request: ApiRequest) -> object:
             channel.publish(exchange, key, payload, properties, mandatory=True, timeout=0)
         except PublisherBlocked as error:
             raise Refused(503, "unavailable", str(error)) from None
+        except ChannelException as error:
+            raise bad_request(f"{error.reply_code} {error.reply_text}") from None
         return {"routed": _is_routed(channel)}
 
 
@@ -87,7 +89,7 @@ def _properties(body: JsonObject) -> Properties:
     """Those that are known; others are passed over, as RabbitMQ does."""
     found = {name: value for name, value in body.table("properties").items() if name in FIELDS}
     if "headers" in found:
-        found["headers"] = _header(found["headers"] or {})
+        found["headers"] = _header(body.inner("properties").amqp_table("headers"))
     for name, value in found.items():
         wanted = dict if name == "headers" else int if name in NUMBERS else str
         if type(value) is not wanted:
@@ -103,8 +105,6 @@ def _properties(body: JsonObject) -> Properties:
 
 def _header(value: object) -> Any:
     """A value of JSON as RabbitMQ puts it into a header: all whole numbers have 64 bits."""
-    if value is None:
-        raise bad_request("headers: null is no value")
     if isinstance(value, dict):
         return {name: _header(each) for name, each in value.items()}
     if isinstance(value, list):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import os
 import shutil
+import ssl
 import threading
 from dataclasses import asdict
 from pathlib import Path
@@ -31,6 +32,7 @@ MEMORY_PARTS = (
     "stream_queue_coordinator_procs", "plugins", "metadata_store", "other_proc", "metrics",
     "mgmt_db", "mnesia", "quorum_ets", "metadata_store_ets", "other_ets", "binary", "msg_index",
     "code", "atom", "other_system", "allocated_unused", "reserved_unallocated",
+    "quorum_queue_dlx_procs",
 )  # fmt: skip
 """What an Erlang system divides its memory into."""
 
@@ -85,6 +87,8 @@ def node_row(node: Node) -> Row:
         "db_dir": broker.directory or "",
         "rabbitmq_version": broker.profile.version,
         "erlang_version": node.python,
+        "erlang_full_version": node.python,
+        "crypto_lib_version": ssl.OPENSSL_VERSION,
         "gc_num": sum(each["collections"] for each in gc.get_stats()),
     }
 
@@ -101,10 +105,11 @@ def _nodes(request: ApiRequest) -> object:
 
 
 def _node(request: ApiRequest) -> object:
-    return detailed(request, node_row(request.node))
+    memory = _memory(request) if request.asks_for("memory") else {}
+    return detailed(request, node_row(request.node) | memory)
 
 
-def _memory(_: ApiRequest) -> object:
+def _memory(_: ApiRequest) -> Row:
     """The memory of the process. Python does not say which part is for what."""
     used = memory_used()
     total = {"rss": used, "allocated": used, "erlang": used}
@@ -113,7 +118,7 @@ def _memory(_: ApiRequest) -> object:
 
 
 def _relative_memory(_: ApiRequest) -> object:
-    return {"memory": {**dict.fromkeys(MEMORY_PARTS, 0), "other_proc": 100}}
+    return {"memory": {**dict.fromkeys(MEMORY_PARTS, 0), "other_proc": 100, "total": 100}}
 
 
 def login_attempts(broker: Broker) -> list[Row]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ssl
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import asdict
@@ -25,7 +26,7 @@ PORT_KEYS = {"http": "management.tcp.port", "http/prometheus": "prometheus.tcp.p
 
 
 def _overview(request: ApiRequest) -> object:
-    node, vhosts, profile = request.node, request.vhosts(), request.broker.profile
+    node, vhosts, profile = request.node, request.vhosts("monitoring"), request.broker.profile
     row: Row = {
         "minibroker_version": __version__,
         "management_version": profile.version,
@@ -37,6 +38,11 @@ def _overview(request: ApiRequest) -> object:
         "cluster_name": node.cluster_name,
         "erlang_version": node.python,
         "erlang_full_version": node.python,
+        "crypto_lib_version": ssl.OPENSSL_VERSION,
+        "cluster_tags": {},
+        "node_tags": {},
+        "default_queue_type": "classic",
+        "is_op_policy_updating_enabled": True,
         "disable_stats": False,
         "enable_queue_totals": False,
         "statistics_db_event_queue": 0,
@@ -50,7 +56,13 @@ def _overview(request: ApiRequest) -> object:
     if not request.login.has("monitoring"):
         return detailed(request, row)
     listeners = [
-        {"node": node.name, "protocol": it.protocol, "ip_address": it.address, "port": it.port}
+        {
+            "node": node.name,
+            "protocol": it.protocol,
+            "ip_address": it.address,
+            "port": it.port,
+            "tls": it.context is not None,
+        }
         for it in request.broker.listeners
     ]
     row |= {"node": node.name, "listeners": listeners, "contexts": node.contexts()}
@@ -74,7 +86,8 @@ def object_totals(vhosts: Sequence[VHost]) -> dict[str, int]:
 
 
 def _whoami(request: ApiRequest) -> object:
-    return {"name": request.login.name, "tags": sorted(request.login.tags)}
+    login = request.login
+    return {"name": login.name, "tags": sorted(login.tags), "is_internal_user": True}
 
 
 def _version(request: ApiRequest) -> object:

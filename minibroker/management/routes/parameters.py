@@ -5,7 +5,7 @@ from __future__ import annotations
 from ..lists import detailed, listed
 from ..refusals import bad_request, or_not_found
 from ..request import ApiRequest, Resource, put_response
-from ..to_json import Row, parameter_rows
+from ..to_json import VHOST_LIMITS, Row, parameter_rows
 
 # -- those of virtual hosts
 
@@ -35,6 +35,9 @@ def _put_parameter(request: ApiRequest) -> object:
         # Kept in silence, a shovel would be believed to work.
         raise bad_request(f"Validation failed\n\ncomponent {component} not found\n")
     was_there, limits = _find_parameter(request) is not None, request.body.table("value")
+    request.body.ensure_keys("value")
+    if unknown := limits.keys() - VHOST_LIMITS.keys():
+        raise bad_request(f"there is no limit {min(unknown)!r} of a virtual host")
     vhost = request.vhost()
     request.broker.set_limits(
         vhost.name,
@@ -66,7 +69,8 @@ def _globals(request: ApiRequest) -> dict[str, object]:
 
 
 def _global_parameters(request: ApiRequest) -> object:
-    return [{"name": name, "value": value} for name, value in _globals(request).items()]
+    rows = [{"name": name, "value": value} for name, value in _globals(request).items()]
+    return listed(request, rows)
 
 
 def _global_parameter(request: ApiRequest) -> object:

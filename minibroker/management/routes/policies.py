@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from ..lists import detailed, listed
-from ..refusals import not_found, or_not_found
+from ..refusals import bad_request, not_found, or_not_found
 from ..request import ApiRequest, Resource, put_response
 from ..to_json import Row, policy_rows
 
@@ -20,6 +20,7 @@ def _policies(operator: bool, request: ApiRequest) -> object:
 
 
 def _policy(operator: bool, request: ApiRequest) -> object:
+    request.login.ensure("policymaker")
     return detailed(request, or_not_found(_find(operator, request)))
 
 
@@ -27,6 +28,8 @@ def _put(operator: bool, request: ApiRequest) -> object:
     request.login.ensure("administrator" if operator else "policymaker")
     was_there, body = _find(operator, request) is not None, request.body
     body.ensure_keys("pattern", "definition")
+    if not body.table("definition"):
+        raise bad_request("Validation failed\n\nno policy provided\n")
     request.broker.set_policy(
         request.names["policy"],
         body.text("pattern"),

@@ -12,15 +12,16 @@ from ...model.counts import queue_counts
 from ...model.queues import BaseQueue, Consumer, Queue
 from ...model.queues.paged import Page
 from ..body_sizes import body_sizes
-from ..lists import detailed, listed, paged
+from ..lists import detailed, paged
 from ..node import Node
+from ..rates import unacked
 from ..request import ApiRequest, Resource, put_response
-from ..to_json import LEFT_OUT, Fields, as_json
+from ..to_json import LEFT_OUT, Fields, as_json, row_of
 from .connections import connection_details, consumer_fields
 
 WITHOUT_STATS = (
     "name", "vhost", "type", "durable", "auto_delete", "exclusive", "arguments", "node", "state",
-    "policy", "operator_policy", "effective_policy_definition",
+    "policy", "operator_policy", "effective_policy_definition", "internal", "internal_owner",
 )  # fmt: skip
 """The fields that do not depend on what happens in a queue."""
 
@@ -42,6 +43,8 @@ def queue_fields(node: Node) -> Fields[BaseQueue]:
         "arguments": lambda queue: as_json(queue.declaration.arguments),
         "node": lambda _: node.name,
         "state": lambda _: "running",
+        "internal": lambda _: False,
+        "internal_owner": lambda _: False,
         "policy": _policy_name,
         "operator_policy": lambda queue: _policy_name(queue, operator=True),
         "effective_policy_definition": lambda queue: as_json(
@@ -63,7 +66,7 @@ def queue_fields(node: Node) -> Fields[BaseQueue]:
         **node.with_rates(_identity, TOTALS),
         "messages_ram": lambda queue: _messages(queue) - sizes(queue).paged_out_count,
         "messages_ready_ram": lambda queue: queue.message_count - sizes(queue).paged_out_count,
-        "messages_unacknowledged_ram": lambda queue: queue.unacked,
+        "messages_unacknowledged_ram": unacked,
         "messages_paged_out": lambda queue: sizes(queue).paged_out_count,
         "messages_persistent": lambda queue: sizes(queue).persistent_count,
         "message_bytes": lambda queue: sizes(queue).total,
@@ -93,9 +96,11 @@ def _identity(queue: BaseQueue) -> tuple[str, str, str]:
 
 
 def _messages(queue: BaseQueue) -> int:
+    if queue.kind == "stream":
+        return queue.message_count
     # 10,000 queues are sorted by this: most never had a message, which the number of the last one
-    # tells without a call. A stream has offsets instead.
-    if not queue.seq and queue.kind != "stream":
+    # tells without a call.
+    if not queue.seq:
         return 0
     return queue.message_count + queue.handed - queue.acked - queue.came_back
 
@@ -103,7 +108,7 @@ def _messages(queue: BaseQueue) -> int:
 TOTALS: dict[str, Callable[[BaseQueue], int]] = {
     "messages": _messages,
     "messages_ready": attrgetter("message_count"),
-    "messages_unacknowledged": attrgetter("unacked"),
+    "messages_unacknowledged": unacked,
 }
 
 
@@ -149,14 +154,14 @@ def _queues(request: ApiRequest) -> object:
 
 
 def _queue(request: ApiRequest) -> object:
-    queue = request.queue()
-    row = detailed(request, queue, queue_fields(request.node))
-    if "columns" in request.query:
-        return row
-    consumers = listed(request, list(queue.consumers.all), consumer_fields(request.node))
-    if queue.owner is not None:
-        row["owner_pid_details"] = connection_details(queue.owner)
-    return {**row, "consumer_details": consumers, "incoming": [], "deliveries": []}
+    consumers = consumer_fields(request.node)
+    more: Fields[BaseQueue] = {
+        "owner_pid_details": lambda it: connection_details(it.owner) if it.owner else LEFT_OUT,
+        "consumer_details": lambda it: [row_of(consumers, each) for each in it.consumers.all],
+        "incoming": lambda _: [],
+        "deliveries": lambda _: [],
+    }
+    return detailed(request, request.queue(), {**queue_fields(request.node), **more})
 
 
 def _put(request: ApiRequest) -> object:
@@ -167,7 +172,7 @@ def _put(request: ApiRequest) -> object:
             name,
             durable=body.flag("durable"),
             auto_delete=body.flag("auto_delete"),
-            arguments=body.table("arguments"),
+            arguments=body.amqp_table("arguments"),
         )
     return put_response(was_there)
 

@@ -7,14 +7,20 @@ when the API changes users, so that whoever does that as `guest` can go on (deci
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING
 
+from ...model.access import Permissions
 from ...model.passwords import SALT_SIZE, hash_password
 from ...model.users import User
+from ..from_json import JsonObject
 from ..lists import detailed, listed, paged
 from ..refusals import bad_request, not_found
 from ..request import ApiRequest, Handler, Resource, put_response
 from ..to_json import VERBS, Row, permission_rows, topic_permission_rows, user_row
+
+if TYPE_CHECKING:
+    from ...broker.broker import Broker
 
 
 def _users_of(request: ApiRequest) -> list[User]:
@@ -42,20 +48,28 @@ def _user(request: ApiRequest) -> object:
 
 def _put(request: ApiRequest) -> object:
     name, body, broker = request.names["user"], request.body, request.broker
-    if "tags" not in body.fields:
+    if body.fields.get("tags") is None:
         raise bad_request("tags_not_present")
+    if body.fields.keys() >= {"password", "password_hash"}:
+        raise bad_request("both_password_and_password_hash_are_provided")
+    password, hashed = body.text("password", ""), body.text("password_hash", "")
+    limits, permissions = body.inner("limits"), body.inner("permissions")
+    said = {_limit_name(each): limits.number(each) for each in limits.fields}
+    granted = {
+        each: _patterns(request, each, permissions.inner(each)) for each in permissions.fields
+    }
     broker.keep_guest()
     was_there = name in broker.users.by_name
-    password, hashed = body.text("password", ""), body.text("password_hash", "")
-    limits = broker.user_limits(name) if was_there else {}
-    broker.add_user(
+    _keep(
+        broker,
         name,
         body.fields["tags"],
-        limits.get("max-connections"),
-        channels=limits.get("max-channels"),
+        said,
         password=password or None,
-        password_hash=None if password else hashed or None,
+        password_hash=hashed or None,
     )
+    for vhost, patterns in granted.items():
+        _grant(broker, name, vhost, patterns)
     if not password and not hashed:
         broker.change_password(name, None)
     return put_response(was_there)
@@ -92,14 +106,25 @@ def _put_limit(request: ApiRequest) -> None:
 
 
 def _set_limit(request: ApiRequest, value: int = -1) -> None:
-    """A negative value is no limit."""
-    (user,), name, broker = _users_of(request), request.names["limit"], request.broker
+    (user,), name = _users_of(request), _limit_name(request.names["limit"])
+    request.broker.keep_guest()
+    _keep(request.broker, user.name, user.tags, {name: value})
+
+
+def _limit_name(name: str) -> str:
     if name not in {"max-connections", "max-channels"}:
         raise bad_request(f"there is no limit {name!r} of a user")
-    broker.keep_guest()
-    limits = {**broker.user_limits(user.name), name: None if value < 0 else value}
+    return name
+
+
+def _keep(
+    broker: Broker, name: str, tags: Iterable[str], said: dict[str, int], **secret: str | None
+) -> None:
+    """Add a user or change it. Limits that are not `said` stay; a negative one is none."""
+    before = broker.user_limits(name) if name in broker.users.by_name else {}
+    limits = {each: most for each, most in (before | said).items() if most >= 0}
     connections, channels = limits.get("max-connections"), limits.get("max-channels")
-    broker.add_user(user.name, user.tags, connections, channels=channels)
+    broker.add_user(name, tags, connections, channels=channels, **secret)
 
 
 # -- permissions
@@ -133,12 +158,26 @@ def _permission(request: ApiRequest) -> object:
 
 
 def _put_permission(request: ApiRequest) -> object:
-    request.body.ensure_keys(*VERBS)
-    user, vhost = _user_to_change(request), request.names["vhost"]
+    vhost = request.names["vhost"]
+    patterns, user = _patterns(request, vhost, request.body), _user_to_change(request)
     was_there = vhost in user.permissions
-    patterns = {verb: request.body.text(verb) for verb in VERBS}
-    request.broker.set_permissions(user.name, vhost, topics=user.topics.get(vhost, ()), **patterns)
+    _grant(request.broker, user.name, vhost, patterns)
     return put_response(was_there)
+
+
+def _patterns(request: ApiRequest, vhost: str, said: JsonObject) -> dict[str, str]:
+    """Permissions by their verbs, which can be granted."""
+    said.ensure_keys(*VERBS)
+    if vhost not in request.broker.vhosts:
+        raise bad_request("vhost_or_user_not_found")
+    patterns = {verb: said.text(verb) for verb in VERBS}
+    Permissions(**patterns)  # refuses what is no pattern
+    return patterns
+
+
+def _grant(broker: Broker, name: str, vhost: str, patterns: dict[str, str]) -> None:
+    topics = broker.users.get(name).topics.get(vhost, ())
+    broker.set_permissions(name, vhost, topics=topics, **patterns)
 
 
 def _delete_permission(request: ApiRequest) -> None:
@@ -198,6 +237,9 @@ ROUTES: dict[str, dict[str, Handler]] = {
         "PUT": _put_topic,
         "DELETE": _delete_topics,
     },
-    "/topic-permissions/{vhost}/{user}/{exchange}": {"DELETE": _delete_topics},
+    "/topic-permissions/{vhost}/{user}/{exchange}": {
+        "GET": _topics_of_one,
+        "DELETE": _delete_topics,
+    },
 }
 RESOURCES = [Resource(path, methods, "administrator") for path, methods in ROUTES.items()]

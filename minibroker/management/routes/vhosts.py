@@ -16,7 +16,7 @@ from ..node import Node
 from ..rates import message_totals
 from ..refusals import Refused, bad_request
 from ..request import ApiRequest, Handler, Resource, put_response
-from ..to_json import VHOST_LIMITS, Fields, Row, vhost_limits
+from ..to_json import VHOST_LIMITS, Fields, vhost_limits, vhost_metadata
 
 
 def _fields(node: Node) -> Fields[VHost]:
@@ -30,10 +30,10 @@ def _fields(node: Node) -> Fields[VHost]:
     }
     return {
         "name": lambda vhost: vhost.name,
-        "description": lambda vhost: _metadata(vhost)["description"],
-        "tags": lambda vhost: _metadata(vhost)["tags"],
+        "description": lambda vhost: vhost_metadata(vhost)["description"],
+        "tags": lambda vhost: vhost_metadata(vhost)["tags"],
         "default_queue_type": lambda vhost: vhost.metadata.get("default_queue_type", "undefined"),
-        "metadata": _metadata,
+        "metadata": vhost_metadata,
         "protected_from_deletion": lambda vhost: vhost.metadata.get(PROTECTED, False),
         "tracing": lambda _: False,
         "cluster_state": lambda _: {node.name: "running"},
@@ -44,17 +44,12 @@ def _fields(node: Node) -> Fields[VHost]:
     }
 
 
-def _metadata(vhost: VHost) -> Row:
-    description = "Default virtual host" if vhost.name == "/" else ""
-    return {"description": description, "tags": [], **vhost.metadata}
-
-
 def _peers(vhost: VHost) -> list[Peer]:
     return [each.served.peer for each in vhost.connections if each.served]
 
 
 def _vhosts(request: ApiRequest) -> object:
-    return paged(request, request.vhosts(), _fields(request.node))
+    return paged(request, request.vhosts("monitoring"), _fields(request.node))
 
 
 def _vhost(request: ApiRequest) -> object:
@@ -62,18 +57,19 @@ def _vhost(request: ApiRequest) -> object:
 
 
 def _put(request: ApiRequest) -> object:
-    request.login.ensure("administrator")
     name, body, broker = request.names["vhost"], request.body, request.broker
     if body.flag("tracing"):
         raise bad_request("tracing: there is none here; `minibroker record` tells what goes on")
     was_there = name in broker.vhosts
     broker.add_vhost(name)
-    keys = body.fields.keys() & {"description", "tags", "default_queue_type"}
-    said = {key: body.fields[key] for key in keys}
-    if said.get("default_queue_type") in ("", "undefined"):  # as one without is shown
-        del said["default_queue_type"]
     try:
-        broker.describe_vhost(name, **said)
+        kind = body.text("default_queue_type", None)
+        broker.describe_vhost(
+            name,
+            description=body.text("description", ""),
+            tags=body.fields.get("tags") or (),
+            default_queue_type=None if kind in {"", "undefined"} else kind,  # as none is shown
+        )
     except (TypeError, ValueError):
         if not was_there:
             broker.delete_vhost(name)
@@ -84,7 +80,6 @@ def _put(request: ApiRequest) -> object:
 
 
 def _delete(request: ApiRequest) -> None:
-    request.login.ensure("administrator")
     try:
         request.broker.delete_vhost(request.vhost().name)
     except PreconditionFailed as error:
@@ -100,7 +95,7 @@ def _start(request: ApiRequest) -> None:
 
 
 def _limits(request: ApiRequest) -> object:
-    found = {vhost.name: vhost_limits(vhost) for vhost in request.vhosts()}
+    found = {vhost.name: vhost_limits(vhost) for vhost in request.vhosts("monitoring")}
     return [{"vhost": name, "value": limits} for name, limits in found.items() if limits]
 
 
@@ -121,7 +116,7 @@ def _set_limit(request: ApiRequest, value: int = -1) -> None:
 PROTECTION: dict[str, Handler] = {"POST": _protect, "DELETE": partial(_protect, protected=False)}
 RESOURCES = (
     Resource("/vhosts", {"GET": _vhosts}),
-    Resource("/vhosts/{vhost}", {"GET": _vhost, "PUT": _put, "DELETE": _delete}),
+    Resource("/vhosts/{vhost}", {"GET": _vhost, "PUT": _put, "DELETE": _delete}, "administrator"),
     Resource("/vhosts/{vhost}/start/{any_node}", {"POST": _start}, "administrator"),
     Resource("/vhosts/{vhost}/deletion/protection", PROTECTION, "administrator"),
     Resource("/vhost-limits", {"GET": _limits}),
