@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from ...management.api_client import ApiClient
-from ..servers import AmqpServer, MiniBrokerServer, RabbitMQServer
+from ..servers import AmqpServer, MiniBrokerServer, RabbitMQServer, free_ports
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -24,18 +24,35 @@ class Managed:
 
     server: AmqpServer
     url: str
+    metrics: str
+    """Where Prometheus asks."""
 
     @property
     def ask(self) -> ApiClient:
         return ApiClient(self.url)
 
 
+class RabbitMQWithMetrics(RabbitMQServer):
+    """With its plugin for Prometheus, at `metrics_port`."""
+
+    metrics_port = 0
+
+    def _write_settings(self) -> None:
+        super()._write_settings()
+        (self.metrics_port,) = free_ports(1)
+        with (self.directory / "rabbitmq.conf").open("a", encoding="utf-8") as file:
+            file.write(f"prometheus.tcp.ip = {self.host}\n")
+            file.write(f"prometheus.tcp.port = {self.metrics_port}\n")
+
+
 @pytest.fixture(scope="session")
 def real(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Managed]:
-    server = RabbitMQServer(tmp_path_factory.mktemp("rabbitmq"), "rabbitmq_management")
+    plugins = "rabbitmq_management", "rabbitmq_prometheus"
+    server = RabbitMQWithMetrics(tmp_path_factory.mktemp("rabbitmq"), *plugins)
     try:
         server.start()
-        found = Managed(server, f"http://127.0.0.1:{server.api_port}")
+        ports = server.api_port, server.metrics_port
+        found = Managed(server, *(f"http://127.0.0.1:{port}" for port in ports))
         until(lambda: found.ask("GET", "/whoami"))
         yield found
     finally:
@@ -47,7 +64,8 @@ def ours(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Managed]:
     server = MiniBrokerServer(tmp_path_factory.mktemp("minibroker"), "--management", "0")
     try:
         server.start()
-        yield Managed(server, server.management_url)
+        url = server.management_url
+        yield Managed(server, url, url)
     finally:
         server.close()
     assert "Traceback" not in server.log()

@@ -2,12 +2,39 @@
 
 from __future__ import annotations
 
+from base64 import b64encode
 from typing import Any
+
+from ..servers import VERSION
 
 __all__ = ["STEPS"]
 
 JSON = {"content-type": "application/json"}
 ALL = {"configure": ".*", "write": ".*", "read": ".*"}
+POLICY = {"pattern": "^q", "definition": {"max-length": 5}}
+FOR_SOME = (
+    "/vhosts/v?columns=name", "/queues/v/q?columns=name", "/bindings/v/e/e/e/f",
+    "/vhosts/v/channels", "/consumers/v", "/policies", "/policies/v/p",
+    "/parameters", "/vhost-limits", "/nodes?columns=running", "/healthchecks/node",
+)  # fmt: skip
+"""What depends on the tags and permissions of a user."""
+
+
+def since(version: str, *steps: tuple[Any, ...]) -> tuple[tuple[Any, ...], ...]:
+    """Steps that older RabbitMQs answer otherwise. MiniBroker does as the newest."""
+    return steps if [*map(int, VERSION.split("."))] >= [*map(int, version.split("."))] else ()
+
+
+def as_user(tags: str, permissions: dict[str, Any]) -> tuple[tuple[Any, ...], ...]:
+    """What a user with these tags and permissions, by virtual host, gets to see."""
+    login = {"Authorization": "Basic " + b64encode(b"some:secret").decode()}
+    return (
+        ("PUT", "/users/some", {"password": "secret", "tags": tags, "permissions": permissions}),
+        *(("GET", path, None, login) for path in FOR_SOME),
+        # An administrator would see those of other tests, too.
+        *([] if tags == "administrator" else [("GET", "/queues?columns=name", None, login)]),
+        ("DELETE", "/users/some"),
+    )
 
 
 def message(key: str, body: str, **properties: Any) -> dict[str, Any]:
@@ -26,12 +53,15 @@ def getting(count: int, ackmode: str, **more: Any) -> dict[str, Any]:
 STEPS: tuple[tuple[Any, ...], ...] = (
     # -- who asks
     ("GET", "/whoami"),
+    ("GET", "/whoami", None, {"Authorization": "Basic " + b64encode(b"guest:wrong").decode()}),
     ("GET", "/nothing"),
     ("PATCH", "/queues"),
     # -- virtual hosts
     ("PUT", "/vhosts/v", {"description": "for tests", "tags": "a,b"}),
     ("PUT", "/vhosts/v", {"description": "for tests", "tags": "a,b"}),
     ("GET", "/vhosts/v"),
+    ("PUT", "/vhosts/v", {}),
+    ("GET", "/vhosts/v?columns=description,tags"),
     ("GET", "/vhosts/none"),
     ("GET", "/vhosts/v/permissions"),
     ("DELETE", "/vhosts/none"),
@@ -43,6 +73,7 @@ STEPS: tuple[tuple[Any, ...], ...] = (
     ("PUT", "/queues/v/bad", {"arguments": {"x-max-length": "many"}}),
     ("PUT", "/queues/v/bad", "[]"),
     ("PUT", "/queues/v/bad", "{"),
+    ("PUT", "/queues/v/bad", {"arguments": {"a": None}}),
     ("PUT", "/queues/none/q", {}),
     ("PUT", "/queues/v/a%2Fb%20c", {"arguments": []}),
     ("PUT", "/queues/v/quorum", {"durable": True, "arguments": {"x-queue-type": "quorum"}}),
@@ -51,6 +82,10 @@ STEPS: tuple[tuple[Any, ...], ...] = (
     ("GET", "/queues/v?sort=name&sort_reverse=true&columns=name"),
     ("GET", "/queues/v?page=1&page_size=2&columns=name"),
     ("GET", "/queues/v?page=1&name=^q&use_regex=true&columns=name"),
+    ("GET", "/queues/v?sort_reverse=true&columns=name"),
+    ("GET", "/queues/v?sort=durable&sort_reverse=true&columns=name"),
+    ("GET", "/queues/v?page=1&name=none"),
+    ("GET", "/queues/v/q?columns=name,consumer_details"),
     ("GET", "/queues/v?page=9"),
     ("GET", "/queues/v?page=x"),
     ("GET", "/queues/v?page=0"),
@@ -98,6 +133,9 @@ STEPS: tuple[tuple[Any, ...], ...] = (
     ("POST", "/exchanges/v/amq.default/publish", message("nowhere", "x")),
     ("POST", "/exchanges/v/amq.default/publish", {"payload": "x"}),
     ("POST", "/exchanges/v/amq.default/publish", message("q", "x", priority="high")),
+    ("POST", "/exchanges/v/amq.default/publish", message("q", "x", user_id="other")),
+    ("PUT", "/exchanges/v/inner", {"type": "fanout", "internal": True}),
+    ("POST", "/exchanges/v/inner/publish", message("", "x")),
     ("POST", "/queues/v/q/get", getting(5, "ack_requeue_true")),
     ("POST", "/queues/v/q/get", getting(1, "ack_requeue_true", truncate=1)),
     ("POST", "/queues/v/q/get", {**getting(1, "ack_requeue_true"), "encoding": "base64"}),
@@ -113,6 +151,8 @@ STEPS: tuple[tuple[Any, ...], ...] = (
     ("PUT", "/users/u", {"password": "secret", "tags": "management"}),
     ("PUT", "/users/u", {"password": "secret", "tags": ["management", "monitoring"]}),
     ("PUT", "/users/u", {"password": "secret"}),
+    ("PUT", "/users/u", {"password": "secret", "password_hash": "", "tags": ""}),
+    ("PUT", "/users/u", {"password": "secret", "tags": "", "limits": {"max-channels": 2}}),
     ("GET", "/users/u?columns=name,tags,hashing_algorithm,limits"),
     ("GET", "/users/none"),
     ("GET", "/users/without-permissions?columns=name"),
@@ -141,6 +181,7 @@ STEPS: tuple[tuple[Any, ...], ...] = (
     ("PUT", "/policies/v/bad", {"pattern": "(", "definition": {"max-length": 5}}),
     ("PUT", "/policies/v/bad", {"pattern": "x", "definition": {"no-such": 5}}),
     ("PUT", "/policies/v/bad", {"pattern": "x"}),
+    ("PUT", "/policies/v/bad", {"pattern": "x", "definition": {}}),
     ("GET", "/policies/v"),
     ("GET", "/policies/v/p"),
     ("GET", "/policies/v/none"),
@@ -152,6 +193,11 @@ STEPS: tuple[tuple[Any, ...], ...] = (
     ("DELETE", "/operator-policies/v/o"),
     ("PUT", "/vhost-limits/v/max-queues", {"value": 10}, JSON),
     ("GET", "/vhost-limits/v"),
+    ("PUT", "/parameters/vhost-limits/v/limits", {"value": {"max-queue": 1}}),
+    ("PUT", "/policies/v/p", POLICY),
+    *as_user("management", {"v": ALL}),
+    *as_user("monitoring,policymaker", {}),
+    *as_user("administrator", {}),
     ("GET", "/parameters"),
     ("GET", "/parameters/vhost-limits/v/limits"),
     ("DELETE", "/vhost-limits/v/max-queues"),
@@ -170,10 +216,25 @@ STEPS: tuple[tuple[Any, ...], ...] = (
     ("GET", "/health/checks/local-alarms"),
     ("GET", "/health/checks/virtual-hosts"),
     ("GET", "/health/checks/node-is-quorum-critical"),
-    ("GET", "/health/checks/node-is-mirror-sync-critical"),
     ("GET", "/health/checks/certificate-expiration/1/days"),
     ("GET", "/health/checks/protocol-listener/http"),
-    ("GET", "/health/checks/protocol-listener/mqtt"),
+    ("GET", "/health/checks/certificate-expiration/1/hours"),
+    ("GET", "/health/checks/port-listener/x"),
+    ("GET", "/health/checks/protocol-listener/amqp0-9-1"),
+    *since(
+        "4.2",
+        ("GET", "/health/checks/protocol-listener/amqp,http"),
+        ("GET", "/health/checks/protocol-listener/amqps,http,mqtt"),
+        ("GET", "/health/checks/metadata-store/initialized/with-data"),
+        ("GET", "/health/checks/is-in-service"),
+        ("GET", "/health/checks/below-node-connection-limit"),
+        ("GET", "/health/checks/ready-to-serve-clients"),
+        ("GET", "/health/checks/reached-target-cluster-size"),
+        ("GET", "/health/checks/quorum-queues-without-elected-leaders/vhost/v/pattern/q"),
+        ("POST", "/vhosts/v/deletion/protection"),
+        ("DELETE", "/vhosts/v"),
+        ("DELETE", "/vhosts/v/deletion/protection"),
+    ),
     ("GET", "/connections"),
     ("GET", "/connections/none"),
     ("DELETE", "/connections/none"),

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from ..needed import needed_module
+from ..servers import VERSION
 from .conftest import until
 
 if TYPE_CHECKING:
@@ -65,7 +66,7 @@ def test_it_looks_after_users_and_policies(client: Any) -> None:
 
 def test_it_reads_what_there_is(client: Any) -> None:
     assert client.get_whoami()["name"] == "guest"
-    assert client.get_overview()["rabbitmq_version"] == "3.10.8"
+    assert client.get_overview()["rabbitmq_version"].startswith(f"{VERSION}.")
     assert len(client.get_nodes()) == 1
     assert "py" in client.get_vhost_names()
     assert client.get_cluster_name()["name"]

@@ -2,12 +2,21 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
+from urllib.request import Request, urlopen
 
 import pika
 import pytest
 
+from minibroker import Broker
+from minibroker.management.definitions import export_definitions, import_definitions
+
+from ...management.test_definitions import in_order
+from ...management.test_metrics import Scrape
+from ..servers import VERSION
+from ..test_definitions import shop
 from .conftest import until
 from .steps import STEPS
 
@@ -26,6 +35,8 @@ NOT_HERE = {
     "user_who_performed_action",  # who declared an exchange is not kept
     "garbage_collection", "reductions", "reductions_details", "backing_queue_status",  # of Erlang
     "recoverable_slaves", "pending_raft_commands",  # of clusters
+    "storage_version", "cached_segments",  # of its files
+    "x-queue-type", "default_queue_type",  # 4 shows "classic" where nobody said it
 }  # fmt: skip
 NOT_ALWAYS = {"idle_since"}
 
@@ -58,6 +69,8 @@ def test_requests_are_answered_as_rabbitmq_answers_them(real: Managed, ours: Man
         headers = {name.replace("-", "_"): value for name, value in (headers or {}).items()}
         there, here = (each.ask(method, path, body, **headers) for each in (real, ours))
         step = f"{method} {path} {body or ''}"
+        if there.status == 500:
+            continue  # its crashes are not copied
         if there.status != here.status:
             found.append(f"{step}: {there.status} there, {here.status} here: {here.content!r}")
         elif there.status != 405:  # RabbitMQ says nothing then
@@ -115,9 +128,71 @@ OF_CHANNELS = {f"stats.{name}" for name in ("ack", "deliver", "get", "redeliver"
 
 
 @pytest.mark.usefixtures("busy")
-@pytest.mark.parametrize("path", SHOWN)
-def test_objects_have_the_fields_of_rabbitmq(path: str, real: Managed, ours: Managed) -> None:
-    there, here = shape(real.ask.get(path)), shape(ours.ask.get(path))
-    left_out = OF_ERLANG | NOT_ALWAYS | (OF_CHANNELS if path == "/channels" else set())
-    found = [each for each in difference(there, here) if not any(name in each for name in left_out)]
+def test_objects_have_the_fields_of_rabbitmq(real: Managed, ours: Managed) -> None:
+    found = []
+    for path in SHOWN:
+        there, here = shape(real.ask.get(path)), shape(ours.ask.get(path))
+        left_out = OF_ERLANG | NOT_ALWAYS | (OF_CHANNELS if path == "/channels" else set())
+        found += [
+            it for it in difference(there, here, path) if not any(name in it for name in left_out)
+        ]
     assert not found, "\n".join(found)
+
+
+FAMILIES = (
+    "connection_churn_metrics node_coarse_metrics node_metrics queue_coarse_metrics queue_metrics "
+    "queue_delivery_metrics exchange_metrics connection_coarse_metrics connection_metrics "
+    "channel_metrics vhost_status exchange_bindings exchange_names"
+)
+DETAILED = "/metrics/detailed?" + "&".join(f"family={each}" for each in FAMILIES.split())
+NOT_MEASURED = re.compile(
+    "erlang_|raft_|io_|msg_store_|schema_db_|queue_index_|reductions|telemetry_|stream_|disk_reads"
+    "|disk_writes|tcp_sockets|process_start_time|head_message_timestamp"
+)
+NOT_BY_OBJECT = re.compile(
+    "channel_(get|messages).*_total|queue_(exchange_)?messages_published"
+    "|(confirmed|unroutable.*)_total"
+)
+"""What is not counted for each pair of objects, nor for each exchange."""
+
+
+@pytest.mark.usefixtures("busy")
+def test_metrics_have_the_names_and_labels_of_rabbitmq(real: Managed, ours: Managed) -> None:
+    def labels(server: Managed, path: str) -> dict[str, set[str]]:
+        with urlopen(Request(server.metrics + path, headers=server.ask.headers)) as answer:
+            return Scrape(answer.read().decode()).labels
+
+    found = []
+    for path in ("/metrics", "/metrics/per-object", DETAILED):
+        here = labels(ours, path)
+        for name, wanted in labels(real, path).items():
+            if NOT_MEASURED.search(name) or (path != "/metrics" and NOT_BY_OBJECT.search(name)):
+                continue
+            if name not in here or not wanted <= here[name]:
+                found.append(f"{path}: {name} {wanted} there, {here.get(name)} here")
+    assert not found, "\n".join(found)
+
+
+def test_definitions_are_the_same_after_a_way_through_rabbitmq(real: Managed) -> None:
+    def of_shop(definitions: dict[str, Any]) -> dict[str, list[str]]:
+        """What both export alike, in an order of its own."""
+        lists = ("permissions", "parameters", "policies", "exchanges", "queues", "bindings")
+        found = {name: [it for it in definitions[name] if it["vhost"] == "shop"] for name in lists}
+        found["permissions"] = [it for it in found["permissions"] if it["user"] == "ann"]
+        found["users"] = [it for it in definitions["users"] if it["name"] == "ann"]
+        return {name: sorted(map(in_order, items)) for name, items in found.items()}
+
+    with shop() as broker, Broker(profile=f"rabbitmq-{VERSION}") as back:
+        broker.describe_vhost("shop", default_queue_type="quorum")
+        sent = export_definitions(broker)
+        try:
+            assert (
+                real.ask("POST", "/definitions", sent, content_type="application/json").status
+                == 204
+            )
+            changes = import_definitions(back, real.ask.get("/definitions"))
+        finally:
+            real.ask("DELETE", "/vhosts/shop")
+            real.ask("DELETE", "/users/ann")
+        assert changes.left_out == []
+        assert of_shop(export_definitions(back)) == of_shop(sent)
