@@ -1259,7 +1259,7 @@ def checked_message(
         _check_user(channel, properties)
     message = inspected(exchange, routing_key, properties, body)
     if not profile.sender_checked_first:
-        _check_topic(channel, exchange, routing_key)
+        _check_topic(channel, exchange, routing_key, message.copies)
         _check_user(channel, properties)
     mode = properties.delivery_mode
     if mode not in USUAL_MODES and not profile.delivery_mode_above_2:
@@ -1270,10 +1270,11 @@ def checked_message(
     return message
 
 
-def _check_topic(channel: Channel, exchange: str, routing_key: str) -> None:
+def _check_topic(channel: Channel, exchange: str, key: str, copies: tuple[str, ...] = ()) -> None:
     access = channel.connection.access
     if access.restricted and channel.exchanges[exchange].type == "topic":
-        access.check_topic("write", exchange, routing_key)
+        for each in (key, *copies):
+            access.check_topic("write", exchange, each)
 
 
 def _check_user(channel: Channel, properties: Properties) -> None:

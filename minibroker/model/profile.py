@@ -45,8 +45,8 @@ class Profile:
     (60)."""
 
     sender_checked_first: bool
-    """Whether a publish is refused for its topic or its user before its other properties are read
-    (56)."""
+    """Whether a publish is refused for its topic or its user before its other properties are read,
+    so that the keys in `CC` and `BCC` need no topic permission (56, 119)."""
     replies_leave_at_once: bool
     """Whether a direct reply goes out when it is published, also in a transaction, counts as
     unroutable for `mandatory`, and does not use up its delivery tag (117)."""

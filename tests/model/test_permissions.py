@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from minibroker import PROFILES, Broker, TopicPermissions
+from minibroker import PROFILES, Broker, Properties, TopicPermissions
 from minibroker.errors import AccessRefused
 from minibroker.model.access import MEMO_SIZE, UNRESTRICTED, Access, Permissions
 from minibroker.model.profile import get_profile
@@ -228,6 +228,15 @@ def test_dead_letter_and_alternate_exchanges_need_read_and_write_when_declared(
     )
     user.declare_queue("q", arguments=dead)
     assert set(broker.vhosts["/"].queues) == {"q"}
+
+
+@pytest.mark.semantics(119)
+@pytest.mark.parametrize("header", ["CC", "BCC"])
+def test_topic_permissions_are_for_further_routing_keys_too(broker: Broker, header: str) -> None:
+    user = ann(broker, write=".*", topics=[TopicPermissions("amq.topic", write="^ann", read="")])
+    user.publish("amq.topic", "ann.1", b"", Properties(headers={header: ["ann.2"]}))
+    copied = Properties(headers={header: ["ann.2", "bob.1"]})
+    assert "topic 'bob.1'" in refusal(lambda: user.publish("amq.topic", "ann.1", b"", copied))
 
 
 @pytest.mark.semantics(119)
