@@ -58,7 +58,7 @@ SYSTEMS = [
     System("Valkey", "valkey", 500, 1, 3, 1, 3),
     System("SQS by ministack", "ministack", 100, consume=1, window=3, together=3),
     System("SQS by moto", "moto", 20, consume=1, window=3, together=3),
-    System("MongoDB by nx", "nx-27017", 200, 1.5, 1, 1.5, 1.5),
+    System("MongoDB", "mongodb", 200, 1.5, 1, 1.5, 1.5),
     System("Service Bus stand-in", "azureservicebus", 150, 1.5, 1, 1.5, 1.5),
     System("NATS JetStream", "nats", 500, peer="nats-py"),
 ]
@@ -113,30 +113,22 @@ def _kombu(
         return url, {"region": "us-east-1"}
     if server.system == "mongodb":
         _help_on_mongodb(monkeypatch, closing)
-        # Dots in names of collections are more than the stand-in takes.
-        names = {"routing_collection": "routing", "broadcast_collection": "broadcast"}
-        return f"mongodb://{server.host}:{server.port}/kombu", names
+        return f"mongodb://{server.host}:{server.port}/kombu", {}
     _help_on_service_bus(server.url, monkeypatch)
     return "azureservicebus://test:test@stand-in", {}
 
 
 def _help_on_mongodb(monkeypatch: pytest.MonkeyPatch, closing: ExitStack) -> None:
-    """The stand-in nx says no version, and has no index with `_id` and no capped collections."""
+    """Close the clients of Kombu, which it does not."""
     pymongo: Any = import_module("pymongo")
     theirs: Any = import_module("kombu.transport.mongodb")
 
     def client(**named: Any) -> Any:
         made = pymongo.MongoClient(**named)
-        closing.callback(made.close)  # which Kombu does not
+        closing.callback(made.close)
         return made
 
-    def index(_: Any, database: Any) -> None:
-        database.messages.create_index([("queue", 1), ("priority", 1)])
-
     monkeypatch.setattr(theirs, "MongoClient", client)
-    monkeypatch.setattr(pymongo.MongoClient, "server_info", lambda _: {"version": "7.0.0"})
-    monkeypatch.setattr(theirs.Channel, "_ensure_indexes", index)
-    monkeypatch.setattr(theirs.Channel, "_create_broadcast", lambda *_: None)
 
 
 class _NoManagement:

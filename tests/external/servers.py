@@ -18,7 +18,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from ..interop.needed import missing
+from ..interop.needed import missing, needed_module
 from ..interop.processes import ServerProcess
 from ..interop.servers import EXTERNAL, PATIENCE, free_ports, not_installed
 
@@ -26,11 +26,10 @@ __all__ = [
     "SERVERS",
     "ExternalServer",
     "MinistackServer",
-    "MongoEcoServer",
+    "MongoServer",
     "MosquittoServer",
     "MotoServer",
     "NatsServer",
-    "NxServer",
     "RedisServer",
     "ServiceBusServer",
     "ValkeyServer",
@@ -229,54 +228,50 @@ class MinistackServer(MotoServer):
         }
 
 
-class NxServer(ExternalServer):
-    """MongoDB's protocol on SQLite: the stand-in for any Python. It has no pipeline updates."""
+class MongoServer(ExternalServer):
+    """MongoDB of conda-forge as the replica set `one` of one member, with further options.
 
-    system = "mongodb"
-    kind = "nx-27017"
+    Without a replica set (`alone`) 8.0.23 confirms some writes before they are in its journal,
+    whatever the write concern: a kill may lose the last one.
+    """
+
+    system = kind = "mongodb"
     variable = "MINIBROKER_TEST_MONGODB_URL"
-    ready = "Listening on"
+    ready = "Waiting for connections"
+
+    def __init__(self, directory: Path, *options: str, alone: bool = False) -> None:
+        super().__init__(directory)
+        self.options = options if alone else ("--replSet", "one", *options)
+        self._alone = alone
+        self._is_new = True
+
+    def wait(self) -> None:
+        """Wait until it accepts writes."""
+        if self.service or self._ready:
+            return
+        super().wait()
+        with needed_module("pymongo").MongoClient(self.url) as client:
+            if self._is_new and not self._alone:
+                members = [{"_id": 0, "host": f"{self.host}:{self.port}"}]
+                client.admin.command("replSetInitiate", {"_id": "one", "members": members})
+            self._is_new = False
+            # The server answers when its state is another one than that of the last answer.
+            state = client.admin.command("hello")
+            while not state["isWritablePrimary"]:
+                since = {"topologyVersion": state["topologyVersion"], "maxAwaitTimeMS": 1000}
+                state = client.admin.command("hello", **since)
 
     def _command(self) -> Sequence[str | Path]:
-        place = ["--host", self.host, "--port", str(self.port)]
-        # By default these two are shared by all that run.
-        files = {"--log-file": "nx.log", "--pid-file": "nx.pid", "--db": "nx.db"}
-        options = [part for option, name in files.items() for part in (option, self._path(name))]
-        return [in_venv("nx-27017", "bin/nx-27017"), *place, *options]
-
-    def _environment(self) -> Mapping[str, str]:
-        return {"PYTHONUNBUFFERED": "1"}
+        (data := self.directory / "mongodb").mkdir(exist_ok=True)
+        place = ["--bind_ip", self.host, "--port", str(self.port), "--nounixsocket"]
+        small = ["--quiet", "--wiredTigerCacheSizeGB", "0.25"]
+        small += ["--setParameter", "diagnosticDataCollectionEnabled=false"]
+        # It would fill three files of 100 MB for its journal before it needs them.
+        small += ["--wiredTigerEngineConfigString", "log=(file_max=10MB,prealloc=false)"]
+        return [in_venv("mongodb", "bin/mongod"), "--dbpath", data, *place, *small, *self.options]
 
     def _url(self) -> str:
         return f"mongodb://{self.host}:{self.port}/?directConnection=true"
-
-
-# Arguments: the port and the file of the database.
-MONGOECO = """
-import asyncio, sys
-from mongoeco.engines import SQLiteEngine
-from mongoeco.wire import AsyncMongoEcoProxyServer
-
-async def serve():
-    engine = SQLiteEngine(sys.argv[2])
-    server = AsyncMongoEcoProxyServer(engine=engine, host="127.0.0.1", port=int(sys.argv[1]))
-    async with server:
-        print("ready", flush=True)
-        await asyncio.Event().wait()
-
-asyncio.run(serve())
-"""
-
-
-class MongoEcoServer(NxServer):
-    """MongoDB's protocol by mongoeco, which needs Python 3.13. It has no change streams."""
-
-    kind = "mongoeco"
-    ready = "^ready"
-
-    def _command(self) -> Sequence[str | Path]:
-        python = in_venv("mongoeco", "bin/python")
-        return [python, "-c", MONGOECO, str(self.port), self.directory / "mongoeco.db"]
 
 
 class ServiceBusServer(ExternalServer):
@@ -350,8 +345,7 @@ SERVERS: Sequence[type[ExternalServer]] = (
     NatsServer,
     MotoServer,
     MinistackServer,
-    NxServer,
-    MongoEcoServer,
+    MongoServer,
     ServiceBusServer,
     MosquittoServer,
 )

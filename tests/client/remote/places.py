@@ -36,7 +36,7 @@ __all__ = [
 ]  # fmt: skip
 
 HOWTO = Path(__file__).resolve().parents[3] / "docs" / "howto-transport.md"
-_ALL = ["redis", "valkey", "moto", "ministack", "nx-27017", "mongoeco", "nats", "azureservicebus"]
+_ALL = ["redis", "valkey", "moto", "ministack", "mongodb", "nats", "azureservicebus"]
 KINDS = [
     kind for kind in _ALL if kind in os.environ.get("MINIBROKER_TEST_SYSTEMS", kind).split(",")
 ]

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 pytestmark = FORKS
 UNORDERED = {"moto", "ministack", "azureservicebus"}
 """Systems that do not promise it."""
-KNOW_THEIR_LEASES = {"redis", "valkey", "nx-27017", "mongoeco"}
+KNOW_THEIR_LEASES = {"redis", "valkey", "mongodb"}
 """Systems that can say what a client has leased."""
 LONG = 60
 """Seconds of a lease that does not end while a test runs."""

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from ...external.servers import MotoServer, NxServer, RedisServer
+from ...external.servers import MongoServer, MotoServer, RedisServer
 from ...hanging import may_take_long
 from ..suites.runner import run_tests, source_of
 from .catalogue import AMQP, OTHERS, VERSION, Run
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 HERE = Path(__file__).parent
 ROOT = HERE.parents[2]
 SERVERS: dict[str, type[ExternalServer]] = {
-    "redis": RedisServer, "sqs": MotoServer, "mongodb": NxServer,
+    "redis": RedisServer, "sqs": MotoServer, "mongodb": MongoServer,
 }  # fmt: skip
 VARIABLES = {
     "amqp": ("RABBITMQ_HOST", "RABBITMQ_5672_TCP"),

@@ -1,4 +1,4 @@
-"""Drivers on the shared nx-27017, in places of their own, and pymongo beside them."""
+"""Drivers on the shared MongoDB, in places of their own, and pymongo beside them."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def address(other_programs: None) -> Address:
-    return address_of(url_of(server_of("nx-27017")), {})
+    return address_of(url_of(server_of("mongodb")), {})
 
 
 @pytest.fixture

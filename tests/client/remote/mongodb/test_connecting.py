@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 def said(other_programs: None, monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     """The URL and the options that pymongo gets; it connects to the shared server."""
     told: list[Any] = []
-    there = server_of("nx-27017").url
+    there = server_of("mongodb").url
 
     class Recorder(pymongo.MongoClient[Any]):
         def __init__(self, url: str, **named: Any) -> None:

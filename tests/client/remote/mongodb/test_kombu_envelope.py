@@ -36,22 +36,11 @@ def kombu_clients(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         each.close()
 
 
-@pytest.fixture(params=["nx-27017", "mongoeco"])
-def peers(
-    other_programs: None,
-    request: pytest.FixtureRequest,
-    monkeypatch: pytest.MonkeyPatch,
-    kombu_clients: None,
-) -> Iterator[Peers]:
-    # Neither stand-in says its version; one has no index with `_id`, the other no broadcasts.
-    monkeypatch.setattr(pymongo.MongoClient, "server_info", lambda _: {"version": "7.0.0"})
-    monkeypatch.setattr(theirs.Channel, "_ensure_indexes", lambda *_: None)
-    monkeypatch.setattr(theirs.Channel, "_create_broadcast", lambda *_: None)
-    server = server_of(request.param)
+@pytest.fixture
+def peers(other_programs: None, kombu_clients: None) -> Iterator[Peers]:
+    server = server_of("mongodb")
     url = f"mongodb://{server.host}:{server.port}/t{secrets.token_hex(6)}"
-    # Nor may there be dots in the names of collections.
-    names = {"routing_collection": "routing", "broadcast_collection": "broadcast"}
-    made = Peers(url, url, names, {**names, "polling_interval": 0.02})
+    made = Peers(url, url, {}, {"polling_interval": 0.02})
     yield made
     made.close()
 
@@ -60,12 +49,6 @@ def peers(
 def database(peers: Peers) -> Iterator[Any]:
     with pymongo.MongoClient[Any](peers.url) as client:
         yield client[peers.url.rpartition("/")[2]]
-
-
-def documents(database: Any, peers: Peers) -> list[Any]:
-    """Those of the queue of the test: one stand-in has one database only."""
-    names = [peers.queue, hidden(peers.queue)]
-    return list(database.messages.find({"queue": {"$in": names}}))
 
 
 class TestOnMongoDB(Contract):
@@ -84,7 +67,7 @@ class TestOnMongoDB(Contract):
         side = peers.side()
         side.publish(peers.queue, priority=2)
         assert is_quiet(side)
-        [found] = documents(database, peers)
+        [found] = database.messages.find()
         assert set(found) == {"_id", "payload", "queue", "priority"}
         assert (found["queue"], found["priority"]) == (peers.queue, 7)
 
@@ -92,11 +75,11 @@ class TestOnMongoDB(Contract):
         side = peers.side()
         peers.kombu_sends("work")
         delivery = next_of(side, peers.queue)
-        assert [each["queue"] for each in documents(database, peers)] == [hidden(peers.queue)]
+        assert [each["queue"] for each in database.messages.find()] == [hidden(peers.queue)]
         side.channel.nack(delivery.tag)
         assert next_of(side, peers.queue).redelivered
         side.channel.delete_queue(peers.queue)
-        assert documents(database, peers) == []
+        assert database.messages.count_documents({}) == 0
 
     @pytest.mark.parametrize("kind", ["direct", "topic"])
     def test_kombu_routes_by_the_bindings_that_are_declared_here(
@@ -115,9 +98,9 @@ class TestOnMongoDB(Contract):
         message = next_of(side, peers.queue).message
         assert (message.body, message.exchange, message.routing_key) == (b"hello", name, "a.b")
         assert is_quiet(side)
-        assert database.routing.count_documents({"exchange": name}) == 1
+        assert database.messages.routing.count_documents({"exchange": name}) == 1
         side.channel.delete_exchange(name)
-        assert database.routing.count_documents({"exchange": name}) == 0
+        assert database.messages.routing.count_documents({"exchange": name}) == 0
 
     def test_what_is_ready_is_purged_and_what_is_leased_stays(
         self, peers: Peers, database: Any
@@ -130,7 +113,7 @@ class TestOnMongoDB(Contract):
         assert side.channel.purge_queue(peers.queue) == 2
         side.channel.ack(delivery.tag)
         assert is_quiet(side)
-        assert documents(database, peers) == []
+        assert database.messages.count_documents({}) == 0
 
     def test_a_payload_that_is_no_envelope_is_another_programs(
         self, peers: Peers, database: Any
