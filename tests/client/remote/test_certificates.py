@@ -10,7 +10,8 @@ import pytest
 import trustme
 
 from minibroker.server.tls import server_context
-from minibroker_client.remote.mongodb.mongodb_driver import MongoDriver, for_pymongo
+from minibroker_client.remote.mongodb import MongoDriver
+from minibroker_client.remote.mongodb.database import for_pymongo
 from minibroker_client.remote.servicebus.namespace import for_azure
 from minibroker_client.remote.sqs import SQSDriver
 from minibroker_client.settings.parameters import Parameters

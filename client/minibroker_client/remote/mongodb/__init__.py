@@ -1,6 +1,6 @@
 """`mongodb://`, `mongodb+srv://`: MongoDB, and what speaks its protocol.
 
-`documents` is how a message looks there.
+`documents` is how a message looks there, `fact_documents` what is declared.
 """
 
 from __future__ import annotations

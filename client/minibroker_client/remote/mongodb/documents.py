@@ -1,6 +1,6 @@
 """A message as a document of MongoDB: texts and numbers by name, and the body as bytes.
 
-Nothing depends on `_id` but that it is unique: some servers order and index only other fields.
+`until` is 0 in what is ready, and else the time at which its lease or delay ends.
 
 With the option `envelope="kombu"` the collection is shared with programs that use Kombu. A document
 is the envelope (`payload`), its queue, and its priority, the lowest number first. A program of
@@ -21,6 +21,7 @@ from typing import Any
 from ..driver import Leased, Outgoing, QueueInfo
 from ..fields import TEXTS, foreign, message_of, texts_of
 from ..kombu import envelope_of, leased_of_envelope
+from ..shared import needed
 
 Fields = list[tuple[str, int]]
 """Names of fields, and 1 for ascending each."""
@@ -82,10 +83,9 @@ class OwnForm:
     def __init__(self, clock: ServerClock) -> None:
         self.order: Fields = [("order", 1), ("seq", 1)]
         """What is taken first."""
-        self.indexes: dict[str, Fields] = {
-            "leasing": [("queue", 1), ("order", 1), ("seq", 1), ("until", 1)],
-            "token": [("token", 1)],
-        }
+        self.indexes: list[dict[str, Any]] = [
+            {"name": "ready", "keys": [("queue", 1), ("until", 1), *self.order]}
+        ]
         self._clock = clock
         self._highest: dict[str, int] = {}
         self._seq = 0
@@ -113,15 +113,24 @@ class OwnForm:
         return {"queue": queue}
 
     def ready(self, queue: str) -> dict[str, Any]:
-        """The filter for those that may be leased: their time has come."""
-        return {"queue": queue, "until": {"$lte": self._clock.now()}}
+        """The filter for those that may be leased."""
+        return {"queue": queue, "until": 0}
 
-    def over(self, queue: str) -> None:
-        """No change is needed to make ready what was leased or delayed until now."""
+    def over(self, queue: str) -> tuple[dict[str, Any], dict[str, Any]]:
+        """The filter for what was leased or delayed until now, and the change that ends that."""
+        over = {"queue": queue, "until": {"$ne": 0, "$lte": self._clock.now()}}
+        return over, {"$set": {"until": 0}}
 
-    def taking(self, queue: str, token: str, until: int) -> dict[str, Any]:
-        """The change that leases until a time of the server's clock, and counts that."""
-        return {"$set": {"until": until, "token": token}, "$inc": {"count": 1}}
+    def still(self, meant: dict[str, Any], ids: list[Any]) -> dict[str, Any]:
+        """The filter for those that were found by another one, if they are still meant.
+
+        With the queue in it, the server may prefer that index and go through the whole backlog.
+        """
+        return {"_id": {"$in": ids}} | {name: meant[name] for name in meant if name != "queue"}
+
+    def taken(self, queue: str, token: str, until: int) -> dict[str, Any]:
+        """The fields of what is leased until a time of the server's clock."""
+        return {"queue": queue, "until": until, "token": token}
 
     def returning(self, queue: str, delay: int) -> dict[str, Any]:
         """The change that gives back, or only in so many milliseconds."""
@@ -175,12 +184,12 @@ class KombuForm:
 
     def __init__(self, clock: ServerClock) -> None:
         self.order: Fields = [("priority", 1), ("_id", 1)]
-        # Kombu makes one of its own for what it asks for.
-        self.indexes: dict[str, Fields] = {
-            "minibroker_leasing": [("queue", 1), ("priority", 1), ("until", 1)],
-            "minibroker_token": [("token", 1)],
-        }
+        self.indexes: list[dict[str, Any]] = [
+            {"keys": [("queue", 1), *self.order]},  # Kombu's own, by the name that it gives
+            {"name": "minibroker_leasing", "keys": [("queue", 1), ("priority", 1), ("until", 1)]},
+        ]
         self._clock = clock
+        self._new_id = needed("bson", "mongodb").ObjectId
 
     def know(self, queue: QueueInfo) -> None:
         """Nothing to know: all queues have the same priorities."""
@@ -192,6 +201,7 @@ class KombuForm:
     def _document(self, outgoing: Outgoing) -> dict[str, Any]:
         priority = min(outgoing.message.properties.priority or 0, HIGHEST)
         document: dict[str, Any] = {
+            "_id": self._new_id(),
             "payload": envelope_of(outgoing.message, outgoing.expires),
             "queue": outgoing.queue,
             "priority": HIGHEST - priority,
@@ -214,10 +224,13 @@ class KombuForm:
         over = {"queue": hidden(queue), "until": {"$lte": self._clock.now()}}
         return over, {"$set": {"queue": queue, "token": ""}}
 
-    def taking(self, queue: str, token: str, until: int) -> dict[str, Any]:
-        """Out of Kombu's sight, and counted."""
-        taken = {"queue": hidden(queue), "until": until, "token": token}
-        return {"$set": taken, "$inc": {"count": 1}}
+    def still(self, meant: dict[str, Any], ids: list[Any]) -> dict[str, Any]:
+        """The name of their queue may have changed."""
+        return {"_id": {"$in": ids}} | meant
+
+    def taken(self, queue: str, token: str, until: int) -> dict[str, Any]:
+        """Out of Kombu's sight."""
+        return {"queue": hidden(queue), "until": until, "token": token}
 
     def returning(self, queue: str, delay: int) -> dict[str, Any]:
         """Its own name again, or a time at which it gets that."""

@@ -1,30 +1,32 @@
-"""The driver for MongoDB: pymongo's client. Thread-safe, as that is.
+"""The driver for MongoDB. Thread-safe, as pymongo's client is.
 
 A batch is leased by one `update_many`, which gives it a token of its own, and read by that token
-afterwards. Deadlines are those of the server's clock, as far as it tells it.
-
-A URL may say for other programs that a write is confirmed by one server, or that reads go to any.
-Here a failover must not take back what was confirmed, and nobody may lease by what a secondary
-says. Source: MongoDB manual, "Write Concern", "Read Concern", "Rollbacks During Failover".
+afterwards. Deadlines are those of the server's clock, as far as it tells it. What is leased or
+delayed lies apart in the index, so that nobody passes over it, and is made ready when it is due.
 """
 
 from __future__ import annotations
 
-import hashlib
+import logging
 import secrets
-import ssl
-from collections.abc import Callable, Mapping, Sequence
+import time
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
-from urllib.parse import quote
 
 from ...transport.base import Address
-from ..driver import MIB, DriverError, Facts, Features, Leased, Outgoing, Put, QueueInfo
+from ..driver import MIB, DriverError, Facts, Features, Leased, Outgoing, Put, QueueInfo, Refused
+from ..facts import key_of
 from ..kombu import KombuFacts, Row, is_asked_for
-from ..shared import grouped, lease_of, needed, tls_options
+from ..shared import grouped, lease_of, needed
 from ..transport import RemoteTransport
+from .database import Database
 from .documents import KombuForm, OwnForm, ServerClock
+from .fact_documents import MongoFacts
 
+logger = logging.getLogger(__name__)
 FEATURES = Features(
     priority=True,
     strict_order=True,
@@ -32,13 +34,16 @@ FEATURES = Features(
     batch=100,
     refresh=1.0,
 )
-ANSWER = 12_000
-"""Milliseconds that an answer may take: the connection is taken for dead then."""
-MAJORITY = 10_000
-"""Milliseconds in which most servers of a replica set must have what is written."""
 # In an envelope a body is base64.
 SHARED_FEATURES = replace(FEATURES, max_message_size=12 * MIB - 65536)
-VERSION = "version"
+LARGEST = 16 * MIB - 512
+"""Bytes of a document that is put: it grows when it is leased."""
+AT_ONCE = 2000
+"""How many documents one call changes: a whole backlog would take longer than an answer may."""
+BUSY = 0.05
+"""Seconds for which a queue that has messages is not asked again for what has become due."""
+LAST_LOOK = 3.0
+"""Seconds that closing has for what was put into deleted queues."""
 
 
 class MongoDriver:
@@ -53,52 +58,38 @@ class MongoDriver:
         `messages_collection` and `routing_collection`.
         """
         is_shared = is_asked_for(address.options)
-        pymongo = needed("pymongo", "mongodb")
-        self.errors = needed("pymongo.errors", "mongodb")
         self.lease_seconds = lease_of(address)
-        milliseconds = int((address.connect_timeout or 30) * 1000)
-        try:
-            url = _url(address)
-            self.client = pymongo.MongoClient(
-                url,
-                # The client's own options say how often to try again.
-                retryWrites=False,
-                retryReads=False,
-                serverSelectionTimeoutMS=milliseconds,
-                connectTimeoutMS=milliseconds,
-                **({} if "sockettimeoutms" in url.lower() else {"socketTimeoutMS": ANSWER}),
-                tz_aware=True,
-                **for_pymongo(address),
-            )
-        except (self.errors.PyMongoError, ValueError) as error:
-            raise ValueError(f"mongodb:// {error}") from error
-        self._last_tokens: dict[str, str] = {}
-        """Those of the last `lease`, by queue."""
         self.clock = ServerClock()
         self.form = KombuForm(self.clock) if is_shared else OwnForm(self.clock)
-        database = self.client.get_database(
-            address.virtual_host.strip("/") or ("kombu_default" if is_shared else "minibroker"),
-            write_concern=pymongo.WriteConcern("majority", wtimeout=MAJORITY),
-            read_concern=needed("pymongo.read_concern", "mongodb").ReadConcern("majority"),
-            read_preference=pymongo.ReadPreference.PRIMARY,
-        )
-        prefix = str(address.options.get("prefix", "minibroker"))
-        self.messages = database[f"{prefix}_messages"]
-        self.facts: Facts = MongoFacts(self._ask, database[f"{prefix}_facts"], self.errors)
-        if is_shared:
-            self._share(database, prefix, address.options)
+        self._taken: list[tuple[str, dict[str, Any]]] = []
+        """What the last `lease` has written into documents, for each queue."""
+        self._busy_until: dict[str, float] = {}
+        self._is_indexed = False
+        self._put_ids: defaultdict[str, list[Any]] = defaultdict(list)
+        """What was put since the facts were looked at, by queue: that may be deleted by now."""
+        self._earlier_ids: Mapping[str, list[Any]] = {}
+        """The same before that look, which may find so."""
+        self.database = Database(address, "kombu_default" if is_shared else "minibroker")
+        self._ask = self.database.ask
         try:
+            prefix = address.options.get("prefix", "minibroker")
+            name = f"{prefix}_kombu_facts" if is_shared else f"{prefix}_facts"
+            self._facts = MongoFacts(self.database, name, self._looking)
+            self.facts: Facts = self._facts
+            if is_shared:
+                self._share(address.options)
+            else:
+                self.messages = self.database.collection(f"{prefix}_messages")
             self._look_at_clock()
         except BaseException:
-            self.client.close()
+            self.database.close()
             raise
 
-    def _share(self, database: Any, prefix: str, options: Mapping[str, Any]) -> None:
+    def _share(self, options: Mapping[str, Any]) -> None:
         """Use Kombu's collections."""
         self.features = SHARED_FEATURES
-        self.messages = database[str(options.get("messages_collection", "messages"))]
-        routing = database[str(options.get("routing_collection", "messages.routing"))]
-        facts = MongoFacts(self._ask, database[f"{prefix}_kombu_facts"], self.errors)
+        self.messages = self.database.collection(options.get("messages_collection", "messages"))
+        routing = self.database.collection(options.get("routing_collection", "messages.routing"))
 
         def change(row: Row, stands: bool) -> None:
             document = {**row._asdict(), "pattern": row.pattern or None}
@@ -107,17 +98,11 @@ class MongoDriver:
             else:
                 self._ask(routing.delete_many, document)
 
-        self.facts = KombuFacts(facts, change)
-
-    def _ask(self, function: Callable[..., Any], *arguments: Any, **named: Any) -> Any:
-        try:
-            return function(*arguments, **named)
-        except self.errors.PyMongoError as error:
-            raise DriverError(f"MongoDB: {error}") from error
+        self.facts = KombuFacts(self._facts, change)
 
     def _look_at_clock(self) -> None:
         if self.clock.is_doubtful:
-            self._ask(self.clock.ask, self.client)
+            self._ask(self.clock.ask, self.database.client)
 
     # -- queues
 
@@ -126,78 +111,136 @@ class MongoDriver:
         self.form.know(queue)
 
     def declare(self, queue: QueueInfo) -> None:
-        """See that there is an index for leasing, and one for reading a batch."""
-        for name, fields in self.form.indexes.items():
-            self._ask(self.messages.create_index, fields, name=name)
+        """See that there are the indexes for leasing. Without them it is slower, and goes on."""
+        self._is_indexed = True
+        errors = self.database.errors
+        indexes = [self.database.pymongo.IndexModel(**each) for each in self.form.indexes]
+        try:
+            self._ask(self.messages.create_indexes, indexes)
+        except DriverError as error:  # not allowed, or the server is still at it
+            if not isinstance(error.__cause__, errors.OperationFailure | errors.NetworkTimeout):
+                raise
+            logger.warning("collection %r may lack an index: %s", self.messages.name, error)
 
     def delete(self, queue: str) -> None:
         """Delete its messages."""
-        self._ask(self.messages.delete_many, self.form.all(queue))
+        self._busy_until.pop(queue, None)
+        self._delete(self.form.all(queue))
 
     def size(self, queue: str) -> int:
         """How many are ready."""
-        return int(self._ask(self.messages.count_documents, self._ready(queue)))
-
-    def _ready(self, queue: str) -> dict[str, Any]:
-        over = self.form.over(queue)
-        if over is not None:
-            self._ask(self.messages.update_many, *over)
-        return self.form.ready(queue)
+        self._make_ready(queue)
+        return int(self._ask(self.messages.count_documents, self.form.ready(queue)))
 
     def purge(self, queue: str) -> int:
         """Delete what is ready."""
-        return int(self._ask(self.messages.delete_many, self._ready(queue)).deleted_count)
+        self._make_ready(queue)
+        return self._delete(self.form.ready(queue))
+
+    def _make_ready(self, queue: str) -> None:
+        """Let be ready what was leased or delayed until now."""
+        if not self._is_indexed:  # the queue may have been declared by an older version
+            self.declare(QueueInfo(queue, {}))
+        over, change = self.form.over(queue)
+        for some in self._in_steps(over):
+            self._ask(self.messages.update_many, some, change)
+
+    def _delete(self, meant: dict[str, Any]) -> int:
+        delete = self.messages.delete_many
+        return sum(self._ask(delete, some).deleted_count for some in self._in_steps(meant))
+
+    def _in_steps(self, meant: dict[str, Any]) -> Iterator[dict[str, Any]]:
+        """Filters for some of what is meant each, which the caller changes so that it is not."""
+        while ids := self._ids(meant, limit=AT_ONCE):
+            yield self.form.still(meant, ids)
+            if len(ids) < AT_ONCE:
+                return
+
+    def _ids(self, meant: dict[str, Any], **how: Any) -> list[Any]:
+        return [each["_id"] for each in self.database.find(self.messages, meant, ["_id"], **how)]
+
+    # -- what was put into a queue that another client had deleted
+
+    def _looking(self) -> None:
+        self._earlier_ids, self._put_ids = self._put_ids, defaultdict(list)
+
+    def forget(self, queue: str) -> None:
+        """Delete what was put into it too late."""
+        self._busy_until.pop(queue, None)
+        if queue in self._put_ids or queue in self._earlier_ids:
+            self._take_back([queue])
+
+    def _take_back(self, queues: Sequence[str]) -> None:
+        """Only this client's own, and not of a queue that is there again: those may be its."""
+        with suppress(DriverError):
+            there = self._facts.among([key_of("q", queue) for queue in queues])
+            for queue in queues:
+                if key_of("q", queue) not in there:
+                    ids = [*self._earlier_ids.get(queue, ()), *self._put_ids.pop(queue, ())]
+                    self._ask(self.messages.delete_many, {"_id": {"$in": ids}})
 
     # -- messages
 
     def put(self, batch: Sequence[Outgoing]) -> Put:
-        """Insert them."""
+        """Insert them, but for what is too large."""
         self._look_at_clock()
-        documents = self.form.documents(batch)
-        if len(documents) == 1:
-            self._ask(self.messages.insert_one, documents[0])
-        else:
-            self._ask(self.messages.insert_many, documents, ordered=True)
-        return Put()
+        answer = Put()
+        documents = []
+        for place, each in enumerate(self.form.documents(batch)):
+            size = len(each.get("payload") or each["body"]) + len(each.get("headers", ""))
+            # A character has up to four bytes.
+            if size > 3 * MIB and len(needed("bson", "mongodb").encode(each)) > LARGEST:
+                reason = "the message with its headers is larger than a document of MongoDB, 16 MiB"
+                answer.refused.append(Refused(place, reason))
+            else:
+                documents.append(each)
+                self._put_ids[batch[place].queue].append(each["_id"])
+        try:
+            if len(documents) == 1:
+                self._ask(self.messages.insert_one, documents[0])
+            elif documents:
+                self._ask(self.messages.insert_many, documents, ordered=True)
+        except DriverError:
+            self._put_ids.clear()  # closing is not to wait for a server that is gone
+            raise
+        return answer
 
     def lease(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:
         """Lease what is ready; it does not wait."""
         self._look_at_clock()
+        self._taken = []
         leased: list[Leased] = []
-        self._last_tokens = tokens = {queue: secrets.token_hex(8) for queue, _ in wanted}
         for queue, most in wanted:
-            if most == 1:
-                leased += self._lease_one(queue, tokens[queue])
-            else:
-                leased += self._lease_some(queue, tokens[queue], most)
+            is_busy = time.monotonic() < self._busy_until.get(queue, 0.0)
+            found = self._take(queue, most) if is_busy else []
+            if not found:
+                self._make_ready(queue)
+                found = self._take(queue, most)
+                self._busy_until[queue] = time.monotonic() + BUSY if found else 0.0
+            leased += [self.form.leased(queue, each) for each in found]
         return leased
 
-    def _lease_one(self, queue: str, token: str) -> list[Leased]:
-        found = self._ask(
-            self.messages.find_one_and_update,
-            self._ready(queue),
-            self.form.taking(queue, token, self._lease_end()),
-            sort=self.form.order,
-            return_document=True,
-        )
-        return [] if found is None else [self.form.leased(queue, found)]
+    def _take(self, queue: str, most: int) -> list[Any]:
+        """Lease documents. Of several: look which are first, and lease those that still are."""
+        ready, order = self.form.ready(queue), self.form.order
+        taken = self.form.taken(queue, secrets.token_hex(8), self._lease_end())
+        taking = {"$set": taken, "$inc": {"count": 1}}
+        self._taken.append((queue, taken))
+        if most == 1:
+            update = self.messages.find_one_and_update
+            one = self._ask(update, ready, taking, sort=order, return_document=True)
+            return [] if one is None else [one]
+        while first := self._ids(ready, sort=order, limit=most):
+            still = self.form.still(ready, first)
+            if self._ask(self.messages.update_many, still, taking).matched_count:
+                places = {each: place for place, each in enumerate(first)}
+                mine = {"_id": {"$in": first}, "token": taken["token"]}
+                found = self.database.find(self.messages, mine)
+                return sorted(found, key=lambda each: places[each["_id"]])
+        return []
 
     def _lease_end(self) -> int:
         return self.clock.now() + int(self.lease_seconds * 1000)
-
-    def _lease_some(self, queue: str, token: str, most: int) -> list[Leased]:
-        """Look which are first, lease those that still are ready, and read them."""
-        ready = self._ready(queue)
-        first = self._ids(ready, sort=self.form.order, limit=most)
-        if not first:
-            return []
-        places = {each: place for place, each in enumerate(first)}
-        still = {**ready, "_id": {"$in": first}}
-        taking = self.form.taking(queue, token, self._lease_end())
-        self._ask(self.messages.update_many, still, taking)
-        found = self._ask(lambda: list(self.messages.find({"token": token})))
-        found.sort(key=lambda each: places[each["_id"]])
-        return [self.form.leased(queue, each) for each in found]
 
     def ack(self, leases: Sequence[Leased]) -> list[Leased]:
         """Delete those that still have their tokens."""
@@ -212,10 +255,6 @@ class MongoDriver:
                 lost += [*taken, *gone][:missing]
         return lost
 
-    def _ids(self, meant: dict[str, Any], **how: Any) -> list[Any]:
-        found = self._ask(lambda: list(self.messages.find(meant, {"_id": 1}, **how)))
-        return [each["_id"] for each in found]
-
     def nack(self, leases: Sequence[Leased], delay: int = 0) -> None:
         """Let those that still have their tokens be ready now, or later."""
         for meant, mine in _by_token(leases):
@@ -224,8 +263,8 @@ class MongoDriver:
 
     def abandon(self) -> None:
         """Give back what the last `lease` took."""
-        for queue, token in self._last_tokens.items():
-            self._ask(self.messages.update_many, {"token": token}, self.form.returning(queue, 0))
+        for queue, taken in self._taken:
+            self._ask(self.messages.update_many, taken, self.form.returning(queue, 0))
 
     def renew(self, leases: Sequence[Leased]) -> list[Leased]:
         """Let the leases begin anew of those that still have their tokens."""
@@ -241,22 +280,10 @@ class MongoDriver:
 
     def close(self) -> None:
         """Give the connections back."""
-        self.client.close()
-
-
-def for_pymongo(address: Address) -> dict[str, Any]:
-    """Arguments of `MongoClient`."""
-    given = tls_options(address)
-    if given.get("keyfile") not in {None, given.get("certfile")}:
-        raise ValueError("ssl: MongoDB's library wants the key in the file of certfile, too")
-    named = {
-        "tlsCAFile": given.get("ca_certs"),
-        "tlsCertificateKeyFile": given.get("certfile"),
-        "tlsCertificateKeyFilePassword": given.get("password"),
-        "tlsAllowInvalidCertificates": given.get("cert_reqs") == ssl.CERT_NONE or None,
-        "tlsAllowInvalidHostnames": given.get("check_hostname") is False or None,
-    }
-    return {name: value for name, value in named.items() if value is not None}
+        if self._put_ids:
+            with self.database.pymongo.timeout(LAST_LOOK):
+                self._take_back(list(self._put_ids))
+        self.database.close()
 
 
 def _by_token(leases: Sequence[Leased]) -> list[tuple[dict[str, Any], list[Leased]]]:
@@ -265,78 +292,6 @@ def _by_token(leases: Sequence[Leased]) -> list[tuple[dict[str, Any], list[Lease
         ({"_id": {"$in": [each.token[0] for each in mine]}, "token": token}, mine)
         for token, mine in grouped(leases, lambda each: each.token[1]).items()
     ]
-
-
-def _url(address: Address) -> str:
-    """The URL as pymongo reads it; the database is not the one to log in at, unless it says so."""
-    user = ""
-    if address.userid:
-        user = quote(address.userid, safe="")
-        if address.password:
-            user += f":{quote(address.password, safe='')}"
-        user += "@"
-    port = f":{address.port}" if address.port else ""
-    query = "&".join(filter(None, [address.query, "tls=true" if address.ssl else ""]))
-    url = f"{address.transport}://{user}{address.hostname or 'localhost'}{port}/"
-    return f"{url}?{query}" if query else url
-
-
-class MongoFacts:
-    """The facts in one collection. `ask` is the driver's way to call pymongo. Thread-safe."""
-
-    def __init__(self, ask: Callable[..., Any], collection: Any, errors: Any) -> None:
-        self._ask = ask
-        self._collection = collection
-        self._errors = errors
-        self._counted = False
-
-    def version(self) -> object:
-        """The counter of changes."""
-        found = self._ask(self._collection.find_one, {"_id": VERSION})
-        return 0 if found is None else found["changes"]
-
-    def next_version(self, version: Any) -> object:
-        """The counter after the last `add` or `remove`.
-
-        A fact that another client was first with does not count: that one may never count it.
-        """
-        return version + self._counted
-
-    def load(self) -> dict[str, str]:
-        """All facts."""
-        found = self._ask(lambda: list(self._collection.find({"kind": "fact"})))
-        return {each["key"]: each["value"] for each in found}
-
-    def add(self, key: str, value: str) -> str:
-        """Insert a document; the one that is there stays."""
-        self._counted = False
-        document = {"_id": _digest(key), "kind": "fact", "key": key, "value": value}
-        try:
-            self._collection.insert_one(document)
-        except self._errors.DuplicateKeyError:
-            found = self._ask(self._collection.find_one, {"_id": document["_id"]})
-            if found is not None:
-                return str(found["value"])
-            return self.add(key, value)  # removed in between
-        except self._errors.PyMongoError as error:
-            raise DriverError(f"MongoDB: {error}") from error
-        self._changed()
-        return value
-
-    def remove(self, keys: Sequence[str]) -> None:
-        """Delete documents."""
-        meant = {"_id": {"$in": [_digest(key) for key in keys]}}
-        self._ask(self._collection.delete_many, meant)
-        self._changed()
-
-    def _changed(self) -> None:
-        change = {"$inc": {"changes": 1}}
-        self._ask(self._collection.update_one, {"_id": VERSION}, change, upsert=True)
-        self._counted = True
-
-
-def _digest(key: str) -> str:
-    return hashlib.sha256(key.encode()).hexdigest()
 
 
 transport = RemoteTransport(MongoDriver, FEATURES, 27017)

@@ -121,7 +121,7 @@ def test_what_is_promised_needs_most_servers_and_the_primary_whatever_the_url_sa
     assert names >= {"insert", "update", "delete", "findAndModify", "find", "aggregate"}
     for name, command in listener.commands:
         assert "$readPreference" not in command or command["$readPreference"]["mode"] == "primary"
-        if name in {"find", "aggregate"}:
+        if name in {"find", "aggregate", "count"}:
             assert command["readConcern"] == {"level": "majority"}
         else:
             assert command["writeConcern"]["w"] == "majority"
@@ -153,3 +153,11 @@ def test_a_prefix_is_of_the_collections_and_a_lease_is_an_option(opened: Opened)
     driver = opened(prefix="p", lease="2.5")
     assert driver.messages.name == "p_messages"
     assert driver.lease_seconds == 2.5
+
+
+@pytest.mark.parametrize(("database", "prefix"), [("a.b", "p"), ("a b", "p"), ("db", "a$b")])
+def test_a_name_that_mongodb_does_not_take_is_refused(
+    address: Address, database: str, prefix: str
+) -> None:
+    with pytest.raises(ValueError, match="^mongodb:// .* names .*contain"):
+        MongoDriver(replace(address, virtual_host=database, options={"prefix": prefix}))

@@ -31,14 +31,14 @@ def test_a_fact_that_was_removed_while_it_was_added_again_is_added(
     one, other = opened().facts, opened().facts
     one.add("k", "old")
     collection: Any = other._collection  # type: ignore[attr-defined]  # MongoDB's own
-    find = collection.find_one
+    find = collection.find
 
     def removed_first(*arguments: Any, **named: Any) -> Any:
         monkeypatch.undo()
         one.remove(["k"])
         return find(*arguments, **named)
 
-    monkeypatch.setattr(collection, "find_one", removed_first)
+    monkeypatch.setattr(collection, "find", removed_first)
     assert other.add("k", "new") == "new"
     assert one.load() == {"k": "new"}
 
@@ -49,3 +49,14 @@ def test_a_client_that_is_closed_is_a_driver_error(opened: Opened) -> None:
     for attempt in (driver.facts.load, lambda: driver.facts.add("k", "v")):
         with pytest.raises(DriverError, match="^MongoDB: "):
             attempt()
+
+
+def test_the_version_changes_also_where_a_client_was_cut_off_before_it_counted(
+    opened: Opened, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    one, other = opened().facts, opened().facts
+    monkeypatch.setattr(one, "_changed", lambda *_: None)
+    for change in (lambda: one.add("k", "v"), lambda: one.remove(["k"])):
+        before = other.version()
+        change()
+        assert other.version() != before

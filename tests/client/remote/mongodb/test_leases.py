@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+import secrets
+from typing import TYPE_CHECKING, Any
 
+import bson
 import pytest
 
 from minibroker_client import Connection, exceptions
+from minibroker_client.remote.driver import MIB, Outgoing
 from minibroker_client.remote.mongodb import FEATURES, MongoDriver
 
 from ..drivers import bodies, declare, lease, outgoing, put
@@ -107,3 +110,37 @@ def test_a_body_that_is_too_large_for_a_document_is_refused_and_harms_nobody(
         message = queue.get(timeout=5)
         assert message.payload == "small"
         message.ack()
+
+
+@pytest.mark.parametrize("options", [{}, {"envelope": "kombu"}])
+def test_the_largest_message_that_is_taken_can_be_leased_and_a_larger_one_is_refused_alone(
+    opened: Opened, options: dict[str, Any]
+) -> None:
+    driver = opened(messages_collection=f"t{secrets.token_hex(6)}", **options)
+    body = b"x" * driver.features.max_message_size
+
+    def with_header(size: int) -> Outgoing:
+        return outgoing(body, headers={"h": "x" * size})
+
+    room = 16 * MIB - len(bson.encode(driver.form.documents([with_header(0)])[0]))
+    refused = driver.put([with_header(room), outgoing(b"small"), with_header(room - 1024)]).refused
+    assert [each.place for each in refused] == [0]
+    assert "larger than a document of MongoDB" in refused[0].reason
+    assert len(driver.put([with_header(2 * room)]).refused) == 1
+    assert [len(each) for each in bodies(lease(driver))] == [5, len(body)]
+
+
+def test_who_finds_the_first_ones_taken_leases_those_behind_them(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    one, other = pair
+    put(one, b"0", b"1", b"2")
+    update = one.messages.update_many
+
+    def too_late(*arguments: Any) -> Any:
+        monkeypatch.undo()
+        lease(other, 2)
+        return update(*arguments)
+
+    monkeypatch.setattr(one.messages, "update_many", too_late)
+    assert bodies(lease(one, 2)) == [b"2"]

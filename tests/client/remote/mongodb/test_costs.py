@@ -1,0 +1,89 @@
+"""What the server has to look at does not grow with what lies in a queue."""
+
+from __future__ import annotations
+
+import secrets
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from minibroker_client.remote.mongodb import mongodb_driver
+
+from ..drivers import bodies, declare, lease, outgoing, put
+from .conftest import end_leases
+
+if TYPE_CHECKING:
+    from minibroker_client.remote.mongodb import MongoDriver
+    from minibroker_client.transport.base import Address
+
+    from .conftest import Opened
+
+MANY = 200
+
+
+@pytest.fixture
+def address(address: Address) -> Address:
+    """In a database of its own, which is what the server keeps a profile of."""
+    return replace(address, virtual_host=f"t{secrets.token_hex(6)}")
+
+
+@pytest.mark.parametrize("options", [{}, {"envelope": "kombu"}], ids=["own", "kombu"])
+@pytest.mark.parametrize("is_older", [False, True], ids=["declared", "by an older version"])
+def test_nothing_passes_over_what_is_delayed_leased_or_waiting(
+    opened: Opened, options: dict[str, Any], is_older: bool
+) -> None:
+    driver = opened(**options)
+    if is_older:
+        names = ["queue", "priority", "until"] if options else ["queue", "order", "seq", "until"]
+        driver.messages.create_index(names, name="minibroker_leasing" if options else "leasing")
+    else:
+        declare(driver)
+    driver.put([outgoing(delay=3_600_000)] * MANY + [outgoing()] * 2 * MANY)
+    held = lease(driver, MANY)
+    database = driver.messages.database
+    database.command("profile", 2)
+    leased = lease(driver, 1) + lease(driver, 5)
+    driver.renew(leased)
+    driver.nack(leased[:3])
+    driver.ack([*leased[3:], held[-1]])
+    driver.abandon()
+    database.command("profile", 0)
+    asked = list(database.system.profile.find({"keysExamined": {"$exists": True}}))
+    assert len(asked) > 7
+    assert [each for each in asked if each["keysExamined"] + each["docsExamined"] > 30] == []
+
+
+def test_no_call_changes_more_than_the_server_does_in_its_time_for_an_answer(
+    driver: MongoDriver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(mongodb_driver, "AT_ONCE", 2)
+    five = [b"%d" % number for number in range(5)]
+    database = driver.messages.database
+    put(driver, *five)
+    lease(driver)
+    end_leases(driver)
+    database.command("profile", 2)
+    assert driver.size("q") == driver.purge("q") == 5
+    put(driver, *five)
+    driver.delete("q")
+    database.command("profile", 0)
+    assert bodies(lease(driver)) == []
+    asked = database.system.profile.find()
+    changed = [each.get("ndeleted") or each.get("nModified") for each in asked]
+    assert list(filter(None, changed)) == [2, 2, 1] * 3
+
+
+@pytest.mark.parametrize("options", [{}, {"envelope": "kombu"}], ids=["own", "kombu"])
+def test_nor_does_a_batch_that_is_longer_than_the_servers_trial_of_its_indexes(
+    opened: Opened, options: dict[str, Any]
+) -> None:
+    driver = opened(**options)
+    declare(driver)
+    driver.put([outgoing()] * 1500)
+    database = driver.messages.database
+    database.command("profile", 2)
+    for _ in range(3):
+        driver.ack(lease(driver, 110))
+    database.command("profile", 0)
+    assert list(database.system.profile.find({"keysExamined": {"$gt": 3 * 110}})) == []

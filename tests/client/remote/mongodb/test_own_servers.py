@@ -1,0 +1,134 @@
+"""Servers of their own: a replica set that wants a login, and one that is none."""
+
+from __future__ import annotations
+
+import secrets
+from contextlib import closing, suppress
+from typing import TYPE_CHECKING, Any
+
+import pymongo
+import pytest
+
+from minibroker_client import Connection, Queue, exceptions
+
+from ....external.servers import MongoServer
+from ....interop.servers import PATIENCE
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+    from minibroker_client import Message
+
+pytestmark = pytest.mark.integration
+RETRY = {"interval_start": 0.05, "interval_step": 0, "max_retries": 1000}
+USERS = {"admin": ("boss", "root"), "jobs": ("worker", "readWrite")}
+"""Name and role, by the database that has the user. The password is `p@ss`."""
+
+
+def url_of(server: MongoServer, user: str, database: str = "jobs", password: str = "p%40ss") -> str:
+    return f"mongodb://{user}:{password}@{server.host}:{server.port}/{database}?replicaSet=one"
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MongoServer]:
+    directory = tmp_path_factory.mktemp("replica-set")
+    (key := directory / "key").touch(0o600)
+    key.write_text(secrets.token_hex(16))
+    options = ["--keyFile", str(key), "--setParameter", "enableTestCommands=1"]
+    server = MongoServer(directory, *options)
+    if server.service:
+        pytest.skip("a real service is not set up")
+    try:
+        server.start()
+        url = server.url
+        for database, (name, role) in USERS.items():
+            with pymongo.MongoClient[Any](url) as client:
+                client[database].command("createUser", name, pwd="p@ss", roles=[role])
+            url = url_of(server, "boss", "")
+        yield server
+    finally:
+        server.close()
+
+
+@pytest.fixture
+def admin(server: MongoServer) -> Iterator[Any]:
+    with pymongo.MongoClient[Any](url_of(server, "boss", "")) as client:
+        yield client.admin
+
+
+def fail_next(admin: Any, command: str, **how: Any) -> None:
+    """Let the next command of a kind fail, as it does when the primary changes."""
+    data = {"failCommands": [command], **how}
+    admin.command("configureFailPoint", "failCommand", mode={"times": 1}, data=data)
+
+
+@pytest.fixture
+def options() -> dict[str, Any]:
+    return {"prefix": f"t{secrets.token_hex(6)}", "lease": 2}
+
+
+@pytest.mark.parametrize("user", ["boss", "worker"])
+def test_a_user_is_one_of_admin_or_of_the_database_in_the_url(
+    server: MongoServer, options: dict[str, Any], user: str
+) -> None:
+    with Connection(url_of(server, user), transport_options=options) as connection:
+        channel = connection.channel().raw
+        channel.declare_queue("q")
+        channel.publish("", "q", b"hello", channel.properties({}))
+        assert channel.delete_queue("q") == 1
+
+
+@pytest.mark.parametrize(("password", "more"), [("wrong", ""), ("p%40ss", "&authSource=admin")])
+def test_a_login_that_fails_says_so(server: MongoServer, password: str, more: str) -> None:
+    connection = Connection(url_of(server, "worker", password=password) + more)
+    with pytest.raises(exceptions.ConnectionForced, match=r"MongoDB: Authentication failed\.$"):
+        connection.connect()
+
+
+def test_a_message_that_most_servers_may_not_have_is_not_confirmed(
+    server: MongoServer, options: dict[str, Any], admin: Any
+) -> None:
+    with Connection(url_of(server, "boss"), transport_options=options) as connection:
+        channel = connection.channel().raw
+        channel.declare_queue("q")
+        fail_next(admin, "insert", writeConcernError={"code": 64, "errmsg": "timed out"})
+        with pytest.raises(exceptions.ConnectionForced, match="MongoDB: timed out"):
+            channel.publish("", "q", b"hello", channel.properties({}))
+
+
+def test_nothing_is_lost_when_the_primary_steps_down(
+    server: MongoServer, options: dict[str, Any], admin: Any
+) -> None:
+    got: set[int] = set()
+
+    def receive(body: int, message: Message) -> None:
+        with suppress(exceptions.LeaseLost):
+            message.ack()
+            got.add(body)
+
+    url, options = url_of(server, "boss"), {**options, **RETRY, "recover": True}
+    with (
+        Connection(url, transport_options=options) as connection,
+        Connection(url, transport_options=options) as other,
+        connection.Consumer([Queue("q", durable=True)], callbacks=[receive], prefetch_count=3),
+    ):
+        producer = other.Producer()
+        for number in range(10):
+            producer.publish(number, routing_key="q", retry=True, retry_policy=RETRY)
+            if number == 5:
+                connection.drain_events(timeout=PATIENCE)
+                admin.command("replSetStepDown", 1, secondaryCatchUpPeriodSecs=0, force=True)
+        while len(got) < 10:
+            connection.drain_events(timeout=PATIENCE)
+
+
+def test_a_server_without_a_replica_set_will_do(tmp_path: Path) -> None:
+    with closing(MongoServer(tmp_path, alone=True)) as server:
+        server.start()
+        with Connection(server.url) as connection:
+            queue = connection.SimpleQueue("q")
+            queue.put("hello")
+            message = queue.get(timeout=PATIENCE)
+            message.ack()
+    assert message.payload == "hello"
