@@ -7,9 +7,7 @@ and what other programs put there, and then there are `jobs.p1` and `jobs.p2`.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
-
-from minibroker.model.arguments import QueueDeclaration
+from typing import TYPE_CHECKING, Any
 
 from .driver import Driver, Features, Leased
 
@@ -20,11 +18,11 @@ HIGHEST = 9
 """The highest `x-max-priority`: each level is asked for by itself."""
 
 
-def levels_of(queue: QueueDeclaration, features: Features) -> list[str]:
+def levels_of(name: str, arguments: Mapping[str, Any], features: Features) -> list[str]:
     """The queues of the system that a queue is, lowest first: one, unless it needs levels."""
-    highest = 0 if features.priority else queue.arguments.get("x-max-priority")
+    highest = 0 if features.priority else arguments.get("x-max-priority")
     above = range(1, highest + 1) if isinstance(highest, int) else ()
-    return [queue.name, *(f"{queue.name}.p{level}" for level in above)]
+    return [name, *(f"{name}.p{level}" for level in above)]
 
 
 def lease_by_levels(driver: Driver, wanted: Mapping[RemoteQueue, int], wait: float) -> list[Leased]:

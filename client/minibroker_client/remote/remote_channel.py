@@ -7,7 +7,7 @@ and settled, and what no system can do.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from minibroker.errors import MiniBrokerError
@@ -22,7 +22,7 @@ from .. import exceptions
 from ..transport.base import Address, Arguments, Fetched, Listener, TransportChannel, name_of
 from ..transport.memory import MemoryChannel, MemoryConnection, translated
 from .driver import Features
-from .levels import HIGHEST
+from .levels import HIGHEST, levels_of
 from .remote_connection import AwaitedPublish, RemoteConnection
 from .remote_queue import RemoteEntry
 from .remote_vhost import OtherConnection
@@ -76,12 +76,13 @@ class RemoteChannel(MemoryChannel):
 
     def call(self, method: spec.MethodRecord) -> Any:
         """See `TransportChannel`. `NotSupported` for what the system cannot do."""
-        if isinstance(method, spec.QueueDeclare) and not method.passive:
-            self._refuse(check_queue(method, self.remote.driver.features))
-        elif isinstance(method, spec.TxSelect):  # no system can do it honestly
-            self._refuse("transactions are not supported here: use confirms")
         if isinstance(method, TOPOLOGY):
             self.read_declarations(name_of(method))
+        if isinstance(method, spec.QueueDeclare) and not method.passive:
+            features, queues = self.remote.driver.features, self.remote.vhost.queues
+            self._refuse(check_queue(method, features) or check_levels(method, queues, features))
+        elif isinstance(method, spec.TxSelect):  # no system can do it honestly
+            self._refuse("transactions are not supported here: use confirms")
         answer = super().call(method)
         if isinstance(method, spec.BasicRecover):
             self.flush("basic.recover")
@@ -358,6 +359,20 @@ def check_queue(method: QueueDeclare, features: Features) -> str | None:
             "nobody sees the last consumer of all connections go"
         )
     return None
+
+
+def check_levels(method: QueueDeclare, queues: Mapping[str, Any], features: Features) -> str | None:
+    """Why a new queue cannot be declared beside these: it would share messages with one."""
+    name = method.queue
+    if name in queues:
+        return None
+    base = name.rpartition(".")[0]
+    shared = [(name, base)] if base in queues and name in queues[base].levels else []
+    shared += [(at, name) for at in levels_of(name, method.arguments, features) if at in queues]
+    if not shared:
+        return None
+    text = "queue {!r} is not supported here: {!r} is a queue and a priority level of {!r}"
+    return text.format(name, *shared[0])
 
 
 def check_consumer(queue: str, exclusive: bool) -> str | None:

@@ -76,7 +76,7 @@ class RemoteQueue(BaseQueue):
     ) -> None:
         super().__init__(declaration, settings, remote.vhost, owner)
         self.remote = self.ledger = remote
-        self.levels = levels_of(declaration, remote.driver.features)
+        self.levels = levels_of(declaration.name, declaration.arguments, remote.driver.features)
         """What it is called in the system: for each priority, where that has none."""
         self.consumers = RemoteConsumers()
         self.waiting = self.consumers.waiting

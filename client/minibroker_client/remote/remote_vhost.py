@@ -159,7 +159,7 @@ class RemoteVHost(VHost):
 
     def _tell_driver(self, declaration: QueueDeclaration) -> list[QueueInfo]:
         """Let the driver know the queues of the system that a queue is."""
-        names = levels_of(declaration, self.driver.features)
+        names = levels_of(declaration.name, declaration.arguments, self.driver.features)
         levels = [QueueInfo(name, declaration.arguments) for name in names]
         for level in levels:
             self.driver.know(level)

@@ -9,6 +9,7 @@ import pytest
 
 from minibroker.wire.amqp.spec import QueueDeclare, QueueDelete, QueuePurge
 from minibroker_client import exceptions
+from minibroker_client.remote.facts import key_of
 
 from .drivers import outgoing
 from .fake import FEATURES
@@ -113,3 +114,25 @@ def test_a_queue_that_another_has_made_anew_with_levels_gets_a_message_once(
     publish(side, 2, queue="plain")
     other.consume("plain")
     assert other.drain_all() == [b"2"]
+
+
+@pytest.mark.parametrize(
+    ("there", "wanted"),
+    [(JOBS, QueueDeclare("jobs.p2")), (QueueDeclare("jobs.p2"), JOBS)],
+)
+def test_a_queue_and_a_level_of_another_cannot_have_one_name(
+    opened: Opened, there: QueueDeclare, wanted: QueueDeclare
+) -> None:
+    one, other = (opened(replace(FEATURES, priority=False)) for _ in range(2))
+    one.channel.call(there)
+    one.channel.call(QueueDeclare("jobs.p3"))
+    with pytest.raises(exceptions.NotSupported, match="'jobs.p2' is .* level of 'jobs'"):
+        other.channel.call(wanted)
+    assert other.driver.taken("declare") == []
+
+
+def test_such_queues_that_are_there_already_can_be_declared_and_read(side: FakeSide) -> None:
+    side.driver.facts.add(key_of("q", "jobs.p1"), "{}")
+    publish(side, 1)
+    assert side.channel.call(QueueDeclare("jobs.p1")).message_count == 1
+    assert side.channel.call(JOBS).message_count == 1
