@@ -208,6 +208,9 @@ class RemoteChannel(MemoryChannel):
     def get(self, queue: str, no_ack: bool = False) -> Fetched | None:
         """basic.get."""
         self._read_if_unknown("basic.get", queue)
+        found = self.inner.vhost.queues.get(queue)
+        if found is not None and found.settings.dead_letter_exchange is not None:
+            self.attempt("basic.get", self.remote.refresh)  # as a consumer does
         got = super().get(queue, no_ack)
         self.flush("basic.get")  # what was expired, is settled with that, or came besides
         return got
@@ -255,6 +258,8 @@ class RemoteChannel(MemoryChannel):
 
     def nack(self, tag: int, multiple: bool = False, requeue: bool = True) -> None:
         """basic.nack: at once. `LeaseLost` when somebody else has the message by now."""
+        if not requeue:
+            self._read_if_letters_go_nowhere("basic.nack", tag, multiple)
         lost = self._mark_ended(tag, multiple)
         super().nack(tag, multiple, requeue)
         self.flush("basic.nack")
@@ -263,11 +268,27 @@ class RemoteChannel(MemoryChannel):
 
     def reject(self, tag: int, requeue: bool = True) -> None:
         """basic.reject: at once. `LeaseLost` when somebody else has the message by now."""
+        if not requeue:
+            self._read_if_letters_go_nowhere("basic.reject", tag, False)
         lost = self._mark_ended(tag, False)
         super().reject(tag, requeue)
         self.flush("basic.reject")
         self.remote.has_settled()
         self._raise_if_lost(lost)
+
+    def _read_if_letters_go_nowhere(self, method: str, tag: int, multiple: bool) -> None:
+        """Read what others declared, if a delivery that is given up would be lost on its way."""
+        unacked = self.inner.unacked
+        for each in [each for each in unacked if not tag or each <= tag] if multiple else [tag]:
+            entry = unacked.get(each)
+            if entry is not None and (to := entry.queue.settings).dead_letter_exchange is not None:
+                key, message = to.dead_letter_routing_key, entry.message
+                key = message.routing_key if key is None else key
+                if not self.remote.routes(
+                    Message(to.dead_letter_exchange, key, message.properties, b"")
+                ):
+                    self.read_declarations(method)
+                    return
 
     def _mark_ended(self, tag: int, multiple: bool) -> int | None:
         """Mark the deliveries that are meant and whose lease has ended; the first one's tag."""

@@ -234,3 +234,30 @@ def test_what_has_expired_is_dead_lettered_under_the_lock(
     monkeypatch.setattr(remote.vhost.queues["step"], "drop_if_overdue", drop_if_overdue)
     sweep(remote.vhost.expiring)
     assert locked == [True]
+
+
+@pytest.mark.parametrize("consumes", [False, True])
+def test_a_dead_letter_finds_a_queue_that_another_has_just_declared(
+    opened: Opened, consumes: bool
+) -> None:
+    side, other = opened(), opened()
+    side.channel.call(QueueDeclare("q", arguments=DEAD))
+    side.publish("q", b"dead")
+    if consumes:
+        side.consume()
+        side.drain_all()
+    else:
+        side.channel.get("q")
+    other.channel.call(QueueDeclare("graves"))
+    side.channel.reject(1, requeue=False)
+    assert side.driver.system.bodies("graves") == [b"dead"]
+
+
+def test_who_only_gets_learns_where_what_has_expired_is_to_go(opened: Opened, clock: Clock) -> None:
+    side, other = opened(), opened()
+    side.channel.call(QueueDeclare("q", arguments=DEAD))
+    side.publish("q", b"dead", expiration="500")
+    other.channel.call(QueueDeclare("graves"))
+    clock.seconds += 1
+    assert side.channel.get("q") is None
+    assert side.driver.system.bodies("graves") == [b"dead"]
