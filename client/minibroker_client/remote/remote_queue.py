@@ -25,6 +25,9 @@ UNLIMITED_AT_ONCE = 500
 """How many messages are leased and not looked at, at most."""
 BYTES_AT_ONCE = 8 << 20
 """Their bytes together, judged by the size of the last ones. One message may have any size."""
+LONG, COUNT_HOLDS = 1000, 1000
+"""A queue of more messages is counted for `get` only after so many milliseconds again: a system
+may have to look at each of them."""
 
 
 class RemoteEntry(MarkedEntry):
@@ -87,6 +90,8 @@ class RemoteQueue(BaseQueue):
         consumer that stops after one message has not kept many from others."""
         self.next_sweep = 0.0
         """When `expiry` looks at its head again, by the monotonic clock."""
+        self._counted = (0, 0, 0)
+        """How many were ready, the `seq` then, and until when `get` goes by that."""
 
     # -- in
 
@@ -196,6 +201,7 @@ class RemoteQueue(BaseQueue):
 
     def purge(self) -> int:
         """Remove what is ready."""
+        self._counted = (0, 0, 0)
         return self._ask(self.remote.driver.purge)
 
     @property
@@ -218,4 +224,11 @@ class RemoteQueue(BaseQueue):
     def count_behind(self, entry: Entry) -> int:
         """How many are ready behind an entry of `get`: the system may have said so with it."""
         assert isinstance(entry, RemoteEntry)
-        return self.message_count if entry.behind is None else entry.behind
+        if entry.behind is not None:
+            return entry.behind
+        count, seq, until = self._counted
+        count -= self.seq - seq
+        if count <= LONG or self.vhost.now() >= until:
+            count = self.message_count
+            self._counted = count, self.seq, self.vhost.now() + COUNT_HOLDS
+        return count

@@ -10,6 +10,7 @@ import pytest
 
 from minibroker.wire.amqp.spec import BasicQos, QueueDeclare, QueueDelete, QueuePurge
 from minibroker_client import exceptions
+from minibroker_client.remote import remote_queue
 from minibroker_client.remote.remote_connection import POLL_FIRST, POLL_MOST, READ_AGAIN
 
 from .fake import FEATURES
@@ -228,6 +229,24 @@ def test_get_asks_what_is_left_only_where_the_message_does_not_say_it(
     monkeypatch.setattr(driver, "lease", lambda *what: [e._replace(left=7) for e in lease(*what)])
     monkeypatch.setattr(driver, "size", pytest.fail)
     assert side.channel.get("q").message_count == 7
+
+
+def test_get_counts_a_long_queue_once_a_second_and_a_short_one_each_time(
+    side: FakeSide, clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(remote_queue, "LONG", 3)
+    for _ in range(9):
+        side.publish("q")
+
+    def left(gets: int) -> tuple[list[int], int]:
+        side.driver.calls.clear()
+        counts = [side.channel.get("q").message_count for _ in range(gets)]
+        return counts, len(side.driver.taken("size"))
+
+    assert left(3) == ([8, 7, 6], 1)
+    clock.seconds += 1
+    assert left(2) == ([5, 4], 1)
+    assert left(4) == ([3, 2, 1, 0], 4)
 
 
 def test_what_was_handed_out_before_is_redelivered(side: FakeSide) -> None:
