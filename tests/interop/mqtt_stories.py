@@ -118,9 +118,10 @@ def properties(stage):
 
 def options(stage):
     reader, sender = stage.client("reader"), stage.client()
-    reader.subscribe("o/+", subscription_id=[1])
-    reader.subscribe("o/#", options=8, subscription_id=[2])
-    reader.subscribe("o/a", qos=0, subscription_id=[3])
+    # Without retained messages, for which RabbitMQ looks only after its answer.
+    reader.subscribe("o/+", options=0x20, subscription_id=[1])
+    reader.subscribe("o/#", options=0x28, subscription_id=[2])
+    reader.subscribe("o/a", qos=0, options=0x20, subscription_id=[3])
     sender.publish("o/a", retain=True)
     yield sorted((reader.next(), reader.next()), key=lambda each: each.qos)
     for handling in (0, 1):
@@ -143,7 +144,8 @@ def sessions(stage):
         sleeper.leave()
         sender.publish("s", b"away")
         sleeper = stage.client(**lasting)
-        yield sleeper.answer, sleeper.next(), sleeper.next()
+        # RabbitMQ may have given the second one to the connection that was ending.
+        yield sleeper.answer, sleeper.next(), sleeper.next().body
         yield stage.client("sleeper", version).answer
 
 
