@@ -16,7 +16,7 @@ from .arguments import QueueKind, QueueSettings, parse_age
 from .arguments.queue_settings import is_known, quorum_overflow
 from .arguments.settings import KINDS
 from .arguments.table import QUEUE_ARGUMENTS, InPolicies
-from .profile import Profile, taken_by
+from .profile import Profile, get_profile, taken_by
 
 ApplyTo: TypeAlias = Literal[
     "all", "queues", "exchanges", "classic_queues", "quorum_queues", "streams"
@@ -142,14 +142,16 @@ class Policy:
                 f"policy {self.name!r}: {profile.name} has no setting {unknown[2:]!r}; {others}"
             )
 
-    def applies_to_queue(self, name: str, kind: QueueKind) -> bool:
+    def applies_to_queue(self, name: str, kind: QueueKind, profile: Profile) -> bool:
         """Whether it matches a queue of that name and kind. One with a single key that the kind
         does not have applies to none of them, and leaves them to other policies.
         """
+        is_known_to_it = kind != "classic" or profile.classic_leader_locator
         return (
             self.apply_to in _QUEUE_TARGETS[kind]
             and self._matches(name) is not None
             and all(kind in _kinds_with(key) for key in self.definition)
+            and (is_known_to_it or "queue-leader-locator" not in self.definition)
         )
 
     def applies_to_exchange(self, name: str) -> bool:
@@ -163,7 +165,8 @@ class PolicySet:
     Not thread-safe.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, profile: Profile | None = None) -> None:
+        self._profile = profile or get_profile()
         self._by_name: dict[bool, dict[str, Policy]] = {False: {}, True: {}}
 
     def __len__(self) -> int:
@@ -179,7 +182,7 @@ class PolicySet:
 
     def copy(self) -> PolicySet:
         """A copy that can be changed independently."""
-        copied = PolicySet()
+        copied = PolicySet(self._profile)
         copied._by_name = {operator: dict(some) for operator, some in self._by_name.items()}
         return copied
 
@@ -192,7 +195,8 @@ class PolicySet:
         """The policy that applies to a queue: of those that match, the highest priority, and of
         equal priorities the first by name (RabbitMQ leaves that open).
         """
-        return _highest(each for each in self.list(operator) if each.applies_to_queue(name, kind))
+        policies, profile = self.list(operator), self._profile
+        return _highest(each for each in policies if each.applies_to_queue(name, kind, profile))
 
     def definition(self, name: str, kind: QueueKind) -> dict[str, FieldValue]:
         """What policy and operator policy together say of a queue."""

@@ -76,7 +76,7 @@ class VHost:
         """Who counts the entries of all queues."""
         self.journal: Journal | None = None  # not while the predeclared exchanges are made
         self.limits = Limits()
-        self.policies = PolicySet()
+        self.policies = PolicySet(broker.profile)
         self.queues: dict[str, BaseQueue] = {}
         self.exchanges: dict[str, Exchange] = {}
         self.replies: dict[str, ReplyQueue] = {}

@@ -16,6 +16,8 @@ from minibroker.model.profile import get_profile
 from .helpers import ready, rejected
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from minibroker.model.arguments import QueueKind
     from minibroker.model.channel import Channel
     from minibroker.model.policy import ApplyTo
@@ -596,3 +598,16 @@ def test_a_policy_applies_to_what_is_there_and_to_what_comes(
         channel.publish("", queue, b"")
     clock.advance(1)
     assert [ready(channel, queue) for queue in ("old", "new")] == [1, 1]
+
+
+@pytest.mark.parametrize(("profile", "left"), [("rabbitmq-3.13", 2), ("rabbitmq-4.2", 1)])
+def test_up_to_3_13_a_policy_with_a_leader_locator_is_for_no_classic_queue(
+    make_broker: Callable[..., Broker], profile: str, left: int
+) -> None:
+    broker = make_broker(profile=profile)
+    broker.set_policy("p", "", {"max-length": 1, "queue-leader-locator": "balanced"})
+    channel = broker.connect().channel()
+    channel.declare_queue("q")
+    for _ in range(2):
+        channel.publish("", "q", b"")
+    assert channel.declare_queue("q").message_count == left
