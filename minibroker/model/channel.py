@@ -784,9 +784,12 @@ class Channel:
             source.handed += 1
             if self.watches:
                 self.delivered(entry)
+        behind = source.count_behind(entry)
         if source.expiring:
             source.expire_head()
-        return GetOk(entry, source.count_behind(entry))
+            if source.kind == "classic":  # a quorum queue counts before it looks
+                behind = source.count_behind(entry)
+        return GetOk(entry, behind)
 
     def drop_reply_queue(self) -> None:
         """The direct reply-to address of the channel, if it has one, is dead from now on."""

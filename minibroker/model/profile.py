@@ -102,6 +102,9 @@ class Profile:
     quorum_takeover_by_priority: bool
     """Whether the single active consumer of a quorum queue is that of the highest priority instead
     of the first that came (86)."""
+    quorum_returns_by_age: bool
+    """Whether what a closed channel held comes back to a quorum queue by the age of its consumers,
+    and then what `get` took; otherwise that first, and then by consumer tag (71)."""
     quorum_relaxed_redeclare: bool
     """Whether a quorum queue may be declared again as a classic one (31; RabbitMQ's setting
     `quorum_relaxed_checks_on_redeclaration`, which is off by default)."""
@@ -169,6 +172,7 @@ _V3_10 = Profile(
     letters_show_rejections=False,
     quorum_priorities="none",
     quorum_takeover_by_priority=False,
+    quorum_returns_by_age=False,
     quorum_relaxed_redeclare=False,
     classic_leader_locator=False,
     stream_filters=False,
@@ -216,6 +220,7 @@ _V4_2 = replace(
     letters_show_rejections=True,
     quorum_priorities="two-levels",
     quorum_takeover_by_priority=True,
+    quorum_returns_by_age=True,
     classic_leader_locator=True,
     stream_filters_refused=True,
     failover_argument=False,

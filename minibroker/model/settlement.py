@@ -9,13 +9,16 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from operator import attrgetter
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, TypeAlias, cast
 
-from .queues import Consumer, Entry
+from .queues import BaseQueue, Consumer, Entry
 
 if TYPE_CHECKING:
     from .channel import Channel
     from .vhost import VHost
+
+Place: TypeAlias = tuple[str, int, int, str]
+"""What groups are sorted by."""
 
 _consumer = attrgetter("consumer")
 _queue = attrgetter("queue")
@@ -53,9 +56,13 @@ def groups(settlement: Settlement) -> Iterable[list[Entry]]:
         groups.setdefault(key, []).append(entry)
     if len(groups) < 2:
         return groups.values()
+
+    def place_of(group: list[Entry]) -> Place:
+        return _place(group[0].queue, group[0].consumer, at_once, group[0].tag)
+
     by_name: dict[object, list[Entry]] = {}
-    for group in sorted(groups.values(), key=_place_of):
-        by_name.setdefault((group[0].queue, _place_of(group)), []).extend(group)
+    for group in sorted(groups.values(), key=place_of):
+        by_name.setdefault((group[0].queue, place_of(group)), []).extend(group)
     return by_name.values()
 
 
@@ -80,7 +87,7 @@ def _ranks(consumers: Iterable[Consumer], at_once: bool) -> dict[Consumer | None
         queue = consumer.queue
         key = queue if at_once and queue.kind == "classic" else consumer
         together.setdefault(key, []).append(consumer)
-    in_order = sorted(together.values(), key=lambda group: (group[0].queue.name, group[0].tag))
+    in_order = sorted(together.values(), key=lambda each: _place(each[0].queue, each[0], at_once))
     return {consumer: rank for rank, group in enumerate(in_order) for consumer in group}
 
 
@@ -89,12 +96,12 @@ def _is_of_one_consumer(entries: list[Entry]) -> bool:
     return consumer is not None and {*map(_consumer, entries)} == {consumer}
 
 
-def _place_of(group: list[Entry]) -> tuple[str, bool, int, str]:
-    entry = group[0]
-    consumer = entry.consumer
-    if consumer is None:  # in the place of a consumer tag it has a number
-        return entry.queue.name, False, entry.tag, ""
-    return entry.queue.name, True, 0, consumer.tag
+def _place(queue: BaseQueue, consumer: Consumer | None, is_lost: bool, tag: int = 0) -> Place:
+    """Where the group of a consumer stands, or that of the `get` with a delivery tag."""
+    by_age = is_lost and queue.kind == "quorum" and queue.vhost.profile.quorum_returns_by_age
+    if consumer is None:
+        return queue.name, 2 if by_age else 0, tag, ""
+    return queue.name, 1, consumer.place if by_age else 0, consumer.tag
 
 
 class SettlementBacklog:

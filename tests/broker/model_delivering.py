@@ -374,8 +374,13 @@ class DeliveringModel(RoutingModel):
             queue.users.add(channel)
             channel.unacked[tag] = Delivery(place, queue, None, tag)
             queue.unacked += 1
+        before = len(queue.ready)
         self._expire(queue)
-        return tag, len(queue.ready), *self._shown(place, True)
+        return (
+            tag,
+            before if queue.kind == "quorum" else len(queue.ready),
+            *self._shown(place, True),
+        )
 
     def qos(self, channel: ChannelModel, count: int, shared: bool) -> None:
         """`basic.qos` (77)."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
+from itertools import count
 
 
 @dataclass(eq=False)
@@ -99,6 +100,7 @@ class Reader:
     active: bool = False
     """Whether it takes turns: not while another one is the single active consumer."""
     yields: bool = False
+    number: int = field(default_factory=count().__next__)
 
     def eligible(self) -> bool:
         """Whether it may have another delivery (77, 78)."""

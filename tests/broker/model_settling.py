@@ -38,7 +38,7 @@ class SettlingModel(DeliveringModel):
     ) -> None:
         if channel.held:
             channel.held -= sum(each.reader is not None for each in deliveries)
-        for group in _groups(deliveries, cause):
+        for group in _groups(deliveries, cause, self.profile.quorum_returns_by_age):
             self._settle_group(group, cause, requeue)
         self._resume(channel)
 
@@ -80,13 +80,15 @@ class SettlingModel(DeliveringModel):
             self._dead_letter(queue, place.msg, "delivery_limit")
 
 
-def _groups(deliveries: list[Delivery], cause: str) -> list[list[Delivery]]:
+def _groups(deliveries: list[Delivery], cause: str, by_age: bool) -> list[list[Delivery]]:
     """By queue and consumer, in the order of names; each `get` by itself (70)."""
     groups: dict[tuple[object, ...], list[Delivery]] = {}
     for each in deliveries:
         holder: tuple[object, ...] = (1, each.reader.tag) if each.reader else (0, each.tag)
         if cause == "lost" and each.queue.kind == "classic":
             holder = ()
+        elif cause == "lost" and by_age:
+            holder = (0, each.reader.number) if each.reader else (1, each.tag)
         # The queue of that name may be another one by now.
         groups.setdefault((each.queue.name, *holder, each.queue), []).append(each)
     return [groups[key] for key in sorted(groups, key=_sortable)]

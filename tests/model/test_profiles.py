@@ -86,6 +86,7 @@ DIFFERENCES: list[tuple[str, tuple[object, ...]]] = [
     ("nack_counts_delivery", (True, True, True, False)),
     ("quorum_priorities", ("none", "none", "two-levels", "strict")),
     ("quorum_takeover_by_priority", (False, False, True, True)),
+    ("quorum_returns_by_age", (False, False, True, True)),
     ("quorum_relaxed_redeclare", (False, False, False, False)),
     ("classic_leader_locator", (False, False, True, True)),
     ("stream_filters", (False, True, True, True)),

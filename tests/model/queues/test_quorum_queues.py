@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from minibroker import PROFILES
+from minibroker import PROFILES, Properties
 from minibroker.model.queues import Entry
 
 if TYPE_CHECKING:
@@ -108,6 +108,32 @@ def test_in_rabbitmq_4_3_a_nack_only_counts_as_acquired(declared: Callable[..., 
     assert pushed.message.headers == {"x-delivery-count": 1, "x-acquired-count": 2}
     channel.nack(pushed.tag)
     assert delivered(channel).message.headers == {"x-delivery-count": 1, "x-acquired-count": 3}
+
+
+@pytest.mark.semantics(71)
+@pytest.mark.parametrize(("profile", "order"), [("rabbitmq-3.13", "gaz"), ("rabbitmq-4.2", "zag")])
+def test_from_4_0_on_what_a_lost_channel_held_comes_back_by_the_age_of_its_consumers(
+    declared: Callable[..., Channel], profile: str, order: str
+) -> None:
+    channel = declared(profile)
+    channel.purge_queue("q")
+    for body in b"g", b"z", b"a":
+        channel.publish("", "q", body)
+    lost = channel.connection.channel()
+    lost.get("q")
+    lost.qos(1)
+    for tag in "za":
+        lost.consume("q", tag=tag)
+    lost.close()
+    assert "".join(got(channel).entry.message.body.decode() for _ in order) == order
+
+
+@pytest.mark.semantics(79, 89)
+def test_get_counts_what_expires_behind_its_message(declared: Callable[..., Channel]) -> None:
+    channel = declared("rabbitmq-4.2")
+    channel.publish("", "q", b"", Properties(expiration="0"))
+    assert got(channel).message_count == 1
+    assert channel.get("q") is None
 
 
 @pytest.mark.semantics(73)
