@@ -69,10 +69,15 @@ class AMQPChannel(ProtocolChannel):
         self._begun: dict[tuple[str, str, bool], bytes] = {}
 
     def encode(self, properties: Properties) -> bytes:
-        """The properties as a content header has them; they keep these bytes."""
-        data = properties.encoded
-        if data is None:
-            data = properties.encoded = encode_properties(properties)
+        """The properties as a content header has them; they keep these bytes.
+
+        `ValueError` if they fit no frame: the broker would close the connection.
+        """
+        data = properties.encoded or encode_properties(properties)
+        most = self.connection.most - 12
+        if len(data) > most:
+            raise ValueError(f"properties and headers have {len(data)} bytes, and {most} fit")
+        properties.encoded = data
         return data
 
     def publish(

@@ -385,3 +385,19 @@ def test_what_cannot_be_carried_is_refused_at_once_and_keeps_nothing(
         proxy.refusing = False
         connection.wait_for_confirms(timeout=SECONDS)
     assert [body for _, body in arrived(durable)] == [b"kept"]
+
+
+@pytest.mark.parametrize("on_disk", [False, True])
+def test_headers_that_turn_out_too_long_hold_up_no_other_message(
+    proxy: Proxy, durable: Broker, tmp_path: Path, on_disk: bool
+) -> None:
+    proxy.refusing = True
+    kept = options(directory=str(tmp_path)) if on_disk else options()
+    with Connection(proxy.url(), transport_options=kept) as connection:
+        producer = connection.Producer(routing_key="q")
+        producer.publish(b"long", headers={"a": "x" * 200_000})
+        producer.publish(b"short")
+        proxy.refusing = False
+        with pytest.raises(ValueError, match="headers"):
+            connection.wait_for_confirms(timeout=SECONDS)
+    assert [body for _, body in arrived(durable)] == [b"short"]

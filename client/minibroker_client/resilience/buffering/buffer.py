@@ -231,8 +231,6 @@ class Buffer:
                 except PublisherBlocked:
                     return
                 except (TypeError, ValueError) as error:
-                    if not self.store.lasting:
-                        raise
                     changes = self._connection.topology.changes
                     self._on_refused(unsent[0], kept, error, changes)
             unsent.popleft()

@@ -62,3 +62,13 @@ def test_beginnings_of_publishes_are_remembered_and_many_start_anew(broker: Brok
     for number in range(REMEMBERED + 5):
         channel.publish("", str(number), b"", record)
     assert len(channel._begun) <= REMEMBERED
+
+
+def test_properties_that_fit_no_frame_are_refused_before_anything_is_sent(broker: Broker) -> None:
+    pair = Pair(broker).open()
+    channel = pair.channel()
+    most = FRAME_MAX - 8 - 12 - 2 - 4 - 2 - 5  # frame, header, flags, table, name, text
+    pair.publish(channel, b"", properties={"headers": {"a": "x" * most}})
+    with pytest.raises(ValueError, match="headers"):
+        pair.publish(channel, b"", properties={"headers": {"a": "x" * (most + 1)}})
+    channel.call(spec.BasicQos(0, 1))
