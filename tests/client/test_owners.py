@@ -497,6 +497,37 @@ def test_loops_that_ack_and_break_get_a_quorum_queue_in_its_order(
     assert handled == ALL
 
 
+@pytest.mark.parametrize("client", ["blocking", "asyncio"])
+def test_the_last_acks_reach_a_quorum_queue_before_the_connection_is_closed(
+    url: str, client: str
+) -> None:
+    arguments = {"x-queue-type": "quorum"}
+    queue, handled = Queue("jobs", queue_arguments=arguments), list[int]()
+
+    async def loop() -> None:
+        async with asyncio.timeout(100), aio.connect(url) as other:
+            channel = await other.channel()
+            await channel.qos(300)
+            async for message in await channel.declare_queue(
+                "jobs", durable=True, arguments=arguments
+            ):
+                handling(handled)(message.payload, message)
+                if len(handled) == 300:
+                    break
+
+    with Connection(url, transport_options={"confirm_publish": True}) as connection:
+        producer = connection.Producer()
+        with producer.batch():
+            for number in range(300):
+                producer.publish(number, routing_key="jobs", declare=[queue])
+        if client == "blocking":
+            with connection.Consumer(queue, callbacks=[handling(handled)]):
+                connection.drain_events(timeout=100)
+    if client == "asyncio":
+        asyncio.run(loop())
+    assert not set(handled) & set(left(url))
+
+
 def test_a_simple_queue_waits_for_a_quorum_queue(connection: Connection) -> None:
     queue = Queue("jobs", queue_arguments={"x-queue-type": "quorum"})
     with connection.SimpleQueue(queue, no_ack=True) as simple:

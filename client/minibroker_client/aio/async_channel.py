@@ -516,7 +516,14 @@ class Channel(ChannelState):
 
         As `leave` of the blocking channel; it goes on to its end if it is cancelled.
         """
-        await self.connection.undoing.finish(self._leave(self.raw, tag, held, hand_over))
+        await self.connection.undoing.end_of(self._start_leaving(tag, held, hand_over))
+
+    def _start_leaving(
+        self, tag: str, held: Callable[[], Iterable[Delivery]], hand_over: bool = False
+    ) -> asyncio.Task[None]:
+        return self.connection.undoing.start(
+            self._leave(self.raw, tag, held, hand_over), leaves=True
+        )
 
     def _forget(self, tag: str) -> None:
         waiting = self._missing.pop(tag, None) or self.paused.pop(tag, None)
@@ -709,13 +716,17 @@ class Channel(ChannelState):
         self.ended(RecoverableConnectionError("the channel is closed"))
         shell = self.shell
         try:
-            await self.connection.undoing.finish(_close(self.raw))
+            await self.connection.undoing.finish(self._close_last(self.raw))
         except LOST:  # which has closed it, too
             if not (self.connection.recovers and shell.closed):
                 raise
         finally:
             if isinstance(shell, LocalShell):  # no event tells those who wait for confirms
                 shell.wake()
+
+    async def _close_last(self, raw: TransportChannel) -> None:
+        await self.connection.undoing.before_closing()
+        await _close(raw)
 
     def interrupted(self) -> None:
         """It has ended, or its connection has: consumers that wait are restored with the others."""

@@ -274,6 +274,7 @@ class Connection:
         if self._reconnecting is not None:
             self._reconnecting.cancel()
             await asyncio.wait([self._reconnecting])
+        await self.undoing.before_closing()
         await self.shell.close()
 
     async def __aenter__(self) -> Self:

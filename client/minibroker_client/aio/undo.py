@@ -10,6 +10,8 @@ from typing import Any, TypeVar
 from ..exceptions import MiniBrokerClientError
 
 T = TypeVar("T")
+PATIENCE = 5.0
+"""Seconds that closing waits for consumers that are being left."""
 
 
 class UndoTasks:
@@ -21,17 +23,24 @@ class UndoTasks:
 
     def __init__(self) -> None:
         self.tasks: set[asyncio.Task[Any]] = set()
+        self._leaving: set[asyncio.Task[Any]] = set()
 
     async def finished(self) -> None:
         """Wait until no task is left."""
         while self.tasks:
             await asyncio.wait(self.tasks)
 
-    def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        """Run it as a task, which `end_of` awaits."""
+    async def before_closing(self) -> None:
+        """Wait for consumers that are being left: their last acks may be lost otherwise."""
+        if self._leaving:
+            await asyncio.wait(self._leaving, timeout=PATIENCE)
+
+    def start(self, work: Coroutine[Any, Any, T], leaves: bool = False) -> asyncio.Task[T]:
+        """Run it as a task, which `end_of` awaits. Closing waits if it `leaves` a consumer."""
         task = asyncio.get_running_loop().create_task(work)
-        self.tasks.add(task)
-        task.add_done_callback(self.tasks.discard)
+        for tasks in (self.tasks, self._leaving) if leaves else (self.tasks,):
+            tasks.add(task)
+            task.add_done_callback(tasks.discard)
         return task
 
     def undo(self, work: Coroutine[Any, Any, object]) -> None:

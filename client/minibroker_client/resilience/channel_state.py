@@ -15,7 +15,7 @@ from typing import Any, TypeAlias
 from minibroker.wire.amqp import spec
 
 from ..exceptions import ConnectionLost
-from ..prefetching import counts_returns
+from ..prefetching import FEW, counts_returns
 from ..transport.base import Arguments, Delivery, TransportChannel
 from .leaving import ERRORS, catch_up, stop_consumer
 from .steps import resolve
@@ -105,30 +105,35 @@ class ChannelState:
         self, raw: Any, tag: str, held: Callable[[], Iterable[Delivery]], hand_over: bool
     ) -> None:
         """`leave` of either channel."""
-        started = self.consumers.get(tag)
-        callback, no_ack, apart = None, False, None
-        if started is not None:
-            no_ack = started.no_ack
-            if hand_over or no_ack:
-                callback = started.callback
-            elif self._may_be_overtaken(raw, started):
-                apart = await catch_up(raw, started.queue)
+        started, forget = self.consumers.get(tag), partial(self._forget, tag)
+        if started is None:
+            self._went_back(await stop_consumer(raw, tag, None, False, held, forget))
+            return
+        handed, lags = 0, self._lags(raw, started)
+
+        def hand(delivery: Delivery) -> None:
+            nonlocal handed
+            handed += 1
+            started.callback(delivery)
+
+        callback = hand if hand_over or started.no_ack else None
+        apart = await catch_up(raw, started.queue) if lags and not hand_over else None
         try:
-            self._went_back(
-                await stop_consumer(raw, tag, callback, no_ack, held, partial(self._forget, tag))
-            )
+            self._went_back(await stop_consumer(raw, tag, callback, started.no_ack, held, forget))
         finally:
+            if lags and handed > FEW:
+                apart = await catch_up(raw, started.queue)
             if apart is not None:
                 with suppress(*ERRORS):
                     await resolve(apart.close())
 
-    def _may_be_overtaken(self, raw: Any, started: StartedConsumer) -> bool:
-        """Whether what it gives back needs `catch_up`."""
+    def _lags(self, raw: Any, started: StartedConsumer) -> bool:
+        """Whether it matters that its queue hears of acks later than its channel does."""
         declared = self.topology.queues.get(started.queue)
-        if declared is None or not counts_returns(declared.arguments):
+        if declared is None or not counts_returns(declared.arguments) or started.limit == 1:
             return False
         is_on_a_socket = hasattr(raw, "unsettled")
-        return is_on_a_socket and started.limit != 1 and not (self.transactional or raw.closed)
+        return is_on_a_socket and not (started.no_ack or self.transactional or raw.closed)
 
     def _went_back(self, tags: list[int]) -> None:
         if self.transactional:

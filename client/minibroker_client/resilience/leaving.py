@@ -81,11 +81,11 @@ async def give_back(raw: Any, deliveries: Sequence[Delivery]) -> None:
 
 
 async def catch_up(raw: Any, queue: str) -> Any:
-    """Wait until a quorum queue has sent what the acks on a socket's channel have made room for.
+    """Wait until a quorum queue has had the acks of a socket's channel: a `get` comes behind them.
 
-    RabbitMQ itself puts back what is on its way when a consumer is cancelled, ahead of the older
-    messages that are given back then. These would be passed over each time, until the queue gives
-    up on them. A `basic.get` is answered in turn with the acks.
+    Before a cancel: RabbitMQ itself puts back what an ack has made room for and is on its way,
+    ahead of the older messages that are given back. These would be passed over until the queue
+    gives up on them. After a cancel: a channel that closes drops acks that it has not passed on.
 
     Returns the channel that it was done on, if any: close it last, it may hold the next message.
     """
