@@ -40,6 +40,7 @@ async function reasonOf(response) {
   const text = await response.text();
   try {
     const { reason, error } = JSON.parse(text);
+    if (reason === "Not_Authorized") return "Login failed";
     return typeof reason === "string" ? reason : JSON.stringify(reason ?? error);
   } catch {
     return text || `the broker answers ${response.status}`;
