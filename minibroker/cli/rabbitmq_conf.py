@@ -42,7 +42,9 @@ VARIABLES = {
 AS_IT_IS = re.compile(r"definitions\.(import_backend|skip_if_unchanged)|log\.console")
 """Keys for what is so here anyway."""
 LEVELS = {"notice": "info", "critical": "error", "none": "error"}
-LINE = re.compile(r"""\s*([\w.$-]+)\s*=\s*(?:'([^']*)'|"([^"]*)"|([^#]*?))\s*(?:#.*)?""")
+LINE = re.compile(r"""\s*([\w.$-]+)\s*=\s*(?:'([^']*)'|([^#]*?))\s*(?:#.*)?""")
+NAMED = re.compile(r"\$\(([^()]+)\)")
+"""What stands in a value for that of another key, or of a variable of the environment."""
 
 Line: TypeAlias = tuple[str, str, str]
 """A key, its value, and where they stand."""
@@ -68,6 +70,9 @@ def read_configuration(path: str | None, environment: Mapping[str, str]) -> Conf
             files = [folder / "rabbitmq.conf", *sorted((folder / "conf.d").glob("*.conf"))]
             files = [file for file in files if file.exists()]
         lines += [line for file in files for line in _lines(file)]
+        values = {key: value for key, value, _ in lines}
+        last = {key: place for key, _, place in lines}
+        lines = [(key, _filled(key, values, environment, at), at) for key, at in last.items()]
         advanced = folder / "advanced.config"
     for variable, key in VARIABLES.items():
         if environment.get(variable):
@@ -94,6 +99,20 @@ def _lines(file: Path) -> Iterator[Line]:
         yield key, value, f"{file}, line {number}: {key}"
 
 
+def _filled(key: str, values: dict[str, str], environment: Mapping[str, str], place: str) -> str:
+    """The value of a key with what `$(NAME)` stands for. Raises OptionError."""
+    others = {name: value for name, value in values.items() if name != key}  # no circle
+
+    def meant(match: re.Match[str]) -> str:
+        if match[1] in others:
+            return _filled(match[1], others, environment, place)
+        if match[1] not in environment:
+            raise OptionError(f"{place}: {match[0]} is not set")
+        return environment[match[1]]
+
+    return NAMED.sub(meant, values[key])
+
+
 class Configuration:
     """What lines of a RabbitMQ say to us. Each key is taken away when it has become a setting."""
 
@@ -111,7 +130,7 @@ class Configuration:
         for key in ("log.level", "log.default.level", "log.console.level"):
             self._move(key, "log-level", lambda level: LEVELS.get(level, level))
         self._move("loopback_users", "loopback-users")
-        self._move("loopback_users.guest", "loopback-users", _guest_or_none)
+        self._loopback_users()
         self._address("management", "management", "15672")
         self._address("prometheus", "metrics", "15692")
         self._mqtt()
@@ -146,6 +165,14 @@ class Configuration:
         if key in self._values:
             port, host = self._values.pop(port_key, default_port), self._values.pop(host_key, "*")
             self._set(key, name, f"{_bracketed(host)}:{port}")
+
+    def _loopback_users(self) -> None:
+        """Those who are named, and `guest` unless the opposite is said."""
+        keys = self._keys("loopback_users.")
+        said = {key.partition(".")[2]: self._values.pop(key) != "false" for key in keys}
+        names = [name for name, is_one in ({"guest": True} | said).items() if is_one]
+        if keys:
+            self._set(keys[0], "loopback-users", ",".join(names) or "none")
 
     def _mqtt(self) -> None:
         """Where the plugin listens, which is one place here: of several the others are noted."""
@@ -205,10 +232,6 @@ class Configuration:
 
 def _bracketed(host: str) -> str:
     return f"[{host}]" if ":" in host else host
-
-
-def _guest_or_none(text: str) -> str:
-    return "none" if text == "false" else "guest"
 
 
 def _share_of_memory(text: str) -> str:

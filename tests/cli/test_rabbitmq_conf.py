@@ -168,3 +168,23 @@ def test_the_share_of_memory_is_that_of_this_machine(tmp_path: Path) -> None:
     assert read(tmp_path, "vm_memory_high_watermark = 0.25")["memory-limit"] == half // 2
     with pytest.raises(OptionError, match="line 1: vm_memory_high_watermark: 'much'"):
         read(tmp_path, "vm_memory_high_watermark = much")
+
+
+def test_a_name_in_a_value_stands_for_another_key_or_a_variable(tmp_path: Path) -> None:
+    text = "default_user = $(default_vhost)-1\ndefault_vhost = shop\ndefault_pass = '$(SECRET)'"
+    (user,) = read(tmp_path, text, {"SECRET": "a$(b)"})["users"]
+    assert (user["name"], user["password"]) == ("shop-1", "a$(b)")
+    with pytest.raises(OptionError, match=r"line 3: default_pass: \$\(SECRET\) is not set"):
+        read(tmp_path, text)
+    with pytest.raises(OptionError, match=r"\$\(default_user\) is not set"):
+        read(tmp_path, "default_user = $(default_user)")
+
+
+def test_double_quotes_are_part_of_a_value(tmp_path: Path) -> None:
+    assert read(tmp_path, 'default_pass = "abc"')["users"][0]["password"] == '"abc"'
+
+
+def test_any_user_can_be_kept_to_this_machine(tmp_path: Path) -> None:
+    assert read(tmp_path, "loopback_users.ann = true")["loopback-users"] == {"ann", "guest"}
+    text = "loopback_users.ann = true\nloopback_users.guest = false"
+    assert read(tmp_path, text)["loopback-users"] == {"ann"}
