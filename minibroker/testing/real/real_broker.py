@@ -90,12 +90,8 @@ class RealBroker(Assertions):
         self._proxy.catch_up()
         state = self._ask(queue, self._control.state)
         held = len(self._traffic.unacked(queue))
-        return QueueState(
-            state.message_count,
-            held,
-            state.consumer_count,
-            partial(self._ask, queue, self._looks.into),
-        )
+        look = partial(self._ask, queue, self._looks.into)
+        return QueueState(state.message_count, held, state.consumer_count, look)
 
     def _ask(self, queue: str, ask: Callable[[str], Any]) -> Any:
         """Ask the broker about a queue; what it refuses skips the test."""
