@@ -1,6 +1,6 @@
 """The test suites that clients publish with their source: how each is run, and what is left out.
 
-Only data: `runner` runs them. What RabbitMQ 3.10.8 scored is from running the same suite there.
+Only data: `runner` runs them. What RabbitMQ scored is from running the same suite on 3.10.8.
 """
 
 from __future__ import annotations
@@ -9,6 +9,8 @@ import os
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
+
+from ..servers import VERSION
 
 __all__ = ["CHECKOUT", "DEPENDENCIES", "SUITES", "Suite", "beside"]
 
@@ -56,6 +58,28 @@ class Suite:
 def beside(name: str) -> str:
     """A file of ours that goes into a suite."""
     return Path(__file__).with_name(name).read_text(encoding="utf-8")
+
+
+def _too_big(*tests: str) -> dict[str, str]:
+    """Tests that are left out from 4.0 on."""
+    why = "its message has more than the 16 MiB that RabbitMQ 4 takes"
+    return {} if VERSION.startswith("3.") else dict.fromkeys(tests, why)
+
+
+AIORMQ_TOO_BIG = _too_big(
+    *(
+        f"tests.test_channel::test_big_message[amqp_channel{number}-{url}]"
+        for number in (0, 1)
+        for url in ("amqp", "amqp-named")
+    )
+)
+AIO_PIKA_TOO_BIG = _too_big(
+    *(
+        f"tests.test_amqp.{case}::test_big_message[{connect}]"
+        for case in ("TestCaseAmqp", "TestCaseAmqpNoConfirms")
+        for connect in ("connect", "connect_robust")
+    )
+)
 
 
 def _rabbitmq_host(host: str, port: int) -> dict[str, str]:
@@ -233,7 +257,7 @@ SUITES = (
         "aiormq",
         "7.2.4",
         ("tests",),
-        547,
+        547 - len(AIORMQ_TOO_BIG),
         _container,
         options=("-k", "not amqps and not ssl and not external", "-p", "no:asyncio", *TOO_LATE),
         requirements=("aiomisc-pytest>=2,<3", "pytest>=8.4,<10", "pytest-rerunfailures"),
@@ -255,13 +279,14 @@ SUITES = (
                 )
             ),
             "a race of the client with itself: all of them fail on RabbitMQ, too",
-        ),
+        )
+        | AIORMQ_TOO_BIG,
     ),
     Suite(
         "aio-pika",
         "10.2.1",
         ("tests/test_amqp.py", "tests/test_rpc.py", "tests/test_master.py"),
-        312,
+        312 - len(AIO_PIKA_TOO_BIG),
         _container,
         options=("-p", "no:asyncio", "-k", "not kill", *TOO_LATE),
         requirements=(
@@ -269,5 +294,6 @@ SUITES = (
             "pytest-rerunfailures",
         ),
         files={"tests/docker_client.py": NO_CONTAINER},
+        left_out=AIO_PIKA_TOO_BIG,
     ),
 )
