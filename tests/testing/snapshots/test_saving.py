@@ -317,11 +317,11 @@ def test_a_quorum_queue_of_two_levels_goes_on_with_its_turns(
     original = make(profile="rabbitmq-4.2")
     channel = original.connect().channel()
     channel.declare_queue("q", durable=True, arguments={"x-queue-type": "quorum"})
-    for number, priority in enumerate((9, 9, 9, 0, 0)):
+    for number, priority in enumerate((0, 9, 9, 9, 0)):
         channel.publish("", "q", b"%d" % number, Properties(priority=priority))
     channel.ack(_get(channel, "q").tag)
     there = fork(take(original), profile="rabbitmq-4.2").connect().channel()
-    assert [_get(there, "q").message.body for _ in range(4)] == [b"1", b"3", b"2", b"4"]
+    assert [_get(there, "q").message.body for _ in range(4)] == [b"2", b"0", b"3", b"4"]
 
 
 def test_a_message_that_expires_with_its_queue_is_dead_lettered_if_it_was_before_the_queue(
