@@ -439,7 +439,7 @@ def test_a_quorum_queue_counts_at_most_one_delivery_and_keeps_the_order(
     messages = [found.get() for _ in ALL]
     assert [message.payload for message in messages if message] == ALL
     in_process = url.startswith(("memory", "file"))
-    counts = {message.headers["x-delivery-count"] for message in messages if message}
+    counts = {message.headers.get("x-delivery-count", 0) for message in messages if message}
     assert counts == {0 if in_process else 1}
 
 
