@@ -8,14 +8,14 @@ messages come again, and settling the old ones raises `LeaseLost`.
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 from minibroker.wire.amqp import spec
 
-from ..exceptions import ChannelException, RecoverableConnectionError, ResourceLocked
+from ..exceptions import ChannelException, NotFound, RecoverableConnectionError, ResourceLocked
 from ..transport.base import Listener, name_of
-from .channel_state import ChannelState, Prefetch
+from .channel_state import ChannelState, Prefetch, StartedConsumer
 from .leaving import stop_consumer
 from .steps import resolve
 from .topology import Topology
@@ -53,23 +53,41 @@ async def _declare_again(
                 raise RecoverableConnectionError(
                     f"an earlier connection lingers: {error}"
                 ) from error
-            logger.warning("%s %r did not come back: %s", name_of(method), method[0], error)
+            if not getattr(method, "passive", False):
+                logger.warning("%s %r did not come back: %s", name_of(method), method[0], error)
         raw = await resolve(transport.channel(Listener()))
         return None
 
     exchanges, queues = list(topology.exchanges.values()), list(topology.queues.items())
     for exchange in exchanges:
         await declare(exchange)
+    consumers: dict[str, list[StartedConsumer]] = {}
+    for started in [each for channel in channels for each in list(channel.consumers.values())]:
+        consumers.setdefault(started.queue, []).append(started)
     for name, queue in queues:
-        answer = await declare(queue)
-        if answer is not None and answer.queue != name:
-            topology.rename(name, answer.queue)
-            for started in [each for channel in channels for each in channel.consumers.values()]:
-                if started.queue == name:
-                    started.queue = answer.queue
+        await _declare_queue(topology, declare, name, queue, consumers.get(name, []))
     for binding in topology.bindings:
         await declare(binding)
     await resolve(raw.close())
+
+
+async def _declare_queue(
+    topology: Topology,
+    declare: Callable[[Any], Awaitable[Any]],
+    name: str,
+    queue: spec.QueueDeclare,
+    consumers: list[StartedConsumer],
+) -> None:
+    """Its consumers follow it to a new name, and to the beginning of a new stream."""
+    followed = [each.offsets for each in consumers if each.offsets]
+    if followed and await declare(spec.QueueDeclare(name, passive=True)) is None:
+        for offsets in followed:
+            offsets.clear()
+    answer = await declare(queue)
+    if answer is not None and answer.queue != name:
+        topology.rename(name, answer.queue)
+        for started in consumers:
+            started.queue = answer.queue
 
 
 async def reopen_channel(channel: Any, transport: Any) -> None:
@@ -121,6 +139,8 @@ async def restart_consumer(channel: Any, raw: Any, tag: str, prefetch: Prefetch)
         await resolve(started.start(raw, tag))
     except ChannelException as error:
         logger.warning("consumer of queue %r did not come back: %s", started.queue, error)
+        if started.offsets and isinstance(error, NotFound):
+            started.offsets.clear()
         channel.missed(tag)
         return False
     if tag not in channel.consumers:  # it was stopped meanwhile

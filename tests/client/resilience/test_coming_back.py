@@ -242,6 +242,29 @@ def test_a_queue_that_the_broker_named_gets_a_new_name_and_its_consumer(
         drain_until(connection, lambda: got)
 
 
+@pytest.mark.parametrize("is_new", [False, True])
+def test_a_stream_is_read_on_unless_it_was_made_anew(broker, is_new):
+    queue = Queue(
+        "q", queue_arguments={"x-queue-type": "stream"},
+        consumer_arguments={"x-stream-offset": "first"},
+    )  # fmt: skip
+    got: list[Any] = []
+    with Connection(broker) as connection:
+        connection.Consumer(queue, callbacks=[acking(got)], prefetch_count=1).consume()
+        producer = connection.Producer(routing_key="q")
+        for number in range(3):
+            producer.publish(number)
+            connection.drain_events(timeout=0)
+        connection.collect()
+        if is_new:
+            broker.connect().channel().delete_queue("q")
+        connection.connect()
+        producer.publish(3)
+        while got[-1] != 3:
+            connection.drain_events(timeout=0)
+    assert got[3:] == ([3] if is_new else [2, 3])
+
+
 def test_transactions_come_back(proxy: Proxy, scheme: str) -> None:
     with Connection(proxy.url(scheme)) as connection:
         channel = connection.channel()
