@@ -465,6 +465,15 @@ def test_a_quorum_queue_gives_up_nothing_that_nobody_saw(
         message.ack()
 
 
+def test_leaving_takes_no_message_that_could_not_come_back(
+    url: str, connection: Connection
+) -> None:
+    queue = Queue("jobs", queue_arguments={"x-queue-type": "quorum", "x-delivery-limit": 0})
+    fill(connection, queue)
+    assert len(list(itermessages(connection, None, queue, limit=2, timeout=100))) == 2
+    assert left(url) == ALL[2:]
+
+
 @pytest.mark.parametrize("client", ["blocking", "asyncio"])
 @pytest.mark.parametrize("single", [False, True])
 def test_loops_that_ack_and_break_get_a_quorum_queue_in_its_order(

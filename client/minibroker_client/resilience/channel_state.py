@@ -132,6 +132,8 @@ class ChannelState:
         declared = self.topology.queues.get(started.queue)
         if declared is None or not counts_returns(declared.arguments) or started.limit == 1:
             return False
+        if declared.arguments.get("x-delivery-limit") in range(started.limit + 1):
+            return False  # the message that `catch_up` takes may come back once too often
         is_on_a_socket = hasattr(raw, "unsettled")
         return is_on_a_socket and not (started.no_ack or self.transactional or raw.closed)
 
