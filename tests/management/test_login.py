@@ -39,12 +39,15 @@ def test_a_manager_sees_the_virtual_hosts_that_it_has_permissions_in(as_user, br
 
 
 def test_a_monitoring_user_sees_all_clients_but_queues_only_with_permissions(as_user, broker):
-    broker.connect().channel().declare_queue("q")
+    broker.connect().channel().declare_queue(
+        "q", durable=True, arguments={"x-queue-type": "quorum"}
+    )
     ask = as_user("eye", "monitoring")
     assert len(ask.get("/vhosts")) == len(ask.get("/connections")) == len(ask.get("/channels")) == 1
     assert ask.get("/overview")["object_totals"]["queues"] == 1
     assert ask.get("/queues") == ask.get("/exchanges") == ask.get("/bindings") == []
     assert ask("GET", "/queues/%2F/q").status == 401
+    assert ask.get("/queues/quorum/%2F/q/status")
     broker.set_permissions("eye", configure="", write="", read="")
     assert ask.get("/queues/%2F/q")["name"] == "q"
 
@@ -59,6 +62,7 @@ def test_a_manager_sees_some_things_only_in_lists(as_user, broker, path):
 
 
 def test_a_manager_may_ask_whether_all_is_well_whatever_it_may_declare(as_user, broker):
+    assert as_user("root", "administrator")("GET", "/aliveness-test/%2F").status == 401
     ask = as_user("ann")
     assert ask("GET", "/aliveness-test/%2F").status == 401
     broker.set_permissions("ann", configure="^aliveness-test$")

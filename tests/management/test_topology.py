@@ -102,6 +102,7 @@ def test_a_limit_of_queues_holds(ask):
     assert ask("PUT", "/queues/%2F/a", {}).status == 201
     assert "queue limit" in ask("PUT", "/queues/%2F/b", {}).reason
     assert ask("PUT", "/vhost-limits/%2F/max-queues", {"value": -1}).status == 204
+    assert ask.get("/vhost-limits")[0]["value"] == {"max-queues": -1}
     assert ask("PUT", "/queues/%2F/b", {}).status == 201
 
 
@@ -163,9 +164,10 @@ def test_limits_that_are_none_do_not_replace_those_that_hold(ask, broker, wrong)
         ("PUT", "/exchanges/%2F/e", {"arguments": {"a": [None]}}),
         ("POST", "/bindings/%2F/e/amq.headers/e/amq.topic", {"arguments": {"a": None}}),
         ("PUT", "/policies/%2F/p", {"pattern": "", "definition": {}}),
+        ("PUT", "/policies/%2F/p", {"pattern": "", "definition": {"expires": 1}, "priority": "1"}),
     ],
 )
-def test_null_among_arguments_and_a_policy_without_settings_are_refused(ask, method, path, body):
+def test_arguments_and_policies_that_rabbitmq_does_not_take_are_refused(ask, method, path, body):
     assert ask(method, path, body).status == 400
 
 

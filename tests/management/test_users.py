@@ -71,6 +71,13 @@ def test_a_limit_of_channels_counts_all_connections_of_a_user(ask, broker):
     second.channel()
 
 
+def test_a_negative_limit_is_shown_and_limits_nothing(ask, broker):
+    limits = {"max-channels": -1, "max-connections": -1}
+    ask("PUT", "/users/ann", {"tags": "", "limits": limits, "permissions": {"/": ALL}})
+    assert ask.get("/user-limits/ann") == [{"user": "ann", "value": limits}]
+    broker.connect(user="ann").channel()
+
+
 def test_topic_permissions_may_come_before_all_others(ask, broker):
     ask("PUT", "/users/ann", {"tags": ""})
     topic = {"exchange": "amq.topic", "write": "^a", "read": ".*"}

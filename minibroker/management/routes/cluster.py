@@ -5,7 +5,7 @@ from __future__ import annotations
 from starlette.responses import Response
 
 from ...model.queues import KINDS
-from ..refusals import Refused, bad_request
+from ..refusals import Refused, bad_request, or_not_found
 from ..request import ApiRequest, Resource
 
 PLUGIN_LISTS = (
@@ -53,7 +53,7 @@ def _enable_feature(request: ApiRequest) -> None:
 
 def _quorum_status(request: ApiRequest) -> object:
     """The replicas of a quorum queue: this one, which has all that was written."""
-    queue = request.queue()
+    queue = or_not_found(request.vhost("monitoring").queues.get(request.names["queue"]))
     if queue.kind != "quorum":
         raise bad_request(f"{queue.name!r:.300} is no quorum queue")
     written = ("Last Log Index", "Last Written", "Last Applied", "Commit Index")

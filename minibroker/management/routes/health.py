@@ -27,8 +27,9 @@ def _failed(reason: str, **more: object) -> object:
 
 def _aliveness(request: ApiRequest) -> object:
     """A message could be published in the virtual host. As in RabbitMQ 4, none is."""
-    request.vhost("monitoring")
-    blocked = request.broker.blocked
+    request.vhost()  # 404 without one
+    with request.channel():
+        blocked = request.broker.blocked
     return OK if blocked is None else _failed(blocked)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from ..from_json import wrong_type
 from ..lists import detailed, listed
 from ..refusals import bad_request, not_found, or_not_found
 from ..request import ApiRequest, Resource, put_response
@@ -30,6 +31,8 @@ def _put(operator: bool, request: ApiRequest) -> object:
     body.ensure_keys("pattern", "definition")
     if not body.table("definition"):
         raise bad_request("Validation failed\n\nno policy provided\n")
+    if isinstance(priority := body.fields.get("priority"), str):
+        raise wrong_type("priority", "a whole number", priority)
     request.broker.set_policy(
         request.names["policy"],
         body.text("pattern"),

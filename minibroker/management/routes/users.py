@@ -105,7 +105,7 @@ def _put_limit(request: ApiRequest) -> None:
     _set_limit(request, request.body.number("value"))
 
 
-def _set_limit(request: ApiRequest, value: int = -1) -> None:
+def _set_limit(request: ApiRequest, value: int | None = None) -> None:
     (user,), name = _users_of(request), _limit_name(request.names["limit"])
     request.broker.keep_guest()
     _keep(request.broker, user.name, user.tags, {name: value})
@@ -118,11 +118,15 @@ def _limit_name(name: str) -> str:
 
 
 def _keep(
-    broker: Broker, name: str, tags: Iterable[str], said: dict[str, int], **secret: str | None
+    broker: Broker,
+    name: str,
+    tags: Iterable[str],
+    said: dict[str, int | None],
+    **secret: str | None,
 ) -> None:
-    """Add a user or change it. Limits that are not `said` stay; a negative one is none."""
+    """Add a user or change it. Limits that are not `said` stay."""
     before = broker.user_limits(name) if name in broker.users.by_name else {}
-    limits = {each: most for each, most in (before | said).items() if most >= 0}
+    limits = before | said
     connections, channels = limits.get("max-connections"), limits.get("max-channels")
     broker.add_user(name, tags, connections, channels=channels, **secret)
 

@@ -103,13 +103,12 @@ def _put_limit(request: ApiRequest) -> None:
     _set_limit(request, request.body.number("value"))
 
 
-def _set_limit(request: ApiRequest, value: int = -1) -> None:
-    """A negative value is no limit."""
+def _set_limit(request: ApiRequest, value: int | None = None) -> None:
     request.login.ensure("administrator")
     name, vhost = request.names["limit"], request.vhost()
     if name not in VHOST_LIMITS:
         raise bad_request(f"there is no limit {name!r} of a virtual host")
-    limits = {**asdict(vhost.limits), VHOST_LIMITS[name]: None if value < 0 else value}
+    limits = {**asdict(vhost.limits), VHOST_LIMITS[name]: value}
     request.broker.set_limits(vhost.name, **limits)
 
 

@@ -14,7 +14,7 @@ ALL = {"configure": ".*", "write": ".*", "read": ".*"}
 POLICY = {"pattern": "^q", "definition": {"max-length": 5}}
 FOR_SOME = (
     "/vhosts/v?columns=name", "/queues/v/q?columns=name", "/bindings/v/e/e/e/f",
-    "/vhosts/v/channels", "/consumers/v", "/policies", "/policies/v/p",
+    "/consumers/v", "/policies", "/policies/v/p",
     "/parameters", "/vhost-limits", "/nodes?columns=running", "/healthchecks/node",
 )  # fmt: skip
 """What depends on the tags and permissions of a user."""
@@ -65,6 +65,9 @@ STEPS: tuple[tuple[Any, ...], ...] = (
     ("GET", "/vhosts/none"),
     ("GET", "/vhosts/v/permissions"),
     ("DELETE", "/vhosts/none"),
+    # Later RabbitMQ lists those by which its API has worked, for a while.
+    ("GET", "/vhosts/v/connections"),
+    ("GET", "/vhosts/v/channels"),
     # -- queues
     ("PUT", "/queues/v/q", {"durable": True, "arguments": {"x-max-length": 100}}),
     ("PUT", "/queues/v/q", {"durable": "true", "arguments": {"x-max-length": 100}}),
@@ -171,7 +174,9 @@ STEPS: tuple[tuple[Any, ...], ...] = (
     ("DELETE", "/permissions/v/u"),
     ("DELETE", "/permissions/v/u"),
     ("PUT", "/user-limits/u/max-channels", {"value": 3}, JSON),
+    ("PUT", "/user-limits/u/max-connections", {"value": -1}, JSON),
     ("GET", "/user-limits/u"),
+    ("DELETE", "/user-limits/u/max-connections"),
     ("DELETE", "/user-limits/u/max-channels"),
     ("GET", "/user-limits"),
     ("POST", "/users/bulk-delete", {"users": ["u"]}, JSON),
@@ -182,6 +187,7 @@ STEPS: tuple[tuple[Any, ...], ...] = (
     ("PUT", "/policies/v/bad", {"pattern": "x", "definition": {"no-such": 5}}),
     ("PUT", "/policies/v/bad", {"pattern": "x"}),
     ("PUT", "/policies/v/bad", {"pattern": "x", "definition": {}}),
+    ("PUT", "/policies/v/bad", {**POLICY, "priority": "1"}),
     ("GET", "/policies/v"),
     ("GET", "/policies/v/p"),
     ("GET", "/policies/v/none"),
@@ -192,7 +198,9 @@ STEPS: tuple[tuple[Any, ...], ...] = (
     ("GET", "/operator-policies"),
     ("DELETE", "/operator-policies/v/o"),
     ("PUT", "/vhost-limits/v/max-queues", {"value": 10}, JSON),
+    ("PUT", "/vhost-limits/v/max-connections", {"value": -1}, JSON),
     ("GET", "/vhost-limits/v"),
+    ("DELETE", "/vhost-limits/v/max-connections"),
     ("PUT", "/parameters/vhost-limits/v/limits", {"value": {"max-queue": 1}}),
     ("PUT", "/policies/v/p", POLICY),
     *as_user("management", {"v": ALL}),
@@ -235,10 +243,8 @@ STEPS: tuple[tuple[Any, ...], ...] = (
         ("DELETE", "/vhosts/v"),
         ("DELETE", "/vhosts/v/deletion/protection"),
     ),
-    ("GET", "/connections"),
     ("GET", "/connections/none"),
     ("DELETE", "/connections/none"),
-    ("GET", "/channels"),
     ("GET", "/consumers/v"),
     ("POST", "/rebalance/queues"),
     # -- the end
