@@ -25,11 +25,12 @@ def since(version: str, *steps: tuple[Any, ...]) -> tuple[tuple[Any, ...], ...]:
     return steps if [*map(int, VERSION.split("."))] >= [*map(int, version.split("."))] else ()
 
 
-def as_user(tags: str, permissions: dict[str, Any]) -> tuple[tuple[Any, ...], ...]:
-    """What a user with these tags and permissions, by virtual host, gets to see."""
+def as_user(tags: str, may_enter: bool = False) -> tuple[tuple[Any, ...], ...]:
+    """What a user with these tags, and with or without permissions, gets to see."""
     login = {"Authorization": "Basic " + b64encode(b"some:secret").decode()}
     return (
-        ("PUT", "/users/some", {"password": "secret", "tags": tags, "permissions": permissions}),
+        ("PUT", "/users/some", {"password": "secret", "tags": tags}),
+        *([("PUT", "/permissions/v/some", ALL)] if may_enter else []),
         *(("GET", path, None, login) for path in FOR_SOME),
         # An administrator would see those of other tests, too.
         *([] if tags == "administrator" else [("GET", "/queues?columns=name", None, login)]),
@@ -203,9 +204,9 @@ STEPS: tuple[tuple[Any, ...], ...] = (
     ("DELETE", "/vhost-limits/v/max-connections"),
     ("PUT", "/parameters/vhost-limits/v/limits", {"value": {"max-queue": 1}}),
     ("PUT", "/policies/v/p", POLICY),
-    *as_user("management", {"v": ALL}),
-    *as_user("monitoring,policymaker", {}),
-    *as_user("administrator", {}),
+    *as_user("management", may_enter=True),
+    *as_user("monitoring,policymaker"),
+    *as_user("administrator"),
     ("GET", "/parameters"),
     ("GET", "/parameters/vhost-limits/v/limits"),
     ("DELETE", "/vhost-limits/v/max-queues"),
@@ -252,4 +253,4 @@ STEPS: tuple[tuple[Any, ...], ...] = (
     ("DELETE", "/exchanges/v/e"),
     ("DELETE", "/vhosts/v"),
 )  # fmt: skip
-"""Method, path below /api, body, and headers."""
+"""Method, path below /api, body, and headers. `v` in a path is the virtual host of the test."""

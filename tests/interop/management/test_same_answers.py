@@ -21,7 +21,7 @@ from .conftest import until
 from .steps import STEPS
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from ...management.api_client import Answer
     from .conftest import Managed
@@ -62,11 +62,15 @@ def said(answer: Answer) -> Any:
     return answer.json if answer.content else None
 
 
-def test_requests_are_answered_as_rabbitmq_answers_them(real: Managed, ours: Managed) -> None:
+def test_requests_are_answered_as_rabbitmq_answers_them(
+    real: Managed, ours: Managed, name: Callable[[str], str]
+) -> None:
+    vhost = name("v")  # RabbitMQ keeps the numbers of one that is deleted for a while
     found: list[str] = []
-    for method, path, *more in STEPS:
+    for method, where, *more in STEPS:
+        path = re.sub(r"/v\b", f"/{vhost}", where)
         body, headers = [*more, None, {}][:2] if len(more) < 2 else more
-        headers = {name.replace("-", "_"): value for name, value in (headers or {}).items()}
+        headers = {key.replace("-", "_"): value for key, value in (headers or {}).items()}
         there, here = (each.ask(method, path, body, **headers) for each in (real, ours))
         step = f"{method} {path} {body or ''}"
         if there.status == 500:
