@@ -24,7 +24,6 @@ from minibroker.common.urls import is_url
 
 from .channel import Channel, maybe_channel
 from .connection_pool import ChannelPool, ConnectionPool
-from .connection_settings import ConnectionSettings
 from .consumer import Consumer
 from .exceptions import MiniBrokerClientError, OperationalError, RecoverableConnectionError
 from .producer import Producer
@@ -37,14 +36,15 @@ from .resilience.recovery import restore
 from .resilience.retry import RetryPolicy, retry_over_time
 from .resilience.steps import run
 from .resilience.topology import Topology
+from .settings.attributes import Parameter, default_port, default_user
 from .settings.options import checked_options
-from .settings.parameters import Parameters, Password, destinations
+from .settings.parameters import MASK, QUERY_PARTS, URL_PARTS, Parameters, Password, destinations
 from .settings.spelling import spelled
 from .simple import SimpleBuffer, SimpleQueue
 from .transport import get_transport
+from .transport.base import Capabilities, EmbeddedBroker, Transport
 from .transport.base import Connection as TransportConnection
-from .transport.base import EmbeddedBroker, Transport
-from .transport.kombu import KombuTransport
+from .transport.kombu import KombuTransport, class_of
 
 __all__ = [
     "BrokerConnection", "ChannelPool", "Connection", "ConnectionPool", "is_connection",
@@ -77,7 +77,7 @@ class _RetryScope(threading.local):
     """When its time is over, on the clock `monotonic`."""
 
 
-class Connection(ConnectionSettings):
+class Connection:
     """A connection to a broker, opened when it is first needed; `with` closes it.
 
     `hostname` is a URL such as `memory://name`, or several of them (a list, or separated by `;`)
@@ -115,6 +115,14 @@ class Connection(ConnectionSettings):
 
     transport_of: Callable[[str], Transport] = staticmethod(get_transport)
     """Which transport speaks a URL scheme."""
+
+    hostname = Parameter["str | None"]()
+    userid = Parameter["str | None"](default_user)
+    password = Parameter[Password](default_user)
+    virtual_host = Parameter[str]()
+    port = Parameter["int | None"](default_port)
+    connect_timeout = Parameter["float | None"]()
+    heartbeat = Parameter["float | None"]()
 
     @spelled
     def __init__(  # noqa: PLR0913 -- Kombu's signature
@@ -614,6 +622,89 @@ class Connection(ConnectionSettings):
     def ChannelPool(self, limit: int | None = None) -> ChannelPool:  # noqa: N802 -- Kombu's name
         """A pool of channels of this connection. None: any number."""
         return ChannelPool(self, limit)
+
+    # -- what it says of itself
+
+    @property
+    def ssl(self) -> bool | Mapping[str, Any]:
+        """Whether it speaks TLS, or how."""
+        return self.parameters.ssl or self.parameters.transport in {"amqps", "minibrokers"}
+
+    @ssl.setter
+    def ssl(self, ssl: bool | Mapping[str, Any]) -> None:
+        self.parameters = replace(self.parameters, ssl=ssl)
+
+    @property
+    def host(self) -> str:
+        """Host and port, with a colon between them."""
+        return f"{self.hostname or ''}:{self.port or ''}".removesuffix(":")
+
+    @property
+    def transport_cls(self) -> str:
+        """The scheme of its URL, as that is written: `pyamqp` is `amqp`."""
+        return self.scheme or self.parameters.transport
+
+    def get_transport_cls(self) -> type[KombuTransport]:
+        """The class of `transport`."""
+        return class_of(
+            self.parameters.transport, self._transport.capabilities, self._transport.default_port
+        )
+
+    @property
+    def capabilities(self) -> Capabilities:
+        """What the transport can do."""
+        return self._transport.capabilities
+
+    @property
+    def supports_heartbeats(self) -> bool:
+        """Whether the other side hears that this one is there."""
+        return self.capabilities.heartbeats
+
+    def completes_cycle(self, retries: int) -> bool:
+        """Whether each of its URLs had its turn after so many retries."""
+        return not self.alt or not (retries + 1) % len(self.alt)
+
+    def settings(self) -> dict[str, Any]:
+        """The arguments that were given for it."""
+        parameters = self.parameters
+        return {
+            "hostname": parameters.broker or parameters.hostname,
+            "userid": parameters.userid,
+            "password": parameters.password,
+            "virtual_host": parameters.virtual_host,
+            "port": parameters.port,
+            "ssl": parameters.ssl,
+            "transport": parameters.transport,
+            "connect_timeout": parameters.connect_timeout,
+            "transport_options": self.transport_options,
+            "heartbeat": parameters.heartbeat,
+            "failover_strategy": self.failover_strategy,
+            "alternates": self.alt,
+            "login_method": self.login_method,
+        }
+
+    def info(self) -> dict[str, Any]:
+        """The arguments that make a connection like this one, with what counts by default."""
+        shown = {name: getattr(self, name) for name in ("userid", "password", "port")}
+        return {**self.settings(), **shown}
+
+    def as_uri(self, include_password: bool = False, mask: str = MASK) -> str:
+        """The URL; the password is masked unless asked for."""
+        return self.parameters.as_uri(include_password, mask)
+
+    def identity(self) -> tuple[object, ...]:
+        """Equal for connections to the same place, as the same user, with the same options."""
+        options = repr(self.parameters.ssl), repr(self.transport_options)
+        return (*self.parameters.identity(), self.login_method, *options)
+
+    def supports_exchange_type(self, exchange_type: str) -> bool:
+        """Whether the transport has this type of exchange."""
+        return exchange_type in self.capabilities.exchange_types
+
+    def _overridden(self) -> dict[str, Any]:
+        """What the arguments and options have said where the URL in use says something else."""
+        base = {name: getattr(self.base, name) for name in (*URL_PARTS, *QUERY_PARTS)}
+        return {name: said for name, said in base.items() if said != getattr(self.parameters, name)}
 
     # -- what it says of its transport and its broker
 

@@ -203,7 +203,8 @@ INTERNAL = {
     "minibroker.broker.contents.Contents": "peek_held",
     "minibroker.broker.local.LocalConnection": "address channel_type congest congested ended_by "
     "error exclusive finish impersonates is_local keeper leave_to_parent listed opened relieve "
-    "room send served since take_all take_back wait wait_until wake wakes watch withdraw",
+    "room send served since stop_deliveries take_all take_back wait wait_until wake wakes watch "
+    "withdraw",
     "minibroker.clock.ManualClock": "advancing attach before catch_up detach drive followers "
     "pauses",
     "minibroker.kombu.transport.Transport": "*",
@@ -233,11 +234,11 @@ INTERNAL = {
     "minibroker_client.bridge.link.BridgeLink": "goes_back retry_policy source_connection "
     "target_connection tokens",
     "minibroker_client.channel.Channel": "adapt attach busy cancel_callbacks confirming consumers "
-    "current ended given_back go_on hears_returns leave leave_all missed on_cancelled pool "
+    "current ended go_on hears_returns leave leave_all missed pool "
     "prefetch publish_record raw returned returning send send_confirmed send_windowed "
     "tell_returned topology transactional unanswered",
     "minibroker_client.connection.Connection": "base call_by_policy channels close_buffer "
-    "closings confirm_window consumes_from declared_entities forked go_on_with_next_event link "
+    "closings confirm_window declared_entities forked go_on_with_next_event link "
     "lock notice_loss open_channels pool reconnect_once recovers retrying scheme time_left "
     "topology transport_of",
     "minibroker_client.serialization.serializers.SerializerRegistry": "changes reader",

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -154,9 +155,9 @@ class ChannelState:
         if declared is not None and declared.auto_delete and not self._is_consumed(started.queue):
             self.topology.forget_queue(started.queue)
 
+    @abstractmethod
     def _is_consumed(self, queue: str) -> bool:
         """Whether any channel of the connection has a consumer of the queue: looks at them all."""
-        raise NotImplementedError
 
     def _on_cancelled(self, tag: str) -> None:
         """The broker ended a consumer."""
