@@ -115,7 +115,8 @@ def _policy_settings(policy: Policy) -> Row:
 def vhost_metadata(vhost: VHost) -> Row:
     """What was said of a virtual host, and what RabbitMQ has where nothing was."""
     description = "Default virtual host" if vhost.name == "/" else ""
-    return {"description": description, "tags": [], **vhost.metadata}
+    kind = {"default_queue_type": "classic"} if vhost.profile.classic_shown else {}
+    return {"description": description, "tags": [], **kind, **vhost.metadata}
 
 
 def vhost_limits(vhost: VHost) -> dict[str, int]:

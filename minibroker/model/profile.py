@@ -136,6 +136,8 @@ class Profile:
     """Whether refusals say which access was refused: "read access to ..." (118)."""
     texts_of_4: bool
     """Whether refusals name the kinds of queues in the words of 4.x."""
+    classic_shown: bool
+    """Whether the HTTP API says "classic" of a queue or a virtual host that named no type."""
     passive_declare_needs_permission: bool
     """Whether a passive declare needs any one of the three permissions (120)."""
 
@@ -186,6 +188,7 @@ _V3_10 = Profile(
     keeps_cc_with_dlrk=False,
     access_texts_with_verb=False,
     texts_of_4=False,
+    classic_shown=False,
     passive_declare_needs_permission=False,
 )
 _V3_13 = replace(
@@ -222,6 +225,7 @@ _V4_2 = replace(
     quorum_takeover_by_priority=True,
     quorum_returns_by_age=True,
     classic_leader_locator=True,
+    classic_shown=True,
     stream_filters_refused=True,
     failover_argument=False,
     continues_client_x_death=False,

@@ -40,7 +40,7 @@ def queue_fields(node: Node) -> Fields[BaseQueue]:
         "durable": lambda queue: queue.declaration.durable,
         "auto_delete": lambda queue: queue.declaration.auto_delete,
         "exclusive": lambda queue: queue.declaration.exclusive,
-        "arguments": lambda queue: as_json(queue.declaration.arguments),
+        "arguments": _arguments,
         "node": lambda _: node.name,
         "state": lambda _: "running",
         "internal": lambda _: False,
@@ -84,6 +84,11 @@ def queue_fields(node: Node) -> Fields[BaseQueue]:
             _identity(queue), {"publish": queue.entered, **queue_counts((queue,))}
         ),
     }
+
+
+def _arguments(queue: BaseQueue) -> object:
+    kind = {"x-queue-type": queue.kind} if queue.vhost.profile.classic_shown else {}
+    return as_json({**queue.declaration.arguments, **kind})
 
 
 def _policy_name(queue: BaseQueue, operator: bool = False) -> str | None:

@@ -32,7 +32,9 @@ def _fields(node: Node) -> Fields[VHost]:
         "name": lambda vhost: vhost.name,
         "description": lambda vhost: vhost_metadata(vhost)["description"],
         "tags": lambda vhost: vhost_metadata(vhost)["tags"],
-        "default_queue_type": lambda vhost: vhost.metadata.get("default_queue_type", "undefined"),
+        "default_queue_type": lambda vhost: vhost_metadata(vhost).get(
+            "default_queue_type", "undefined"
+        ),
         "metadata": vhost_metadata,
         "protected_from_deletion": lambda vhost: vhost.metadata.get(PROTECTED, False),
         "tracing": lambda _: False,

@@ -36,7 +36,6 @@ NOT_HERE = {
     "garbage_collection", "reductions", "reductions_details", "backing_queue_status",  # of Erlang
     "recoverable_slaves", "pending_raft_commands",  # of clusters
     "storage_version", "cached_segments",  # of its files
-    "x-queue-type", "default_queue_type",  # 4 shows "classic" where nobody said it
 }  # fmt: skip
 NOT_ALWAYS = {"idle_since"}
 
