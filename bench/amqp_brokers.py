@@ -54,7 +54,7 @@ class Brokers:
         return self._started(name, SERVERS.MiniBrokerServer, *options)
 
     def rabbitmq(self) -> Any:
-        """Debian's RabbitMQ."""
+        """The RabbitMQ of the tests."""
         require_rabbitmq()
         return self._started("rabbitmq", SERVERS.RabbitMQServer)
 

@@ -1,7 +1,8 @@
 """The two AMQP servers that the clients talk to: MiniBroker as its command starts it, and a real
 RabbitMQ. Each has a directory and free loopback ports of its own.
 
-Both are of the version that MINIBROKER_TEST_RABBITMQ names, where a test names none.
+Both are of the version that MINIBROKER_TEST_RABBITMQ names, where a test names none. Without it
+that is 4.2, as in the default profile, or Debian's 3.10 where 4.2 is not installed.
 """
 
 from __future__ import annotations
@@ -24,7 +25,9 @@ EXTERNAL = Path(__file__).parents[2] / ".venv" / "external"
 """Where .ci/external-servers installs."""
 INSTALLED = {"3.10": Path("/usr"), **{v: EXTERNAL / f"rabbitmq-{v}" for v in ("3.13", "4.2")}}
 """Where each RabbitMQ is, with its Erlang: Debian's, and those of conda-forge."""
-VERSION = os.environ.get("MINIBROKER_TEST_RABBITMQ", "3.10")
+VERSION = os.environ.get("MINIBROKER_TEST_RABBITMQ") or (
+    "4.2" if (INSTALLED["4.2"] / "stamp").exists() else "3.10"
+)
 
 
 def rabbitmq_command(name: str = "rabbitmq-server", version: str = VERSION) -> Path:
