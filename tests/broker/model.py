@@ -59,8 +59,9 @@ class Model(SettlingModel):
             queues = [self.queues[name] for name in names if name in self.queues]
             results.append(self._publish(channel, msg, queues, mandatory))
         accepted = all(results)
-        while channel.tx_settled:
-            self._settle(channel, *channel.tx_settled.pop(0))
+        settled, channel.tx_settled = channel.tx_settled, []
+        for each in settled:
+            self._settle(channel, *each)
         if not accepted:
             raise Refused(406)
 

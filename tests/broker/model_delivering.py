@@ -173,7 +173,7 @@ class DeliveringModel(RoutingModel):
                 self._dead_letter(queue, msg, "maxlen")
             return False
         place = queue.enter(msg, self.now)
-        reader = self._next(queue)
+        reader = None if queue.kind == "quorum" and queue.ready else self._next(queue)
         if reader is not None:
             queue.taken += 1
             self._hand_over(place, reader)
@@ -395,6 +395,9 @@ class DeliveringModel(RoutingModel):
 
     def _unblock(self, queue: QueueModel, readers: list[Reader]) -> None:
         """Those of them that are out of turn and can go on do so, behind the others."""
+        for each in readers:
+            if each.queue is queue:
+                self._make_way(each)
         able = [each for each in queue.blocked if each in readers and each.eligible()]
         for each in able:
             queue.blocked.remove(each)

@@ -48,7 +48,6 @@ class SettlingModel(DeliveringModel):
         for delivery in group:
             if delivery.reader is not None:
                 delivery.reader.held -= 1
-                self._make_way(delivery.reader)
         if requeue and not queue.gone:
             self._unblock(queue, [reader] if reader is not None else [])
             self._requeue(queue, [delivery.place for delivery in group], cause)
