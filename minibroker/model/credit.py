@@ -18,15 +18,10 @@ if TYPE_CHECKING:
     from .channel import Channel
 
 
-def grant(consumer: Consumer, credit: int, drain: bool = False) -> None:
-    """Let a consumer have so many deliveries from here on, whatever it had left.
-
-    With `drain` it is about to ask whether it `has_all`: nothing may be on its way back then.
-    """
+def grant(consumer: Consumer, credit: int) -> None:
+    """Let a consumer have so many deliveries from here on, whatever it had left."""
     channel = consumer.channel
     with channel.guard:
-        while drain and channel.vhost.unsettled.go_on():
-            pass
         consumer.credit = credit
         if not credit:
             consumer.queue.consumers.pause(consumer)

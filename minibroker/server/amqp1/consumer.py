@@ -69,7 +69,7 @@ class ConsumerLink(OutgoingLink):
             self.take_credit(said)
             self._draining = drains = bool(said.drain)
             if not self.consumer.no_ack:
-                credit.grant(self.consumer, self._credit, drains)
+                credit.grant(self.consumer, self._credit)
             self.session.connection.drain()
         if said.echo and not drains:  # which has an answer of its own
             self.report(credit.available(self.consumer))
@@ -82,10 +82,14 @@ class ConsumerLink(OutgoingLink):
         if self._passed:
             self._passed = False
             credit.grant(self.consumer, self._credit)
-            if self.session.model.connection.outbox:
-                self.session.connection.outlet.woken()
-                return
-        if self._draining and (not self._credit or credit.has_all(self.consumer)):
+        elif not self._draining:
+            return
+        model = self.session.model
+        # Much that was released comes back in pieces, one a turn: the drain waits for it.
+        is_returning = self._draining and self._credit and model.vhost.unsettled.go_on()
+        if is_returning or model.connection.outbox:
+            self.session.connection.outlet.woken()
+        elif self._draining and (not self._credit or credit.has_all(self.consumer)):
             self._draining = False
             self.use_up()
             if not self.consumer.no_ack:
@@ -129,7 +133,7 @@ class ConsumerLink(OutgoingLink):
 
     def _is_wanted(self, message: bytes) -> bool:
         try:
-            sections = read(message)
+            sections = read(message, stored=True)
         except SyntaxInvalid:  # a client of AMQP 0-9-1 has said that its body is sections
             return False
         return all(matches(sections) for matches in self._filters)

@@ -78,8 +78,11 @@ class Sections:
     kept: KeptSections = field(default_factory=KeptSections)
 
 
-def read(data: bytes) -> Sections:
-    """The sections of a message. Raises SyntaxInvalid."""
+def read(data: bytes, stored: bool = False) -> Sections:
+    """The sections of a message. Raises SyntaxInvalid.
+
+    The annotations of a `stored` one may have any names: earlier versions took them.
+    """
     made = Sections(is_data=True)
     at, bare, body, end = 0, -1, -1, len(data)
     pieces: list[bytes] = []
@@ -98,7 +101,7 @@ def read(data: bytes) -> Sections:
             else:
                 made.is_data = False
         else:
-            _take(made, code, section.value)
+            _take(made, code, section.value, stored)
     if body < 0:
         raise SyntaxInvalid("a message without a body")
     if not made.is_data:
@@ -192,7 +195,7 @@ def _code(section: object, start: int) -> int:
     raise SyntaxInvalid(f"what stands at byte {start} of a message is no section")
 
 
-def _take(made: Sections, code: int, value: Any) -> None:
+def _take(made: Sections, code: int, value: Any, stored: bool) -> None:
     if code in {HEADER, PROPERTIES}:
         record = record_of(Described(code, value))
         if isinstance(record, Header):
@@ -204,7 +207,7 @@ def _take(made: Sections, code: int, value: Any) -> None:
         raise SyntaxInvalid(f"section 0x{code:02x} of a message is no map")
     if code == APPLICATION:
         made.application = value
-    elif reason := reserved(value):
+    elif not stored and (reason := reserved(value)):
         raise SyntaxInvalid(reason)
     elif code == ANNOTATIONS:
         made.annotations = value

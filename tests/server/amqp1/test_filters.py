@@ -14,8 +14,15 @@ from minibroker.wire.amqp1.records import (
     Source,
     record_of,
 )
-from minibroker.wire.amqp1.sections import ANNOTATIONS, APPLICATION, section
-from minibroker.wire.amqp1.values import Array, Described, Symbol
+from minibroker.wire.amqp1.sections import (
+    ANNOTATIONS,
+    APPLICATION,
+    KeptProperties,
+    KeptSections,
+    data_head,
+    section,
+)
+from minibroker.wire.amqp1.values import Array, Described, Symbol, encode
 from minibroker.wire.lettered import UnsignedByte
 
 if TYPE_CHECKING:
@@ -161,3 +168,13 @@ def test_a_filter_passes_over_a_message_that_only_claims_to_have_sections(
 )
 def test_a_filter_of_fields_in_other_types_is_not_in_the_answer(stream, wanted):
     assert attached(stream, "s", {Symbol("amqp:properties-filter"): wanted}) is None
+
+
+def test_a_filter_finds_a_stored_message_with_annotations_that_are_refused_now(client, channel):
+    channel.declare_queue("s", durable=True, arguments={"x-queue-type": "stream"})
+    before = section(APPLICATION, {"colour": "red"}) + data_head(1)
+    kept = KeptSections(encode({Symbol("plain"): 1}), before)
+    channel.publish("", "s", b"1", KeptProperties.of(Properties(), kept.packed()))
+    red = expression("application-properties", {"colour": "red"})
+    attached(client, "s", {**FIRST, Symbol("f"): red})
+    assert len(client.bodies()) == 1

@@ -625,3 +625,19 @@ def test_a_message_that_cannot_be_encoded_takes_no_credit(client, channel):
     client.receiver("/queues/q", credit=1)
     client.look()
     assert [each[-1:] for each in client.bodies()] == [b"2"]
+
+
+def test_credit_that_a_drain_replaces_takes_nothing_of_much_that_was_released(client, channel):
+    for _ in range(4):
+        channel.publish("", "q", b"1")
+    client.receiver("/queues/q", credit=10)
+    client.said.clear()
+    channel.vhost.most = 3
+    client.ask(
+        Disposition(role=True, first=0, last=3, settled=True, state=Released()),
+        Flow(4, 1000, 0, 1000, 1, 4, 1, drain=True),
+    )
+    client.server.broker.clock.advance(1)
+    client.look()
+    assert len(client.bodies()) == 1
+    assert channel.vhost.queues["q"].message_count == 3
