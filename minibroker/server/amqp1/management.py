@@ -176,6 +176,7 @@ def _delete_queue(request: Request) -> tuple[int, Any]:
 
 
 def _purge_queue(request: Request) -> tuple[int, Any]:
+    _check_name(request.name, "queue")
     return 200, {"message_count": UnsignedLong(request.channel.purge_queue(request.name))}
 
 

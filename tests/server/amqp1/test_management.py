@@ -91,6 +91,7 @@ def test_exchanges_are_bound_and_bindings_found(manager: Manager) -> None:
         ("PUT", "/queues/q", None, 400),
         ("PUT", "/queues/q", {"exclusive": True, "arguments": {"x-queue-type": "quorum"}}, 400),
         ("DELETE", "/queues/q%0A", None, 400),
+        ("DELETE", "/queues/q%0A/messages", None, 400),
         ("DELETE", "/exchanges/e%0A", None, 400),
         ("PUT", "/exchanges/e", {"type": "none"}, 400),
         ("DELETE", "/exchanges/amq.topic", None, 403),
