@@ -5,6 +5,7 @@ Source: RabbitMQ's `mc_mqtt` and `rabbit_mqtt_util` for what becomes what.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 from contextlib import suppress
 from datetime import datetime
@@ -31,7 +32,6 @@ TOPIC, DUE = "x-mqtt-topic", "x-mqtt-due"
 """Headers of a message that is kept: its topic, and when it expires (milliseconds of the epoch)."""
 EXACT = "x-mqtt-properties"
 """The header with those properties that AMQP would change, as MQTT writes them."""
-_CHANGEABLE = {"content_type", "response_topic", "user"}
 _ROUTING = {"CC", "BCC"}
 """Headers that are routing keys in AMQP."""
 _HIDDEN = {REPLY, CORRELATION, RETAIN, FORMAT, CLIENT, TOPIC, DUE, EXACT, *_ROUTING}
@@ -173,8 +173,20 @@ def _add_headers(headers: Table, values: dict[str, Any]) -> None:
         values["user"] = user
     if isinstance(exact := headers.get(EXACT), bytes):
         with suppress(MQTTError):  # a client of AMQP can put anything there
-            said = Reader(exact, 0, len(exact)).properties()
-            values.update({name: said[name] for name in said.keys() & _CHANGEABLE})
+            _restore(Reader(exact, 0, len(exact)).properties(), values)
+
+
+def _restore(exact: PropertyValues, values: dict[str, Any]) -> None:
+    """Put in the properties as they were sent, but for what was changed in AMQP since."""
+    if "content_type" in exact:
+        values.setdefault("content_type", exact["content_type"])
+    reply = exact.get("response_topic")
+    if reply and topic_of(key_of(reply)) == values.get("response_topic"):
+        values["response_topic"] = reply
+    if sent := exact.get("user"):
+        then, now = Counter(_user_properties(_headers(sent))), Counter(values.get("user", ()))
+        if then <= now:
+            values["user"] = [*sent, *(now - then).elements()]
 
 
 def _user_properties(headers: Table) -> list[tuple[str, str]]:

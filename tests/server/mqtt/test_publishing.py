@@ -9,6 +9,7 @@ import pytest
 
 from minibroker import Broker, Properties
 from minibroker.model.gate import BEHIND
+from minibroker.server.mqtt.conversion import to_mqtt
 from minibroker.wire import mqtt
 from minibroker.wire.fields import type_name
 from minibroker.wire.mqtt import MQTT5, Reason
@@ -353,3 +354,47 @@ def test_correlation_data_that_is_no_short_text_is_a_long_string(make_broker, da
     (said,) = device.publish("a", qos=0, correlation_data=data)
     assert said.values == {"correlation_data": data}
     assert type_name(channel.get("q").entry.message.headers["x-correlation-id"]) == "longstr"
+
+
+SENT = {
+    "content_type": "ü", "response_topic": "r/v1.0", "user": [("b", "1"), ("a", "2"), ("b", "3")],
+}  # fmt: skip
+
+
+def passed_on(broker, headers, **changes):
+    """What is heard of a message that a client of AMQP has got, changed and published again."""
+    channel = broker.connect().channel()
+    channel.declare_queue("q")
+    channel.bind_queue("q", "amq.topic", "in")
+    device = Device(broker, MQTT5)
+    device.connect()
+    device.subscribe("out")
+    device.publish("in", **SENT)
+    came = channel.get("q").entry.message.properties
+    changed = came.replace(headers={**came.headers, **headers}, **changes)
+    channel.publish("amq.topic", "out", b"x", changed)
+    (said,) = device.hear()
+    return said.values
+
+
+@pytest.mark.parametrize(
+    ("headers", "changed"),
+    [
+        ({}, {}),
+        ({"hop": "up"}, {"user": [*SENT["user"], ("hop", "up")]}),
+        ({"a": "new"}, {"user": [("b", "1"), ("b", "3"), ("a", "new")]}),
+        ({"x-reply-to-topic": "other"}, {"response_topic": "other"}),
+    ],
+)
+def test_headers_that_a_client_of_amqp_has_changed_come_as_they_are(make_broker, headers, changed):
+    assert passed_on(make_broker(), headers) == SENT | changed
+
+
+def test_a_content_type_that_a_client_of_amqp_has_set_comes(make_broker):
+    assert passed_on(make_broker(), {}, content_type="a/b") == SENT | {"content_type": "a/b"}
+
+
+def test_a_header_of_properties_that_is_cut_short_is_passed_over():
+    whole = mqtt.properties(SENT)
+    for size in range(len(whole)):
+        assert to_mqtt(Properties(headers={"x-mqtt-properties": whole[:size]})) == {}
