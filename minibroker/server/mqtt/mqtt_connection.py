@@ -16,7 +16,7 @@ from ...wire.mqtt import MQTT5, Connect, MQTTError, PropertyValues, Publish, Rea
 from ..protocol import CLOSED, GREETING, OPEN, OPENING, ServerConnection
 from ..sasl import LoginRefused
 from .clients import clients_of
-from .conversion import is_valid_filter
+from .conversion import is_valid_filter, to_amqp
 from .session import LONGEST_SESSION, QUEUES, Session, Subscription
 
 VERSIONS = {3: "MQTT 3-1-0", 4: "MQTT 3-1-1", MQTT5: "MQTT 5-0"}
@@ -150,6 +150,7 @@ class MQTTConnection(ServerConnection):
             if said.will.qos > 1 and said.version == MQTT5:
                 raise MQTTError(Reason.QOS_NOT_SUPPORTED, "a will of QoS 2")
             self._topic(said.will.topic, {})
+            to_amqp(0, said.will.properties)
         for name in ("receive_maximum", "maximum_packet_size"):
             if said.properties.get(name) == 0:
                 raise MQTTError(Reason.PROTOCOL_ERROR, f"the property {name} is 0")

@@ -12,6 +12,7 @@ from itertools import takewhile
 
 from sortedcontainers import SortedDict
 
+from ...model.arguments import QueueDeclaration, parse_queue
 from ...model.arguments.consumer import ConsumerSettings
 from ...model.channel import Channel
 from ...model.connection import Connection
@@ -48,7 +49,11 @@ class RetainedMessages:
         connection.name, connection.listed = "MQTT's retained messages", False
         self._vhost.connections.add(connection)
         self._channel = channel = connection.channel()
-        channel.declare_queue(QUEUE, durable=True, arguments={"x-queue-type": "classic"})
+        vhost, arguments = self._vhost, {"x-queue-type": "classic"}
+        if QUEUE not in vhost.queues:  # past `max-queues`: RabbitMQ needs no queue for this
+            wanted = QueueDeclaration(QUEUE, durable=True, arguments=arguments, vhost=vhost.name)
+            vhost.add_queue(wanted, parse_queue(wanted, vhost.profile))
+        channel.declare_queue(QUEUE, durable=True, arguments=arguments)
         tag = channel.consume(QUEUE)
         channel.consumers[tag].settings = PATIENT
 

@@ -398,3 +398,20 @@ def test_a_client_may_take_any_time_to_ack(make_broker, clock):
     clock.advance("1d")
     assert not device.hear()
     assert not device.server.ending
+
+
+def test_a_will_with_a_subscription_identifier_is_refused_at_once(make_broker):
+    device = Device(make_broker(), MQTT5)
+    said = device.connect(will=("a", b"bye", 1, False), will_values={"subscription_id": [1]})
+    assert said.codes[1] == Reason.PROTOCOL_ERROR
+
+
+def test_a_message_is_retained_though_no_more_queues_may_be_made(make_broker):
+    broker = make_broker()
+    broker.vhosts["/"].limits.queues = 1
+    device = Device(broker)
+    device.connect()
+    device.subscribe("a")
+    device.publish("b", b"kept", retain=True)
+    assert not device.server.ending
+    assert [each.body for each in device.subscribe("b")[1:]] == [b"kept"]
