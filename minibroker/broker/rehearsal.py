@@ -18,6 +18,7 @@ def copy_declared(source: BrokerModel, to: BrokerModel) -> None:
     """
     with source.guard:
         to.limits = replace(source.limits)
+        to.default_queue_type = source.default_queue_type
         to.parameters.update(source.parameters)
         for user in source.users.by_name.values():
             to.users.by_name[user.name] = user.copy()

@@ -96,6 +96,7 @@ def _prepare(broker: Broker, values: Mapping[str, Any]) -> None:
     """Virtual hosts, definitions, limits and users. Raises OptionError."""
     earlier_users = set(broker.users.by_name)
     broker.users.loopback = values["loopback-users"]
+    broker.model.default_queue_type = values["default-queue-type"]
     for name in values["vhost"]:
         broker.add_vhost(name)
     if values["definitions"] is not None:
@@ -103,9 +104,6 @@ def _prepare(broker: Broker, values: Mapping[str, Any]) -> None:
         from .definitions import import_files  # noqa: PLC0415 -- see above
 
         earlier_users -= import_files(broker, values["definitions"])
-    for vhost in broker.vhosts.values():
-        if values["default-queue-type"] and "default_queue_type" not in vhost.metadata:
-            broker.describe_vhost(vhost.name, default_queue_type=values["default-queue-type"])
     # Also when there are none: a log has those of the run before.
     limits = broker.model.limits
     queues, connections = values["max-queues"], values["max-connections"]

@@ -115,8 +115,9 @@ def _policy_settings(policy: Policy) -> Row:
 def vhost_metadata(vhost: VHost) -> Row:
     """What was said of a virtual host, and what RabbitMQ has where nothing was."""
     description = "Default virtual host" if vhost.name == "/" else ""
-    kind = {"default_queue_type": "classic"} if vhost.profile.classic_shown else {}
-    return {"description": description, "tags": [], **kind, **vhost.metadata}
+    kind = vhost.default_queue_type or ("classic" if vhost.profile.classic_shown else None)
+    default = {"default_queue_type": kind} if kind else {}
+    return {"description": description, "tags": [], **default, **vhost.metadata}
 
 
 def vhost_limits(vhost: VHost) -> dict[str, int]:

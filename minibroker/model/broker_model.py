@@ -86,6 +86,8 @@ class BrokerModel:
         self.users = Users()
         self.limits = Limits()
         """How many there may be in all virtual hosts together."""
+        self.default_queue_type: str | None = None
+        """That of virtual hosts that name none."""
         self.parameters: Parameters = {}
         self.journal: Journal | None = None
         """Who keeps what has to outlive the process, once a log is open."""

@@ -187,7 +187,7 @@ class Declarations:
 
     def _give_type(self, declaration: QueueDeclaration) -> None:
         """Let a queue that says no type have that of its virtual host, if it can be of it."""
-        default = self.vhost.metadata.get("default_queue_type")
+        default = self.vhost.default_queue_type
         if default is None or "x-queue-type" in declaration.arguments:
             return
         if default == "classic" or (declaration.durable and not declaration.auto_delete):

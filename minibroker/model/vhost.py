@@ -107,6 +107,11 @@ class VHost:
         found: Mapping[str, Any] = self.broker.parameters.get((self.name, *METADATA), {})
         return found
 
+    @property
+    def default_queue_type(self) -> str | None:
+        """The type of queues that name none; None where neither it nor the broker has one."""
+        return self.metadata.get("default_queue_type") or self.broker.default_queue_type
+
     def handed_out(self) -> Iterator[Entry]:
         """What is unacked on any channel, or settled and not carried out."""
         for connection in self.connections:

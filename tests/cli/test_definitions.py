@@ -11,6 +11,9 @@ import pytest
 from minibroker import Broker, ManualClock
 from minibroker.cli import main
 from minibroker.cli.definitions import import_files
+from minibroker.cli.options import collect
+from minibroker.cli.remote.api import Api
+from minibroker.cli.serve import _prepare
 from minibroker.management import serve
 from minibroker.server.settings import OptionError
 from minibroker.wire.amqp import spec
@@ -102,3 +105,22 @@ def test_serve_declares_what_a_file_has_at_its_start(tmp_path: Path) -> None:
     ):
         answer = client.call(spec.QueueDeclare("jobs", passive=True))
         assert isinstance(answer, spec.QueueDeclareOk)
+
+
+def test_the_default_queue_type_holds_in_each_virtual_host_that_names_none(
+    broker: Broker, url: str, tmp_path: Path
+) -> None:
+    file = tmp_path / "definitions.json"
+    vhosts = [{"name": "early"}, {"name": "own", "default_queue_type": "classic"}]
+    queues = [{"name": "q", "vhost": name} for name in ("/", "early", "own")]
+    file.write_text(json.dumps({"vhosts": vhosts, "queues": queues}))
+    _prepare(broker, collect({"default_queue_type": "quorum", "definitions": str(file)}, {}))
+    api = Api(url)
+    api.ask("PUT", "vhosts", "late", body={})
+    api.ask("PUT", "queues", "late", "q", body={"durable": True})
+    wanted = {"/": "quorum", "early": "quorum", "late": "quorum", "own": "classic"}
+    assert {each["vhost"]: each["type"] for each in api.get("queues")} == wanted
+    assert {each["name"]: each["default_queue_type"] for each in api.get("vhosts")} == wanted
+    assert api.get("overview")["default_queue_type"] == "quorum"
+    preview = api.ask("POST", "definitions-preview", body={"queues": queues})
+    assert not any(preview.values())

@@ -278,6 +278,9 @@ class _Importer:
         name, kind = item.text("name"), item.text("type", None)
         arguments = item.table("arguments")
         from_elsewhere = name.startswith("amq.")  # another broker made that name
+        current = vhost.queues.get(name)
+        if current is not None and current.kind == vhost.default_queue_type:
+            kind = kind or current.declaration.arguments.get("x-queue-type")  # which it was given
         if kind is not None or from_elsewhere:
             arguments = {"x-queue-type": kind or "classic", **arguments}
         if vhost.profile.queue_mode_refused:
@@ -292,7 +295,6 @@ class _Importer:
             vhost=vhost.name,
             server_named=from_elsewhere,
         )
-        current = vhost.queues.get(name)
         if current is None:
             vhost.declarations.declare_queue(declaration, self._connection(vhost), False)
         else:

@@ -41,7 +41,7 @@ def _overview(request: ApiRequest) -> object:
         "crypto_lib_version": ssl.OPENSSL_VERSION,
         "cluster_tags": {},
         "node_tags": {},
-        "default_queue_type": "classic",
+        "default_queue_type": request.broker.model.default_queue_type or "classic",
         "is_op_policy_updating_enabled": True,
         "disable_stats": False,
         "enable_queue_totals": False,
