@@ -29,9 +29,11 @@ OF_RABBITMQ_3_10 = read_definitions((Path(__file__).parent / "rabbitmq-3.10.json
 
 
 def without_what_is_new(definitions: dict[str, Any]) -> dict[str, list[Any]]:
-    """The lists in an order of their own; virtual hosts by their names alone, as 3.10 has them."""
+    """The lists in an order of their own, and alike where 3.10 says less than 4 does."""
     lists = {name: deepcopy(each) for name, each in definitions.items() if isinstance(each, list)}
     lists["vhosts"] = [{"name": each["name"]} for each in lists["vhosts"]]
+    for each in lists["queues"]:
+        each["arguments"].setdefault("x-queue-type", "classic")
     return {name: sorted(each, key=in_order) for name, each in lists.items()}
 
 
@@ -464,3 +466,14 @@ def test_a_new_default_type_changes_no_queue_and_an_own_export_nothing(broker: B
 
 def test_the_default_virtual_host_is_exported_with_its_description(broker: Broker) -> None:
     assert export_definitions(broker)["vhosts"][0]["description"] == "Default virtual host"
+
+
+def test_an_export_of_rabbitmq_4_names_the_type_of_each_queue() -> None:
+    with Broker(clock=ManualClock()) as broker, Broker(clock=ManualClock()) as other:
+        broker.connect().channel().declare_queue("q", durable=True)
+        import_definitions(other, export_definitions(broker))
+        assert export_definitions(other) == export_definitions(broker)
+        other.add_vhost("v")
+        other.describe_vhost("v", default_queue_type="quorum")
+        import_definitions(other, export_definitions(broker, "/"), "v")
+        assert other.vhosts["v"].queues["q"].kind == "classic"

@@ -80,9 +80,9 @@ def _vhost(vhost: VHost) -> Row:
 
 def _queues(vhost: VHost, transient: bool) -> Iterator[Row]:
     # A queue that names no type would be imported as one of the default type.
-    is_classic = vhost.metadata.get("default_queue_type", "classic") == "classic"
+    typed = vhost.profile.classic_shown or vhost.default_queue_type not in {None, "classic"}
     for queue in vhost.queues.values():
-        kind = {} if is_classic else {"x-queue-type": queue.kind}
+        kind = {"x-queue-type": queue.kind} if typed else {}
         declared = queue.declaration
         if queue.owner is None and (declared.durable or transient):
             yield {
