@@ -77,6 +77,8 @@ def test_users_see_and_close_their_own(broker, as_user):
     (own,) = ann.get("/connections")
     assert own["user"] == "ann"
     assert bob("DELETE", f"/connections/{quote(own['name'], '')}").status == 401
+    for method in ("GET", "DELETE"):
+        assert bob(method, "/connections/username/ann").status == 401
     assert ann("DELETE", "/connections/username/ann").status == 204
     assert [each.user for each in broker.connections()] == ["bob"]
 

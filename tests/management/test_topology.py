@@ -93,7 +93,8 @@ def test_a_policy_shows_at_the_queues_that_it_applies_to(ask, as_user, broker):
     assert queue["effective_policy_definition"] == {"max-length": 3}
     ann = as_user("ann", "policymaker")
     broker.set_permissions("ann")
-    assert ann("DELETE", "/operator-policies/%2F/o").status == 401
+    for method in ("GET", "DELETE"):
+        assert ann(method, "/operator-policies/%2F/o").status == 401
     assert ann("DELETE", "/policies/%2F/p").status == 204
 
 

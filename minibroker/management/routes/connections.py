@@ -136,6 +136,8 @@ def _find(request: ApiRequest) -> Connection:
 
 
 def _of_user(request: ApiRequest) -> list[Connection]:
+    if request.names["user"] != request.login.name:
+        request.login.ensure("monitoring")
     return [each for each in _visible(request) if each.user == request.names["user"]]
 
 

@@ -6,6 +6,7 @@ from functools import partial
 
 from ..from_json import wrong_type
 from ..lists import detailed, listed
+from ..login import Tag
 from ..refusals import bad_request, not_found, or_not_found
 from ..request import ApiRequest, Resource, put_response
 from ..to_json import Row, policy_rows
@@ -21,12 +22,10 @@ def _policies(operator: bool, request: ApiRequest) -> object:
 
 
 def _policy(operator: bool, request: ApiRequest) -> object:
-    request.login.ensure("policymaker")
     return detailed(request, or_not_found(_find(operator, request)))
 
 
 def _put(operator: bool, request: ApiRequest) -> object:
-    request.login.ensure("administrator" if operator else "policymaker")
     was_there, body = _find(operator, request) is not None, request.body
     body.ensure_keys("pattern", "definition")
     if not body.table("definition"):
@@ -46,23 +45,22 @@ def _put(operator: bool, request: ApiRequest) -> object:
 
 
 def _delete(operator: bool, request: ApiRequest) -> None:
-    request.login.ensure("administrator" if operator else "policymaker")
     vhost, name = request.vhost().name, request.names["policy"]
     if not request.broker.delete_policy(name, vhost=vhost, operator=operator):
         raise not_found()
 
 
-def _resources(path: str, operator: bool) -> list[Resource]:
+def _resources(path: str, needs: Tag, operator: bool) -> list[Resource]:
     of_one = {"GET": _policy, "PUT": _put, "DELETE": _delete}
     methods = {method: partial(handler, operator) for method, handler in of_one.items()}
     return [
         Resource(path, {"GET": partial(_policies, operator)}),
         Resource(path + "/{vhost}", {"GET": partial(_policies, operator)}),
-        Resource(path + "/{vhost}/{policy}", methods),
+        Resource(path + "/{vhost}/{policy}", methods, needs),
     ]
 
 
 RESOURCES = (
-    *_resources("/policies", operator=False),
-    *_resources("/operator-policies", operator=True),
+    *_resources("/policies", "policymaker", operator=False),
+    *_resources("/operator-policies", "administrator", operator=True),
 )
