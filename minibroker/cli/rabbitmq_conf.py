@@ -43,7 +43,7 @@ AS_IT_IS = re.compile(r"definitions\.(import_backend|skip_if_unchanged)|log\.con
 """Keys for what is so here anyway."""
 LEVELS = {"notice": "info", "critical": "error", "none": "error"}
 LINE = re.compile(r"""\s*([\w.$-]+)\s*=\s*(?:'([^']*)'|([^#]*?))\s*(?:#.*)?""")
-NAMED = re.compile(r"\$\(([^()]+)\)")
+NAMED = re.compile(r"\$\(\s*([^()]+?)\s*\)")
 """What stands in a value for that of another key, or of a variable of the environment."""
 
 Line: TypeAlias = tuple[str, str, str]

@@ -171,7 +171,7 @@ def test_the_share_of_memory_is_that_of_this_machine(tmp_path: Path) -> None:
 
 
 def test_a_name_in_a_value_stands_for_another_key_or_a_variable(tmp_path: Path) -> None:
-    text = "default_user = $(default_vhost)-1\ndefault_vhost = shop\ndefault_pass = '$(SECRET)'"
+    text = "default_user = $( default_vhost )-1\ndefault_vhost = shop\ndefault_pass = '$(SECRET)'"
     (user,) = read(tmp_path, text, {"SECRET": "a$(b)"})["users"]
     assert (user["name"], user["password"]) == ("shop-1", "a$(b)")
     with pytest.raises(OptionError, match=r"line 3: default_pass: \$\(SECRET\) is not set"):
