@@ -17,14 +17,21 @@ PAUSE = 0.3
 """Seconds between two looks at whether a shovel has ended."""
 STUCK_AFTER = 30.0
 """Seconds without any progress after which it is taken for stuck."""
+COUNTED_AFTER = 12.0
+"""Seconds after which RabbitMQ's counts of a queue tell of what has happened."""
 LOOK = {"count": 1, "encoding": "auto", "ackmode": "ack_requeue_true"}
 """What takes the first message, and puts it back."""
 
 
 def peek(api: Api, vhost: str, queue: str, wanted: dict[str, Any]) -> dict[str, Any]:
-    """The head of a queue. Says what that does to the messages."""
+    """The head of a queue. Says what that does to the messages; raises Refused if it loses any."""
     if wanted.get("unacked") or wanted.get("after") is not None:
         raise Refused("a RabbitMQ shows the first messages of a queue alone")
+    if has_delivery_limit(api.get("queues", vhost, queue), _version(api)):
+        raise Refused(
+            "RabbitMQ takes messages to show them, and each look would count towards the delivery "
+            f"limit of queue {queue!r}, which then gives them up"
+        )
     body = {**LOOK, "count": wanted["count"]}
     if "truncate" in wanted:
         body["truncate"] = wanted["truncate"]
@@ -32,11 +39,23 @@ def peek(api: Api, vhost: str, queue: str, wanted: dict[str, Any]) -> dict[str, 
     if found:
         print(
             "minibroker peek: RabbitMQ takes messages to show them, and puts them back: they are "
-            "marked as redelivered now, and each look counts towards the delivery limit of a "
-            "quorum queue, which then gives them up",
+            "marked as redelivered now",
             file=sys.stderr,
         )
     return {"messages": found, "next": None}
+
+
+def has_delivery_limit(queue: dict[str, Any], version: str) -> bool:
+    """Whether a queue, as the API shows it, gives up messages that came back too often."""
+    if queue.get("type") != "quorum":
+        return False
+    policy = queue.get("effective_policy_definition") or {}
+    said = {queue["arguments"].get("x-delivery-limit"), policy.get("delivery-limit")} - {None}
+    return max(said) >= 0 if said else not version.startswith("3.")
+
+
+def _version(api: Api) -> str:
+    return str(api.get("overview")["rabbitmq_version"])
 
 
 def send_on(api: Api, vhost: str, queue: str, verb: str, wanted: dict[str, Any]) -> dict[str, Any]:
@@ -45,7 +64,8 @@ def send_on(api: Api, vhost: str, queue: str, verb: str, wanted: dict[str, Any])
         raise Refused(
             "a RabbitMQ can only move all messages of a queue: minibroker move QUEUE TARGET"
         )
-    if api.get("queues", vhost, queue).get("type") == "stream":
+    source = api.get("queues", vhost, queue)
+    if source.get("type") == "stream":
         raise Refused("a stream keeps its messages: none can be moved out of it")
     if "exchange" in wanted:
         _ensure_routes(api, vhost, wanted["exchange"] or "amq.default")
@@ -71,11 +91,26 @@ def send_on(api: Api, vhost: str, queue: str, verb: str, wanted: dict[str, Any])
             f"(rabbitmq-plugins enable rabbitmq_shovel): {error}"
         ) from None
     _wait(api, path, (vhost, queue))
-    # A shovel ends also when its target refused messages. Counts are seconds old; `get` is not.
-    first = api.ask("POST", "queues", vhost, queue, "get", body={**LOOK, "truncate": 1})
+    count = _left(api, source)
     reason = "the target refused them, or they came meanwhile"
-    left = [{"reason": reason, "count": each["message_count"] + 1} for each in first]
-    return {"count": None, "left": left}
+    return {"count": None, "left": [{"reason": reason, "count": count}] if count else []}
+
+
+def _left(api: Api, before: dict[str, Any]) -> int:
+    """How many messages a queue has after a shovel, which ends also when its target refused some.
+
+    Counts are seconds old. A look is not, but could be the delivery that loses a message.
+    """
+    path = "queues", before["vhost"], before["name"]
+    if not has_delivery_limit(before, _version(api)):
+        first = api.ask("POST", *path, "get", body={**LOOK, "truncate": 1})
+        return first[0]["message_count"] + 1 if first else 0
+    end = time.monotonic() + COUNTED_AFTER
+    while True:
+        count: int = api.get(*path).get("messages_ready", 0)
+        if (before.get("messages_ready") and not count) or time.monotonic() >= end:
+            return count
+        time.sleep(PAUSE)
 
 
 def _ensure_routes(api: Api, vhost: str, name: str) -> None:

@@ -10,6 +10,8 @@ import pytest
 
 import minibroker
 from minibroker import Properties
+from minibroker.cli import main
+from minibroker.cli.remote import rabbitmq
 from minibroker.cli.remote.api import Api
 
 if TYPE_CHECKING:
@@ -86,6 +88,47 @@ def test_a_message_is_published_looked_at_and_taken(
     command("delete", "queue", queue)
 
 
+@pytest.mark.parametrize(
+    ("arguments", "limited"),
+    [
+        (["x-queue-type=classic"], False),
+        (["x-queue-type=quorum", "x-delivery-limit=0"], True),
+    ],
+)
+def test_a_look_loses_no_message_and_says_what_it_does(
+    command: Command, name: Callable[[str], str], arguments: list[str], limited: bool
+) -> None:
+    queue, is_ours = name("q"), "minibroker_version" in Api(command.url).get("overview")
+    command("declare", "queue", queue, *(f"--argument={each}" for each in arguments))
+    command("publish", queue, "1")
+    command("peek", queue, status=int(limited and not is_ours))
+    said = "delivery limit" if limited else "marked as redelivered"
+    assert (said in command.errors) != is_ours
+    assert len(command.json("get", queue)) == 1
+
+
+@pytest.mark.parametrize(
+    ("version", "argument", "policy", "limited"),
+    [
+        ("3.13.7", None, None, False),
+        ("3.13.7", None, 5, True),
+        ("4.2.5", None, None, True),
+        ("4.2.5", -1, None, False),
+        ("4.2.5", None, -1, False),
+        ("4.2.5", -1, 5, True),
+    ],
+)
+def test_a_quorum_queue_has_a_delivery_limit_by_argument_policy_or_version(
+    version: str, argument: int | None, policy: int | None, limited: bool
+) -> None:
+    queue = {
+        "type": "quorum",
+        "arguments": {"x-delivery-limit": argument},
+        "effective_policy_definition": {"delivery-limit": policy},
+    }
+    assert rabbitmq.has_delivery_limit(queue, version) == limited
+
+
 def test_a_message_that_no_queue_takes_is_told(command: Command) -> None:
     command("publish", "nowhere", "x", status=1)
     assert command.errors == "minibroker publish: no queue took it: the message is gone\n"
@@ -114,6 +157,20 @@ def test_what_the_target_refuses_stays_and_is_told(
         command("publish", here, body)
     command("move", here, full, status=1)
     assert command.errors.startswith("2 stay: ")
+
+
+def test_a_move_does_not_look_at_what_stays_in_a_queue_with_a_delivery_limit(
+    command: Command, name: Callable[[str], str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    here, there = name("here"), name("there")
+    command("declare", "queue", here, "--type", "quorum", "--argument", "x-delivery-limit=5")
+    command("declare", "queue", there)
+    command("publish", here, "1")
+    monkeypatch.setattr(rabbitmq, "COUNTED_AFTER", 0)
+    monkeypatch.delattr(rabbitmq, "LOOK")
+    # What it says depends on how old RabbitMQ's counts are.
+    assert main(["move", here, there, "--url", command.url]) in {0, 1}
+    assert len(command.json("get", there)) == 1
 
 
 def test_nothing_moves_out_of_a_stream_or_into_an_exchange_without_bindings(
