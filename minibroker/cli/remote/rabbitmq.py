@@ -50,8 +50,9 @@ def has_delivery_limit(queue: dict[str, Any], version: str) -> bool:
     if queue.get("type") != "quorum":
         return False
     policy = queue.get("effective_policy_definition") or {}
-    said = {queue["arguments"].get("x-delivery-limit"), policy.get("delivery-limit")} - {None}
-    return max(said) >= 0 if said else not version.startswith("3.")
+    said = queue["arguments"].get("x-delivery-limit"), policy.get("delivery-limit")
+    limits: list[int] = [each for each in said if each is not None]
+    return max(limits) >= 0 if limits else not version.startswith("3.")
 
 
 def _version(api: Api) -> str:
