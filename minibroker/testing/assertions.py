@@ -33,6 +33,8 @@ class QueueState:
     consumers: int
     messages: Callable[[], list[QueuedMessage]]
     """Gives the ready ones, for those who want to see them."""
+    is_fragile: bool = False
+    """Whether to look at them may cost a message, or skip the test."""
 
     @property
     def numbers(self) -> dict[str, int]:
@@ -207,6 +209,8 @@ class Assertions(ABC):
         wrong = [
             f"  {each}: {actual[each]}, not {asked[each]!r}" for each in differs(asked, actual)
         ]
+        if wrong and state.is_fragile:
+            raise _failure([f"queue {name!r} is not as expected", *wrong])
         there = state.messages() if wrong or bodies is not ANYTHING else []
         if not _bodies_match(bodies, there):
             wrong += ["  bodies:", *_bodies_difference(bodies, there)]

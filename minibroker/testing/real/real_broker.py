@@ -91,7 +91,8 @@ class RealBroker(Assertions):
         state = self._ask(queue, self._control.state)
         held = len(self._traffic.unacked(queue))
         look = partial(self._ask, queue, self._looks.into)
-        return QueueState(state.message_count, held, state.consumer_count, look)
+        is_fragile = self._traffic.kind(queue) in ("quorum", "stream")
+        return QueueState(state.message_count, held, state.consumer_count, look, is_fragile)
 
     def _ask(self, queue: str, ask: Callable[[str], Any]) -> Any:
         """Ask the broker about a queue; what it refuses skips the test."""

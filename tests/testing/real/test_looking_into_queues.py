@@ -72,3 +72,18 @@ def test_a_dead_letter_counts_once_also_if_it_is_redelivered_when_first_seen(
     broker.assert_dead_lettered(times=1)
     raw.reject(raw.get("dead").delivery.tag, requeue=True)
     broker.assert_dead_lettered(times=1)
+
+
+@pytest.mark.parametrize(
+    "arguments", [QUORUM | {"x-delivery-limit": 0}, {"x-queue-type": "stream"}], ids=str
+)
+def test_wrong_numbers_fail_also_where_a_look_would_skip(
+    broker: RealBroker, raw, arguments, monkeypatch
+) -> None:
+    monkeypatch.setattr("minibroker.testing.real.real_broker.PATIENCE", 0)
+    raw.call(QueueDeclare("q", durable=True, arguments=arguments))
+    raw.publish("", "q", b"1", raw.properties({}))
+    for bodies in ({}, {"bodies": [b"1"]}):
+        with pytest.raises((AssertionError, pytest.skip.Exception)) as raised:
+            broker.assert_queue("q", consumers=1, **bodies)
+        assert "consumers: 0, not 1" in str(raised.value)
