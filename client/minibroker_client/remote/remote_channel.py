@@ -258,8 +258,8 @@ class RemoteChannel(MemoryChannel):
 
     def nack(self, tag: int, multiple: bool = False, requeue: bool = True) -> None:
         """basic.nack: at once. `LeaseLost` when somebody else has the message by now."""
-        if not requeue:
-            self._read_if_letters_go_nowhere("basic.nack", tag, multiple)
+        if not requeue and not self.attempt("basic.nack", self._letters_arrive, tag, multiple):
+            self.read_declarations("basic.nack")
         lost = self._mark_ended(tag, multiple)
         super().nack(tag, multiple, requeue)
         self.flush("basic.nack")
@@ -268,27 +268,30 @@ class RemoteChannel(MemoryChannel):
 
     def reject(self, tag: int, requeue: bool = True) -> None:
         """basic.reject: at once. `LeaseLost` when somebody else has the message by now."""
-        if not requeue:
-            self._read_if_letters_go_nowhere("basic.reject", tag, False)
+        if not requeue and not self.attempt("basic.reject", self._letters_arrive, tag, False):
+            self.read_declarations("basic.reject")
         lost = self._mark_ended(tag, False)
         super().reject(tag, requeue)
         self.flush("basic.reject")
         self.remote.has_settled()
         self._raise_if_lost(lost)
 
-    def _read_if_letters_go_nowhere(self, method: str, tag: int, multiple: bool) -> None:
-        """Read what others declared, if a delivery that is given up would be lost on its way."""
+    def _letters_arrive(self, tag: int, multiple: bool) -> bool:
+        """Whether a queue is known here for each dead letter that these would become."""
         unacked = self.inner.unacked
-        for each in [each for each in unacked if not tag or each <= tag] if multiple else [tag]:
-            entry = unacked.get(each)
-            if entry is not None and (to := entry.queue.settings).dead_letter_exchange is not None:
-                key, message = to.dead_letter_routing_key, entry.message
-                key = message.routing_key if key is None else key
-                if not self.remote.routes(
-                    Message(to.dead_letter_exchange, key, message.properties, b"")
+        with self.remote.lock:
+            for each in [at for at in unacked if not tag or at <= tag] if multiple else [tag]:
+                entry = unacked.get(each)
+                if (
+                    entry is not None
+                    and (to := entry.queue.settings).dead_letter_exchange is not None
                 ):
-                    self.read_declarations(method)
-                    return
+                    key, message = to.dead_letter_routing_key, entry.message
+                    key = message.routing_key if key is None else key
+                    letter = Message(to.dead_letter_exchange, key, message.properties, b"")
+                    if not self.remote.routes(letter):
+                        return False
+        return True
 
     def _mark_ended(self, tag: int, multiple: bool) -> int | None:
         """Mark the deliveries that are meant and whose lease has ended; the first one's tag."""

@@ -261,3 +261,16 @@ def test_who_only_gets_learns_where_what_has_expired_is_to_go(opened: Opened, cl
     clock.seconds += 1
     assert side.channel.get("q") is None
     assert side.driver.system.bodies("graves") == [b"dead"]
+
+
+def test_nobody_binds_while_the_way_of_a_dead_letter_is_looked_for(
+    opened: Opened, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    side = opened()
+    side.channel.call(QueueDeclare("q", arguments=DEAD))
+    side.publish("q")
+    side.channel.get("q")
+    remote, locked = side.connection.remote, []
+    monkeypatch.setattr(remote, "routes", lambda _: locked.append(remote.lock._is_owned()))
+    side.channel.reject(1, requeue=False)
+    assert locked == [True]
