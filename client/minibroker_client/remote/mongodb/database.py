@@ -32,6 +32,8 @@ class Database:
         """Connect and log in. The virtual host is its name; `default` where there is none."""
         self.pymongo = needed("pymongo", "mongodb")
         self.errors = needed("pymongo.errors", "mongodb")
+        self.is_lost = False
+        """Whether the server has failed to answer: to ask again may take as long."""
         name = address.virtual_host.strip("/")
         try:
             self._open(address, name or default, "")
@@ -82,6 +84,7 @@ class Database:
         except self.errors.InvalidName as error:
             raise ValueError(f"mongodb:// {error}") from error
         except self.errors.PyMongoError as error:
+            self.is_lost |= isinstance(error, self.errors.ConnectionFailure)
             raise DriverError(f"MongoDB: {str(error).partition(', full error: ')[0]}") from error
 
     def find(self, collection: Any, meant: dict[str, Any], *fields: Any, **how: Any) -> list[Any]:

@@ -16,6 +16,7 @@ import secrets
 import threading
 import time
 from collections.abc import Sequence
+from datetime import UTC, datetime
 from typing import Any
 
 from ..driver import Leased, Outgoing, QueueInfo
@@ -112,6 +113,10 @@ class OwnForm:
         """The filter for all messages of a queue."""
         return {"queue": queue}
 
+    def older(self) -> dict[str, Any]:
+        """The filter for what was published until now, by the clocks of the publishers."""
+        return {"seq": {"$lt": self._clock.now() * 1_000_000}}
+
     def ready(self, queue: str) -> dict[str, Any]:
         """The filter for those that may be leased."""
         return {"queue": queue, "until": 0}
@@ -189,7 +194,6 @@ class KombuForm:
             {"name": "minibroker_leasing", "keys": [("queue", 1), ("priority", 1), ("until", 1)]},
         ]
         self._clock = clock
-        self._new_id = needed("bson", "mongodb").ObjectId
 
     def know(self, queue: QueueInfo) -> None:
         """Nothing to know: all queues have the same priorities."""
@@ -201,7 +205,6 @@ class KombuForm:
     def _document(self, outgoing: Outgoing) -> dict[str, Any]:
         priority = min(outgoing.message.properties.priority or 0, HIGHEST)
         document: dict[str, Any] = {
-            "_id": self._new_id(),
             "payload": envelope_of(outgoing.message, outgoing.expires),
             "queue": outgoing.queue,
             "priority": HIGHEST - priority,
@@ -215,6 +218,11 @@ class KombuForm:
         """By both names."""
         return {"queue": {"$in": [queue, hidden(queue)]}}
 
+    def older(self) -> dict[str, Any]:
+        """An `_id` begins with the second in which it was made."""
+        now = datetime.fromtimestamp(self._clock.now() // 1000, UTC)
+        return {"_id": {"$lt": needed("bson", "mongodb").ObjectId.from_datetime(now)}}
+
     def ready(self, queue: str) -> dict[str, Any]:
         """What Kombu would take, too."""
         return {"queue": queue}
@@ -226,7 +234,7 @@ class KombuForm:
 
     def still(self, meant: dict[str, Any], ids: list[Any]) -> dict[str, Any]:
         """The name of their queue may have changed."""
-        return {"_id": {"$in": ids}} | meant
+        return meant | {"_id": {"$in": ids}}
 
     def taken(self, queue: str, token: str, until: int) -> dict[str, Any]:
         """Out of Kombu's sight."""

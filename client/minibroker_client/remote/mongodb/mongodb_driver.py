@@ -43,7 +43,7 @@ AT_ONCE = 2000
 BUSY = 0.05
 """Seconds for which a queue that has messages is not asked again for what has become due."""
 LAST_LOOK = 3.0
-"""Seconds that closing has for what was put into deleted queues."""
+"""Seconds for deleting what was put into deleted queues."""
 
 
 class MongoDriver:
@@ -57,7 +57,7 @@ class MongoDriver:
         Options: `lease`, `prefix` of the collections, `envelope`; with that also Kombu's
         `messages_collection` and `routing_collection`.
         """
-        is_shared = is_asked_for(address.options)
+        self._is_shared = is_shared = is_asked_for(address.options)
         self.lease_seconds = lease_of(address)
         self.clock = ServerClock()
         self.form = KombuForm(self.clock) if is_shared else OwnForm(self.clock)
@@ -123,14 +123,23 @@ class MongoDriver:
             logger.warning("collection %r may lack an index: %s", self.messages.name, error)
 
     def delete(self, queue: str) -> None:
-        """Delete its messages."""
+        """Delete its messages; only the older ones, when it is declared again meanwhile."""
         self._busy_until.pop(queue, None)
-        self._delete(self.form.all(queue))
+        everything, older = self.form.all(queue), self.form.older()
+        for some in self._in_steps(everything):
+            if self._facts.among([key_of("q", queue)]):
+                self._delete(everything | older)
+                return
+            self._ask(self.messages.delete_many, some)
 
     def size(self, queue: str) -> int:
         """How many are ready."""
-        self._make_ready(queue)
-        return int(self._ask(self.messages.count_documents, self.form.ready(queue)))
+        due = self.form.ready(queue)
+        if self._is_shared:
+            self._make_ready(queue)
+        else:  # in one call, as each `get` asks for it
+            due["until"] = {"$lte": self.clock.now()}
+        return int(self._ask(self.messages.count_documents, due))
 
     def purge(self, queue: str) -> int:
         """Delete what is ready."""
@@ -172,7 +181,9 @@ class MongoDriver:
 
     def _take_back(self, queues: Sequence[str]) -> None:
         """Only this client's own, and not of a queue that is there again: those may be its."""
-        with suppress(DriverError):
+        if not queues or self.database.is_lost:
+            return
+        with suppress(DriverError), self.database.pymongo.timeout(LAST_LOOK):
             there = self._facts.among([key_of("q", queue) for queue in queues])
             for queue in queues:
                 if key_of("q", queue) not in there:
@@ -194,15 +205,12 @@ class MongoDriver:
                 answer.refused.append(Refused(place, reason))
             else:
                 documents.append(each)
-                self._put_ids[batch[place].queue].append(each["_id"])
-        try:
-            if len(documents) == 1:
-                self._ask(self.messages.insert_one, documents[0])
-            elif documents:
-                self._ask(self.messages.insert_many, documents, ordered=True)
-        except DriverError:
-            self._put_ids.clear()  # closing is not to wait for a server that is gone
-            raise
+                if not self._is_shared:  # nobody sees Kombu's programs declare a queue again
+                    self._put_ids[batch[place].queue].append(each["_id"])
+        if len(documents) == 1:
+            self._ask(self.messages.insert_one, documents[0])
+        elif documents:
+            self._ask(self.messages.insert_many, documents, ordered=True)
         return answer
 
     def lease(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:
@@ -280,9 +288,7 @@ class MongoDriver:
 
     def close(self) -> None:
         """Give the connections back."""
-        if self._put_ids:
-            with self.database.pymongo.timeout(LAST_LOOK):
-                self._take_back(list(self._put_ids))
+        self._take_back(list(self._put_ids))
         self.database.close()
 
 

@@ -87,3 +87,16 @@ def test_nor_does_a_batch_that_is_longer_than_the_servers_trial_of_its_indexes(
         driver.ack(lease(driver, 110))
     database.command("profile", 0)
     assert list(database.system.profile.find({"keysExamined": {"$gt": 3 * 110}})) == []
+
+
+def test_counting_is_one_call_and_has_what_is_ready_again(driver: MongoDriver) -> None:
+    put(driver, b"1", b"2", b"3")
+    ended, _ = lease(driver, 2)
+    driver.messages.update_one({"_id": ended.token[0]}, {"$set": {"until": 1}})
+    driver.put([outgoing(delay=3_600_000)] * MANY)
+    database = driver.messages.database
+    database.command("profile", 2)
+    assert driver.size("q") == 2
+    database.command("profile", 0)
+    (asked,) = database.system.profile.find({"keysExamined": {"$exists": True}})
+    assert asked["keysExamined"] < 30

@@ -1,28 +1,41 @@
-"""What is published by a client that does not know yet that the queue is deleted."""
+"""What is published while a queue is deleted, or by a client that does not know yet that it is."""
 
 from __future__ import annotations
 
 import secrets
 from contextlib import closing
 from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
+import pymongo
 import pytest
+from bson import ObjectId
 
-from minibroker_client.remote.mongodb import transport
+from minibroker_client import exceptions
+from minibroker_client.remote.facts import key_of
+from minibroker_client.remote.mongodb import mongodb_driver, transport
 
 from ...transport.side import Side
+from ..drivers import bodies, lease, outgoing, put
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from minibroker_client.transport.base import Address
 
+    from .conftest import Opened
 
-@pytest.fixture(params=[None, "kombu"])
-def sides(address: Address, request: pytest.FixtureRequest) -> Iterator[tuple[Any, Any]]:
+
+@pytest.fixture
+def options() -> dict[str, Any]:
+    return {}
+
+
+@pytest.fixture
+def sides(address: Address, options: dict[str, Any]) -> Iterator[tuple[Any, Any]]:
     """One that has published to `kept` and to `q`, and one that had deleted `q` before."""
-    own = {"envelope": request.param, "messages_collection": f"t{secrets.token_hex(6)}"}
+    own = {**options, "messages_collection": f"t{secrets.token_hex(6)}"}
     address = replace(address, options={**address.options, **own})
     late: Any = Side(transport, address)
     other = Side(transport, address)
@@ -55,3 +68,57 @@ def test_nothing_is_taken_out_of_a_queue_that_was_made_anew(sides: Any) -> None:
     late.channel.declare_queue("kept")
     late.connection.close()
     assert other.channel.declare_queue("q", passive=True).message_count == 2
+
+
+@pytest.mark.parametrize("options", [{"envelope": "kombu"}])
+def test_it_stays_where_a_program_of_kombus_may_have_declared_the_queue_again(sides: Any) -> None:
+    """That leaves nothing behind to tell it by."""
+    late, other = sides
+    late.channel.declare_queue("kept")
+    late.connection.close()
+    assert other.channel.declare_queue("q").message_count == 1
+
+
+def test_a_server_that_is_gone_is_not_asked_again(
+    sides: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    late, _ = sides
+    late.channel.declare_queue("mine", exclusive=True)
+    for name in ("mine", "kept"):
+        late.channel.publish("", name, b"", late.channel.properties({}))
+    waits: list[object] = []
+
+    def wait_in_vain(*_: Any, **__: Any) -> None:
+        waits.append(None)
+        raise pymongo.errors.ServerSelectionTimeoutError("no server")
+
+    monkeypatch.setattr(pymongo.cursor.Cursor, "_refresh", wait_in_vain)
+    with pytest.raises(exceptions.ConnectionForced, match="no server"):
+        late.channel.get("kept")
+    assert len(waits) == 1
+
+
+@pytest.mark.parametrize("options", [{}, {"envelope": "kombu"}], ids=["own", "kombu"])
+def test_deleting_a_long_queue_leaves_what_comes_when_it_is_declared_again(
+    opened: Opened, options: dict[str, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    collection = f"t{secrets.token_hex(6)}"
+    one, other = (opened(messages_collection=collection, **options) for _ in range(2))
+    put(one, b"1", b"2", b"3", b"4", b"5")
+    one.clock.ahead += 60_000  # a minute later
+    other.clock.ahead += 120_000
+    coming = other.form.documents([outgoing(b"new")])
+    if options:
+        coming[0]["_id"] = ObjectId.from_datetime(datetime.now(UTC) + timedelta(minutes=2))
+    delete = one.messages.delete_many
+
+    def declared_meanwhile(*arguments: Any) -> Any:
+        if coming:
+            other.facts.add(key_of("q", "q"), "{}")
+            other.messages.insert_one(coming.pop())
+        return delete(*arguments)
+
+    monkeypatch.setattr(mongodb_driver, "AT_ONCE", 2)
+    monkeypatch.setattr(one.messages, "delete_many", declared_meanwhile)
+    one.delete("q")
+    assert bodies(lease(other)) == [b"new"]
