@@ -32,7 +32,7 @@ integration: $(VENV)/bench.stamp  ## Run those with real clients, other servers 
 
 test-all: test integration  ## Run both
 
-differential: $(VENV)/interop.stamp  ## Run 5,000 random programs here and on a real RabbitMQ, and compare
+differential: $(VENV)/interop.stamp  ## Run 5,000 random programs here and on three versions of RabbitMQ, and compare
 	MINIBROKER_DIFFERENTIAL=5000 MINIBROKER_REQUIRE_SERVERS=1 $(PY) -m pytest -q tests/interop/differential
 
 check: lint types imports rules wheel-test  ## Run every check, and the tests against a built wheel
