@@ -401,3 +401,20 @@ def test_headers_that_turn_out_too_long_hold_up_no_other_message(
         with pytest.raises(ValueError, match="headers"):
             connection.wait_for_confirms(timeout=SECONDS)
     assert [body for _, body in arrived(durable)] == [b"short"]
+
+
+def test_too_long_headers_for_an_exchange_that_was_missing_hold_up_no_other_message(
+    proxy: Proxy, durable: Broker, tmp_path: Path
+) -> None:
+    proxy.refusing = True
+    kept = {**options(directory=str(tmp_path)), "confirm_window": 1}
+    with Connection(proxy.url(), transport_options=kept) as connection:
+        producer = connection.Producer(routing_key="q")
+        for headers in ({}, {"a": "x" * 200_000}, {}):
+            producer.publish(b"", exchange="late", headers=headers)
+        proxy.refusing = False
+        with pytest.raises(NotFound):
+            connection.wait_for_confirms(timeout=SECONDS)
+        producer.publish(b"", declare=[Queue("q", Exchange("late"), "q")])
+        connection.wait_for_confirms(timeout=SECONDS)
+    assert len(arrived(durable)) == 3

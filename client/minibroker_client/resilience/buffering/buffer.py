@@ -154,8 +154,8 @@ class Buffer:
         """Keep a message, and send it if the broker is there.
 
         `ValueError` for a name over 255 bytes, `BufferFull` when there is no room: nothing is kept.
-        Without a directory `MessageNacked` or the broker's error for an earlier message that it
-        refused, which is not kept any longer.
+        Without a directory `MessageNacked` or another error for an earlier message that was refused
+        or could not be carried, which is not kept any longer.
         """
         for name in (exchange, routing_key):
             if len(name.encode()) > MAX_NAME:
@@ -452,6 +452,8 @@ class Buffer:
                 if isinstance(error, NotFound) and self.store.lasting:
                     self._refuse_exchange(kept.exchange, str(error), changes)
                 return error
+            except (TypeError, ValueError) as error:
+                self._on_refused(key, kept, error, changes)
             self._settle(flight)
         flight.raw.close()
         return None
