@@ -29,7 +29,7 @@ async def restore(
     """Declare everything on a new connection of a transport, then reopen the channels.
 
     What the broker refuses now (a queue was made anew with other arguments, a permission is gone)
-    is logged and left out. With `insists`, a queue that another connection has for itself raises
+    is logged and left out. With `insists`, an exclusive queue that another connection has raises
     `RecoverableConnectionError`: that is the lost one, until the broker notices.
     """
     if topology.exchanges or topology.queues or topology.bindings:
@@ -49,7 +49,8 @@ async def _declare_again(
         try:
             return await resolve(raw.call(method))
         except ChannelException as error:
-            if insists and isinstance(error, ResourceLocked):
+            is_own = isinstance(method, spec.QueueDeclare) and method.exclusive
+            if insists and is_own and isinstance(error, ResourceLocked):
                 raise RecoverableConnectionError(
                     f"an earlier connection lingers: {error}"
                 ) from error

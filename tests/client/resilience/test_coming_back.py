@@ -201,6 +201,15 @@ def test_an_exclusive_queue_that_the_lost_connection_still_has_is_waited_for(bro
         assert (sum(waited), len(channel.consumers)) == ((10, 1) if held == 10 else (180, 0))
 
 
+def test_a_shared_queue_that_another_has_made_its_own_is_not_waited_for(broker):
+    with Connection(broker) as connection, Connection(broker) as other:
+        connection.default_channel.declare_queue("q")
+        connection.collect()
+        other.default_channel.delete_queue("q")
+        other.default_channel.declare_queue("q", exclusive=True)
+        assert connection.connect().connected
+
+
 def test_a_consumer_whose_queue_is_gone_is_cancelled(
     proxy: Proxy, scheme: str, real_broker: Broker
 ) -> None:
