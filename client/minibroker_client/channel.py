@@ -313,7 +313,7 @@ class Channel(ChannelState):
             if raw.lost and not self.connection._is_retrying():
                 self.holder = None  # who hears of it begins anew
             raise
-        if self.holder is None or not self.holder.lost:
+        if self.holder is None:
             self.holder = raw
 
     def publish(  # noqa: PLR0913 -- the fields of basic.publish and the two times to wait
@@ -466,7 +466,8 @@ class Channel(ChannelState):
         """Publish and settle what was held since the last commit (`tx.commit`).
 
         It rolls back and raises `ConnectionLost` if publishes of the transaction went with a
-        connection that was made anew without an error: by `recover`, a retry or the outbox.
+        connection that was made anew without an error: by `recover`, a retry or the outbox. It
+        rolls back and raises `PreconditionFailed` if an error has closed their channel.
         """
         run(self._end_transaction(lambda call: call(self.raw), commit=True))
 

@@ -376,7 +376,7 @@ class Channel(ChannelState):
                     continue
             if not self.confirming:
                 await shell.sent()
-                if self.transactional and (self.holder is None or not self.holder.lost):
+                if self.transactional and self.holder is None:
                     self.holder = raw
                 return
             ok = await shell.confirmed(raw, number)
@@ -626,7 +626,8 @@ class Channel(ChannelState):
         """Publish and settle what was held since the last commit.
 
         With `recover`, `ConnectionLost` when its publishes went with the connection, or the answer
-        to the commit did. What was held since then is rolled back.
+        to the commit did, and `PreconditionFailed` when an error has closed their channel. What was
+        held since then is rolled back.
         """
         await self._end_transaction(self._ask, commit=True)
 

@@ -15,7 +15,7 @@ from typing import Any, TypeAlias
 
 from minibroker.wire.amqp import spec
 
-from ..exceptions import ConnectionLost
+from ..exceptions import ConnectionLost, PreconditionFailed
 from ..prefetching import FEW, counts_returns
 from ..transport.base import Arguments, Delivery, TransportChannel
 from .leaving import ERRORS, catch_up, stop_consumer
@@ -178,11 +178,11 @@ class ChannelState:
     ) -> None:
         """Commit or roll back. `ask` calls a function with the transport's channel.
 
-        A commit rolls back and raises `ConnectionLost` if publishes went with a connection.
+        A commit rolls back and raises if publishes went with an earlier transport's channel.
         """
 
         def end(raw: Any) -> Any:
-            is_lost = self.holder is not None and self.holder.lost
+            is_lost = self.holder is not None and self.holder is not raw
             return raw.call(spec.TxCommit() if commit and not is_lost else spec.TxRollback())
 
         try:
@@ -190,12 +190,15 @@ class ChannelState:
         except ERRORS:
             self.holder = None  # who hears of it begins anew
             raise
-        self.holder = None
+        holder, self.holder = self.holder, None
         back, self._given_back = self._given_back, []
         if not isinstance(answer, spec.TxRollbackOk):
             return
         if back:  # giving them back was undone, too
             await resolve(ask(lambda raw: raw.give_back(back)))
             await resolve(ask(lambda raw: raw.call(spec.TxCommit())))
-        if commit:
+        if not commit:
+            return
+        if holder is None or holder.lost:
             raise ConnectionLost("the connection was lost during the transaction", "tx.commit")
+        raise PreconditionFailed("an error closed the channel during the transaction", "tx.commit")

@@ -14,6 +14,7 @@ from minibroker_client.exceptions import (
     ConnectionLost,
     MessageNacked,
     NotFound,
+    PreconditionFailed,
     RecoverableConnectionError,
 )
 from minibroker_client.prefetching import FEW
@@ -356,5 +357,22 @@ def test_a_transaction_that_was_lost_is_not_committed(proxy: Proxy, scheme: str)
             await channel.publish("", "q", b"the next")
             await channel.tx_commit()
             assert await queue.purge() == 1
+
+    within(test)
+
+
+def test_a_transaction_that_an_error_has_ended_is_not_committed(proxy: Proxy) -> None:
+    async def test() -> None:
+        async with recovering(proxy, "amqp") as connection:
+            channel = await connection.channel(confirm=False)
+            queue = await channel.declare_queue("q")
+            await channel.tx_select()
+            await channel.publish("", "q", b"lost")
+            with pytest.raises(NotFound):
+                await channel.get("nothing")
+            await channel.publish("", "q", b"half of it")
+            with pytest.raises(PreconditionFailed, match="transaction"):
+                await channel.tx_commit()
+            assert await queue.purge() == 0
 
     within(test)

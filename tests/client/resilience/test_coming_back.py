@@ -13,6 +13,8 @@ from minibroker_client import Connection, Consumer, Exchange, Queue
 from minibroker_client.exceptions import (
     LeaseLost,
     NotAllowed,
+    NotFound,
+    PreconditionFailed,
     RecoverableConnectionError,
 )
 from minibroker_client.mixins import ConsumerMixin
@@ -344,6 +346,27 @@ def test_who_has_heard_of_the_loss_begins_a_new_transaction(proxy, options):
             channel.publish("", "q", b"lost") if options else channel.get("q")
         connection.ensure_connection(max_retries=3)
         channel.publish("", "q", b"anew")
+        channel.tx_commit()
+        assert channel.purge_queue("q") == 1
+
+
+@pytest.mark.parametrize("more", [False, True])
+@pytest.mark.parametrize("kind", ["memory", "amqp", "minibroker"])
+def test_a_commit_fails_if_an_error_has_closed_the_channel_of_its_publishes(
+    real_broker, proxy, kind, more
+):
+    with Connection(real_broker if kind == "memory" else proxy.url(kind)) as connection:
+        channel = connection.channel()
+        channel.declare_queue("q")
+        channel.tx_select()
+        channel.publish("", "q", b"lost")
+        with pytest.raises(NotFound):
+            channel.get("nothing")
+        if more:
+            channel.publish("", "q", b"half of it")
+        with pytest.raises(PreconditionFailed, match="during the transaction"):
+            channel.tx_commit()
+        channel.publish("", "q", b"the next")
         channel.tx_commit()
         assert channel.purge_queue("q") == 1
 
