@@ -17,6 +17,7 @@ from minibroker_client import Connection, Queue, aio
 from minibroker_client.common import collect_replies, drain_consumer, itermessages
 from minibroker_client.exceptions import ContentDisallowed
 from minibroker_client.mixins import ConsumerMixin
+from minibroker_client.prefetching import FEW
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -472,6 +473,28 @@ def test_leaving_takes_no_message_that_could_not_come_back(
     fill(connection, queue)
     assert len(list(itermessages(connection, None, queue, limit=2, timeout=100))) == 2
     assert left(url) == ALL[2:]
+
+
+@pytest.mark.parametrize("seen", [0, FEW + 1])
+def test_workers_that_stop_do_not_use_up_the_deliveries_of_the_next_message(
+    url: str, connection: Connection, seen: int
+) -> None:
+    arguments = {"x-queue-type": "quorum", "x-delivery-limit": FEW + 2}
+    workers, got = [connection.channel() for _ in range(FEW + 4)], list[object]()
+    unseen = len(workers) * (FEW + 1)
+    producer = connection.Producer(connection.channel(), routing_key="jobs")
+    producer.channel.confirm_select()
+    with producer.batch():
+        for number in range(unseen + 1):
+            producer.publish(number, declare=[Queue("jobs", queue_arguments=arguments)])
+    for channel in workers:
+        channel.qos(FEW + 1)
+        channel.consume("jobs", got.append, tag="t")
+    while len(got) < seen * len(workers):
+        connection.drain_events(timeout=100)
+    for channel in workers:
+        channel.leave("t", hand_over=not seen)
+    assert unseen in left(url)
 
 
 @pytest.mark.parametrize("client", ["blocking", "asyncio"])

@@ -72,7 +72,7 @@ def test_cancelling_a_consumer_of_a_lasting_queue_does_not_look_at_the_others(
 ) -> None:
     channel.declare_queue("q")
     tag = channel.consume("q", print)
-    assert "Connection.consumes_from" not in calls(lambda: channel.cancel(tag))
+    assert "Channel._is_consumed" not in calls(lambda: channel.cancel(tag))
 
 
 @pytest.mark.parametrize("how", ["queue", "exchange", "by another"])

@@ -503,7 +503,8 @@ class Channel(ChannelState):
         """
         backlog = self._backlogs.pop(tag, None)
         held = nothing if backlog is None else backlog.take_unacked
-        await self.leave(tag, held, hand_over=not backlog)  # else they would wait there, too
+        hand_over = not backlog  # else they would wait there, too
+        await self.connection.undoing.end_of(self._start_leaving(tag, held, hand_over, backlog))
 
     async def leave(
         self,
@@ -519,11 +520,14 @@ class Channel(ChannelState):
         await self.connection.undoing.end_of(self._start_leaving(tag, held, hand_over))
 
     def _start_leaving(
-        self, tag: str, held: Callable[[], Iterable[Delivery]], hand_over: bool = False
+        self,
+        tag: str,
+        held: Callable[[], Iterable[Delivery]],
+        hand_over: bool,
+        backlog: Backlog | None = None,
     ) -> asyncio.Task[None]:
-        return self.connection.undoing.start(
-            self._leave(self.raw, tag, held, hand_over), leaves=True
-        )
+        leaving = self._leave(self.raw, tag, held, hand_over, () if backlog is None else backlog)
+        return self.connection.undoing.start(leaving, leaves=True)
 
     def _forget(self, tag: str) -> None:
         waiting = self._missing.pop(tag, None) or self.paused.pop(tag, None)

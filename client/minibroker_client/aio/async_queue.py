@@ -166,7 +166,7 @@ class QueueIterator:
         channel.iterators.discard(self)
         if tag is None:
             return None
-        return channel._start_leaving(tag, self._messages.take_unacked)
+        return channel._start_leaving(tag, self._messages.take_unacked, False, self._messages)
 
     def __aiter__(self) -> AsyncIterator[IncomingMessage]:
         return self if self._begun else ForLoopIterator(self)

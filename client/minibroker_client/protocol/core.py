@@ -275,6 +275,11 @@ class ProtocolChannel(ReleasedMethods):
             return False
         return OFFSET in (delivery.properties.headers or {})
 
+    def has_come(self, tag: str) -> bool:
+        """Whether something came for a consumer and was not handed out."""
+        consumer, came = self.consumers.get(tag), list(self.connection.inbox)
+        return any(isinstance(each, SocketDelivery) and each.consumer is consumer for each in came)
+
     def unsettled(self, tags: Sequence[int]) -> list[int]:
         """Those that did not go with others, or a lost channel: the broker would close this one."""
         return [tag for tag in tags if tag > self.base + self.settled]

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sized
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -103,9 +103,14 @@ class ChannelState:
     # -- consumers
 
     async def _leave(
-        self, raw: Any, tag: str, held: Callable[[], Iterable[Delivery]], hand_over: bool
+        self,
+        raw: Any,
+        tag: str,
+        held: Callable[[], Iterable[Delivery]],
+        hand_over: bool,
+        backlog: Sized = (),
     ) -> None:
-        """`leave` of either channel."""
+        """`leave` of either channel. `backlog` is where `held` takes deliveries from."""
         started, forget = self.consumers.get(tag), partial(self._forget, tag)
         if started is None:
             self._went_back(await stop_consumer(raw, tag, None, False, held, forget))
@@ -118,7 +123,9 @@ class ChannelState:
             started.callback(delivery)
 
         callback = hand if hand_over or started.no_ack else None
-        apart = await catch_up(raw, started.queue) if lags and not hand_over else None
+        apart = None
+        if lags and not hand_over:
+            apart = await catch_up(raw, started.queue, lambda: len(backlog) or raw.has_come(tag))
         try:
             self._went_back(await stop_consumer(raw, tag, callback, started.no_ack, held, forget))
         finally:

@@ -80,12 +80,15 @@ async def give_back(raw: Any, deliveries: Sequence[Delivery]) -> None:
             raise
 
 
-async def catch_up(raw: Any, queue: str) -> Any:
+async def catch_up(raw: Any, queue: str, others_go_back: Callable[[], object] = nothing) -> Any:
     """Wait until a quorum queue has had the acks of a socket's channel: a `get` comes behind them.
 
     Before a cancel: RabbitMQ itself puts back what an ack has made room for and is on its way,
     ahead of the older messages that are given back. These would be passed over until the queue
     gives up on them. After a cancel: a channel that closes drops acks that it has not passed on.
+
+    The message that is taken counts as delivered. So none is, unless others go back ahead of it:
+    it would stay the first, and each consumer that leaves would use up one of its deliveries.
 
     Returns the channel that it was done on, if any: close it last, it may hold the next message.
     """
@@ -93,5 +96,7 @@ async def catch_up(raw: Any, queue: str) -> Any:
     with suppress(*ERRORS):  # a queue with a single active consumer refuses, in turn as well
         await resolve(raw.call(spec.BasicCancel("")))  # the acks are on their way to the queue
         apart = await resolve(raw.connection.channel(Listener()))
-        await resolve(apart.get(queue))
+        declared = await resolve(apart.call(spec.QueueDeclare(queue, passive=True)))
+        if not declared.message_count or others_go_back():
+            await resolve(apart.get(queue))
     return apart
