@@ -69,6 +69,7 @@ DIFFERENCES: list[tuple[str, tuple[object, ...]]] = [
     ("stream_filters_refused", (False, False, True, True)),
     ("failover_argument", (True, True, False, False)),
     ("texts_of_4", (False, False, True, True)),
+    ("classic_shown", (False, False, True, True)),
     ("x_death_as_table", (True, False, False, False)),
     ("transient_nonexclusive_queues", (True, True, True, False)),
     ("server_name_prefix", (False, False, True, True)),

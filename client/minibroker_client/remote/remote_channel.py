@@ -387,8 +387,8 @@ def check_queue(method: QueueDeclare, features: Features) -> str | None:
 
 def check_levels(method: QueueDeclare, queues: Mapping[str, Any], features: Features) -> str | None:
     """Why a new queue cannot be declared beside these: it would share messages with one."""
-    name = method.queue
-    if name in queues:
+    name: object = method.queue
+    if not isinstance(name, str) or name in queues:  # the model refuses what is no text
         return None
     base = name.rpartition(".")[0]
     shared = [(name, base)] if base in queues and name in queues[base].levels else []
