@@ -213,7 +213,7 @@ def test_a_message_that_costs_the_connection_without_a_word_is_found(
     assert moody.closed < 12
     taken = far.bodies()
     assert list(dict.fromkeys(taken)) == [each for each in bodies if each != b"BAD"]
-    assert len(taken) < 60
+    assert len(taken) <= 39 + 2 * 25  # those before it go together twice, then one by one
 
 
 def test_a_target_that_takes_nothing_makes_no_message_guilty(
