@@ -43,7 +43,7 @@ class SettlingModel(DeliveringModel):
         self._resume(channel)
 
     def _settle_group(self, group: list[Delivery], cause: str, requeue: bool) -> None:
-        queue, reader = group[0].queue, group[0].reader
+        queue, reader = group[0].queue, group[-1].reader  # one of its name may have ended
         queue.unacked -= len(group)
         for delivery in group:
             if delivery.reader is not None:
