@@ -55,7 +55,7 @@ class ServerSettings:
     refusal_delay: float = 3.0
     """Seconds before a refused login is dropped that does not understand `connection.close`."""
     anonymous_user: str = GUEST
-    """Who clients of AMQP 1.0 are that log in without a name; empty: they may not."""
+    """Who AMQP clients are that log in without a name (SASL ANONYMOUS); empty: they may not."""
 
     def __post_init__(self) -> None:
         for name, (least, most) in RANGES.items():
@@ -232,8 +232,8 @@ OPTIONS = (
            "hosts that say none: " + ", ".join(KINDS)),
     Option("loopback-users", _names, "NAMES", "users who may log in from this machine only, with "
            "commas between them, or none", frozenset({GUEST})),
-    Option("anonymous-user", _anonymous, "NAME", "who clients of AMQP 1.0 are that log in without "
-           "a name; none: they may not", GUEST),
+    Option("anonymous-user", _anonymous, "NAME", "who AMQP clients are that log in without a name "
+           "(SASL ANONYMOUS); none: they may not", GUEST),
     Option("max-message-size", _size, "SIZE", "bytes of a message; by default as the profile"),
     Option("consumer-timeout", _number(1, 1 << 53), "MS", "milliseconds that a consumer has until "
            "it acks; by default as the profile"),

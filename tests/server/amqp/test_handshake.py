@@ -185,6 +185,25 @@ def test_from_4_0_on_a_client_may_come_without_a_name_where_its_user_may(
     client.ask(0, client.start_ok()._replace(mechanism="ANONYMOUS", response=b""), answer)
 
 
+@pytest.mark.parametrize(
+    ("user", "password", "answer"),
+    [
+        ("guest", "guest", spec.ConnectionTune),
+        ("guest", "secret", spec.ConnectionClose),
+        ("guest", None, spec.ConnectionClose),
+        ("app", "guest", spec.ConnectionClose),
+    ],
+)
+def test_who_comes_without_a_name_is_guest_only_while_that_has_its_usual_password(
+    make_broker: Callable[..., Broker], user: str, password: str | None, answer: type
+) -> None:
+    broker = make_broker(profile="rabbitmq-4.2")
+    broker.add_user(user, password=password)
+    client = Client(broker)
+    client.greet()
+    client.ask(0, client.start_ok()._replace(mechanism="ANONYMOUS", response=b""), answer)
+
+
 @pytest.mark.semantics(10)
 @pytest.mark.parametrize("mechanism", ["PLAIN", "AMQPLAIN"])
 def test_both_usual_mechanisms_log_in(broker: Broker, mechanism: str) -> None:
