@@ -841,7 +841,9 @@ class Channel:
             consumer.credit += 1
             if self.shared.most is not None:
                 self._acked(consumer)
-            elif consumer.paused and not self.connection.congested:
+            elif consumer.paused and (
+                not self.connection.congested or consumer is queue.consumers.yielding
+            ):
                 consumer.queue.pump(consumer)
         finally:
             self.release()
@@ -963,11 +965,10 @@ class Channel:
         else:
             queue.came_back += len(entries)
         able: Consumer | None = None
-        if consumer is not None and not consumer.credited:
+        if consumer is not None:
             # Not all are its own after one of the same name that has ended.
-            consumer.credit += sum(entry.consumer is consumer for entry in entries)
-            if self.may_go_on(consumer):
-                able = consumer
+            own = sum(entry.consumer is consumer for entry in entries)
+            able = consumer if self._has_settled(consumer, own) else None
         if settlement.requeue and not queue.deleted:
             queue.requeued += len(entries)
             if able is not None:
@@ -984,6 +985,16 @@ class Channel:
                 queue.drop(entry, "rejected")
         if able is not None:
             queue.pump(able)
+
+    def _has_settled(self, consumer: Consumer, count: int) -> bool:
+        """A consumer holds so many less; whether its queue has to look at it again."""
+        if consumer.credited:
+            consumer.full -= count
+        else:
+            consumer.credit += count
+            if self.may_go_on(consumer):
+                return True
+        return consumer is consumer.queue.consumers.yielding
 
     def finish(self) -> None:
         """Wait until the backlog of settlements is carried out, where a thread may wait.
@@ -1063,6 +1074,8 @@ class Channel:
     def _acked(self, consumer: Consumer) -> None:
         """One delivery to a consumer is settled, and there is a shared limit."""
         self.shared.settled(1)
+        if consumer is consumer.queue.consumers.yielding:
+            consumer.queue.pump(consumer)
         among = {consumer: None, **self.shared.crowd}
         self.resume(sorted(among, key=_place) if len(among) > 1 else among)
 

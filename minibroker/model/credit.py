@@ -22,6 +22,7 @@ def grant(consumer: Consumer, credit: int) -> None:
     """Let a consumer have so many deliveries from here on, whatever it had left."""
     channel = consumer.channel
     with channel.guard:
+        consumer.full += credit - consumer.credit
         consumer.credit = credit
         if not credit:
             consumer.queue.consumers.pause(consumer)

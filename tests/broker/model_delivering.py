@@ -254,8 +254,7 @@ class DeliveringModel(RoutingModel):
     def _make_way(self, reader: Reader) -> None:
         """A single active consumer that has to yield does so when it holds nothing (86)."""
         queue = reader.queue
-        holds = any(each.reader is reader for each in reader.channel.handed_out())
-        if reader.yields and reader.active and not holds:
+        if reader.yields and reader.active and not reader.held:
             (queue.blocked if reader in queue.blocked else queue.turn).remove(reader)
             reader.yields = reader.active = False
             self._activate(max(queue.readers, key=lambda other: other.priority))

@@ -55,6 +55,8 @@ class Consumer:
     priority: int = field(init=False)
     credit: int = field(init=False)
     """How many more deliveries it may hold unacked."""
+    full: int = field(init=False)
+    """What `credit` is and the deliveries that it holds, together."""
     shares: bool = field(init=False)
     """Whether the limit of its channel is also its own: only classic queues ask for that."""
     active: bool = False
@@ -69,6 +71,7 @@ class Consumer:
         self.credit = UNLIMITED if self.no_ack or not self.prefetch else self.prefetch
         if self.credited:
             self.credit = 0
+        self.full = self.credit
         self.shares = self.queue.kind == "classic" and self.queue.keeps
 
     @property
@@ -220,7 +223,7 @@ class Consumers:
             self._hand_over(active)
 
     def _hand_over(self, yielding: Consumer) -> None:
-        if not any(entry.consumer is yielding for entry in yielding.channel.handed_out()):
+        if yielding.credit == yielding.full:
             self.yielding = None
             self.several = yielding.active = yielding.paused = False
             self._activate(max(self.all, key=_priority))
@@ -328,9 +331,11 @@ class Consumers:
         assert turns == sorted(turns), "out of turn"
         if self.single_active and self.all:
             assert sum(consumer.active for consumer in self.all) == 1, "not one active consumer"
+        yielding = self.yielding
+        assert yielding is None or yielding.credit < yielding.full, "nobody has taken over"
         for consumer in self.all:
             ready = consumer.active and consumer.channel.may_take(consumer)
-            ready &= consumer is not self.yielding
+            ready &= consumer is not yielding
             waits = consumer in self.waiting or consumer in self.stopped
             assert waits == ready, f"{consumer!r} waits wrongly"
             assert consumer.paused == (consumer.active and not ready), f"{consumer!r} paused"

@@ -108,7 +108,7 @@ class QuorumQueue(Queue):
     def subscribe(self, consumer: Consumer) -> None:
         """A new consumer; one without a prefetch limit gets one."""
         if not consumer.no_ack and not consumer.prefetch and not consumer.credited:
-            consumer.credit = DEFAULT_PREFETCH
+            consumer.credit = consumer.full = DEFAULT_PREFETCH
         super().subscribe(consumer)
         consumers = self.consumers
         consumers.by_priority = self.vhost.profile.quorum_takeover_by_priority

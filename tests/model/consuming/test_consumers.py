@@ -15,6 +15,7 @@ from minibroker.errors import (
     ResourceLocked,
 )
 from minibroker.events import Cancelled
+from minibroker.model import credit
 from minibroker.model.queues import Entry
 
 from ..helpers import entries, publish, ready, turns
@@ -287,6 +288,65 @@ def test_who_has_to_make_way_gets_nothing_more_and_is_waited_for(
     assert turns(channel.connection) == "AA"
     last(channel)
     assert turns(channel.connection) == expected
+
+
+@pytest.fixture
+def newcomer(broker: Broker) -> Channel:
+    """The channel of another connection, with a quorum queue for a single active consumer."""
+    channel = broker.connect().channel()
+    channel.declare_queue("q", durable=True, arguments={**QUORUM, **SINGLE_ACTIVE})
+    return channel
+
+
+@pytest.mark.semantics(86)
+@pytest.mark.parametrize("granted", [2, 3])
+@pytest.mark.parametrize(
+    ("cause", "requeue", "expected"),
+    [("ack", False, "B"), ("reject", False, "B"), ("nack", True, "BB")],
+)
+def test_who_is_granted_credit_makes_way_whether_or_not_some_is_left(
+    channel: Channel, newcomer: Channel, granted: int, cause: str, *, requeue: bool, expected: str
+) -> None:
+    consumer = channel.consumers[channel.consume("q", credited=True)]
+    for left in (granted, granted - 1):
+        credit.grant(consumer, left)
+        publish(channel, 1)
+    newcomer.consume("q", tag="B", arguments={"x-priority": 1})
+    publish(channel, 1)
+    channel.accept([1])
+    assert turns(newcomer.connection) == ""
+    credit.settle(channel, [2], cause, requeue)
+    assert turns(newcomer.connection) == expected
+
+
+@pytest.mark.semantics(86)
+@pytest.mark.parametrize(("shared", "multiple"), [(0, False), (0, True), (5, False)])
+def test_who_does_not_read_its_socket_makes_way_all_the_same(
+    channel: Channel, newcomer: Channel, shared: int, *, multiple: bool
+) -> None:
+    channel.consume("q")
+    channel.qos(shared, global_=True)
+    publish(channel, 1)
+    channel.connection.congest()
+    newcomer.consume("q", tag="B", arguments={"x-priority": 1})
+    publish(newcomer, 1)
+    channel.ack(1, multiple)
+    assert turns(newcomer.connection) == "B"
+
+
+@pytest.mark.semantics(86)
+def test_who_takes_over_gets_first_what_a_transaction_gives_back(
+    channel: Channel, newcomer: Channel
+) -> None:
+    channel.consume("q")
+    publish(channel, 2)
+    newcomer.consume("q", tag="B", arguments={"x-priority": 1})
+    newcomer.publish("", "q", b"later")
+    channel.tx_select()
+    channel.ack(1)
+    channel.nack(2)
+    channel.tx_commit()
+    assert [each.message.body for each in entries(newcomer.connection)] == [b"1", b"later"]
 
 
 @pytest.mark.semantics(86)
