@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Protocol
 from ..errors import AMQPError
 from ..model.connection import Connection
 from ..model.gate import QUIET
+from ..model.users import GUEST
 from ..wire.amqp.frames import Piece
 from ..wire.fields import Table
 from .heartbeats import Heartbeats
@@ -216,8 +217,20 @@ class ServerConnection(ABC):
                     return False
         return self._answered
 
-    def log_in(self, mechanism: str, response: bytes, anonymous: str = "") -> None:
+    @property
+    def anonymous(self) -> str:
+        """Who a client is that logs in without a name; empty: it may not (8).
+
+        RabbitMQ logs it in as `guest` with the password `guest`: another password keeps it out.
+        """
+        name, users = self.settings.anonymous_user, self.broker.users
+        if name == GUEST and users.knows(name) and not users.verify(name, GUEST.encode()):
+            return ""
+        return name if self.broker.profile.prefers_amqp_1 else ""
+
+    def log_in(self, mechanism: str, response: bytes) -> None:
         """Find out who the client is. Raises as `authenticate`; a refusal is logged."""
+        anonymous = self.anonymous if mechanism == "ANONYMOUS" else ""
         try:
             self.user = authenticate(mechanism, response, self.broker.users, self.peer, anonymous)
         except LoginRefused as error:

@@ -9,7 +9,6 @@ import struct
 
 from ...errors import AMQPError, FrameInvalid, UnexpectedFrame
 from ...model.channel import Channel
-from ...model.users import GUEST
 from ...wire.amqp import decode_method, version_0_8
 from ...wire.amqp.constants import BODY, FRAME_END, HEADER, HEARTBEAT, HEARTBEAT_FRAME, METHOD
 from ...wire.amqp.reading import LATER, STOP, FrameReader, shown
@@ -46,21 +45,6 @@ class AMQPConnection(MethodConnection):
         self.reader = FrameReader(self._frame, self._hot, least)
         self.speaks_0_8 = False
         """Whether the client speaks AMQP 0-8."""
-
-    @property
-    def anonymous(self) -> str:
-        """Who a client is that logs in without a name; empty: it may not (8).
-
-        RabbitMQ logs it in as `guest` with the password `guest`: another password keeps it out.
-        """
-        name, users = self.settings.anonymous_user, self.broker.users
-        if name == GUEST and users.knows(name) and not users.verify(name, GUEST.encode()):
-            return ""
-        return name if self.broker.profile.prefers_amqp_1 else ""
-
-    def log_in(self, mechanism: str, response: bytes, anonymous: str = "") -> None:
-        """Find out who the client is, who may come without a name."""
-        super().log_in(mechanism, response, self.anonymous)
 
     # -- in
 

@@ -145,15 +145,14 @@ class AMQP1Connection(ServerConnection):
             self.hang_up(f"it speaks AMQP 1.0 and does not log in: {header!r}")
         else:
             self.write(frames.SASL_GREETING)
-            offered = mechanisms(self.peer, self.settings.anonymous_user).split()
+            offered = mechanisms(self.peer, self.anonymous).split()
             names = Array(Symbol(each) for each in offered if each != "AMQPLAIN")
             self._say(records.SaslMechanisms(names), SASL)
             self.state = STARTING
 
     def _log_in(self, init: records.SaslInit) -> None:
-        anonymous = self.settings.anonymous_user
         try:
-            self.log_in(init.mechanism or "", init.initial_response or b"", anonymous)
+            self.log_in(init.mechanism or "", init.initial_response or b"")
         except (LoginRefused, CommandInvalid) as error:
             if isinstance(error, CommandInvalid):
                 self.outlet.told("login refused", user="", reason=str(error))

@@ -57,6 +57,14 @@ def test_anonymous_clients_can_be_kept_out(broker: Broker) -> None:
     assert client.heard(SaslOutcome).outcome == 1
 
 
+@pytest.mark.parametrize("password", ["secret", None])
+def test_anonymous_clients_stay_out_once_guest_has_another_password(broker, password):
+    broker.add_user("guest", password=password)
+    client = Client(broker)
+    client.send(SASL_GREETING + frame(0, SaslInit("ANONYMOUS").encoded(), SASL))
+    assert client.heard(SaslOutcome).outcome == 1
+
+
 def test_the_host_name_says_which_virtual_host_it_is(broker: Broker) -> None:
     broker.add_vhost("other")
     client = Client(broker).login(hostname="vhost:other")
