@@ -83,6 +83,12 @@ class Users:
         kept = None if user is None else user.password
         return matches(password, kept or NOBODY) and kept is not None
 
+    @property
+    def guest_is_locked(self) -> bool:
+        """Whether there is a `guest` whose password is not `guest`. To ask is no login."""
+        user = self.by_name.get(GUEST)
+        return user is not None and not (user.password and matches(GUEST.encode(), user.password))
+
     def impersonates(self, name: str) -> bool:
         """Whether a user may publish in other users' names."""
         user = self.by_name.get(name)

@@ -223,14 +223,14 @@ class ServerConnection(ABC):
 
         RabbitMQ logs it in as `guest` with the password `guest`: another password keeps it out.
         """
-        name, users = self.settings.anonymous_user, self.broker.users
-        if name == GUEST and users.knows(name) and not users.verify(name, GUEST.encode()):
+        name = self.settings.anonymous_user
+        if name == GUEST and self.broker.users.guest_is_locked:
             return ""
         return name if self.broker.profile.prefers_amqp_1 else ""
 
     def log_in(self, mechanism: str, response: bytes) -> None:
         """Find out who the client is. Raises as `authenticate`; a refusal is logged."""
-        anonymous = self.anonymous if mechanism == "ANONYMOUS" else ""
+        anonymous = self.anonymous
         try:
             self.user = authenticate(mechanism, response, self.broker.users, self.peer, anonymous)
         except LoginRefused as error:
