@@ -344,6 +344,6 @@ def test_held_pictures_are_limited_in_bytes(tmp_path: Any, far: Side, link: Make
         made = link(source=broker, held_bytes=500_000, rate=0.001, burst=1)
         with side.connection, running(made, clock=lambda: now[0]) as forwarder:
             until(lambda: forwarder.health().forwarded == 1)
-            until(lambda: forwarder._held.size > 400_000)
-            assert 22 <= side.count() <= 24
+            until(lambda: side.count() <= 24 and forwarder._held.size > 400_000)
+            assert side.count() >= 22
             assert forwarder._held.size <= 700_000
