@@ -15,6 +15,15 @@ SCENARIOS = %w[
   direct_reply transactions refused volume reconnect
 ].freeze
 
+# Bunny 2.19 reads its unconfirmed numbers without their lock when several are confirmed at once,
+# and a publish at that moment raises, with any broker: https://github.com/ruby-amqp/bunny/pull/635
+module LockedConfirms
+  def handle_ack_or_nack(*)
+    @unconfirmed_set_mutex.synchronize { super }
+  end
+end
+Bunny::Channel.prepend(LockedConfirms)
+
 # Scenarios, each by its name; what a scenario returns is printed.
 class Contract
   def initialize(url, prefix, count)
