@@ -115,7 +115,7 @@ def _policy_settings(policy: Policy) -> Row:
 def vhost_metadata(vhost: VHost) -> Row:
     """What was said of a virtual host, and what RabbitMQ has where nothing was."""
     description = "Default virtual host" if vhost.name == "/" else ""
-    kind = vhost.default_queue_type or ("classic" if vhost.profile.classic_shown else None)
+    kind = vhost.default_queue_type or ("classic" if vhost.profile.untyped_is_classic else None)
     default = {"default_queue_type": kind} if kind else {}
     return {"description": description, "tags": [], **default, **vhost.metadata}
 

@@ -35,7 +35,9 @@ class Profile:
     """Bytes of a frame that everybody takes: the limit before tuning, and the least that may be
     negotiated (3, 5)."""
     prefers_amqp_1: bool
-    """Whether AMQP 1.0 is spoken, and its anonymous login is for AMQP 0-9-1, too (1, 8)."""
+    """Whether AMQP 1.0 is spoken (1)."""
+    anonymous_login: bool
+    """Whether clients of AMQP may log in without a name, by the mechanism `ANONYMOUS` (8)."""
     amqp_0_8: bool
     """Whether AMQP 0-8 is spoken, too (1)."""
     max_message_size: int
@@ -66,6 +68,8 @@ class Profile:
     """Whether `x-queue-mode` and `x-queue-version` 1 are refused instead of ignored (44)."""
     master_locator_refused: bool
     """Whether `x-queue-master-locator` is refused, with 541, instead of ignored (44)."""
+    master_locator_must_be_text: bool
+    """Whether one that is no text ends the connection, with 541."""
     max_topic_hashes: int | None
     """How many words `#` a binding key of a topic exchange may have, None for any number (45)."""
     exact_header_numbers: bool
@@ -136,8 +140,9 @@ class Profile:
     """Whether refusals say which access was refused: "read access to ..." (118)."""
     texts_of_4: bool
     """Whether refusals name the kinds of queues in the words of 4.x."""
-    classic_shown: bool
-    """Whether the HTTP API says "classic" of a queue or a virtual host that named no type."""
+    untyped_is_classic: bool
+    """Whether a queue or a virtual host that names no type is given "classic": it is compared so
+    when it is declared again, and the HTTP API says so."""
     passive_declare_needs_permission: bool
     """Whether a passive declare needs any one of the three permissions (120)."""
 
@@ -148,6 +153,7 @@ _V3_10 = Profile(
     version="3.10.8",
     frame_min=4096,
     prefers_amqp_1=False,
+    anonymous_login=False,
     amqp_0_8=True,
     max_message_size=128 * MIB,
     delivery_mode_above_2=False,
@@ -160,6 +166,7 @@ _V3_10 = Profile(
     server_name_prefix=False,
     queue_mode_refused=False,
     master_locator_refused=False,
+    master_locator_must_be_text=True,
     max_topic_hashes=None,
     exact_header_numbers=False,
     direct_reply_bindings_refused=False,
@@ -188,7 +195,7 @@ _V3_10 = Profile(
     keeps_cc_with_dlrk=False,
     access_texts_with_verb=False,
     texts_of_4=False,
-    classic_shown=False,
+    untyped_is_classic=False,
     passive_declare_needs_permission=False,
 )
 _V3_13 = replace(
@@ -213,19 +220,21 @@ _V4_2 = replace(
     version="4.2.1",
     frame_min=8192,
     prefers_amqp_1=True,
+    anonymous_login=True,
     amqp_0_8=False,
     max_message_size=16 * MIB,
     sender_checked_first=False,
     replies_leave_at_once=False,
     newer_exchange_types=frozenset({"x-local-random"}),
     server_name_prefix=True,
+    master_locator_must_be_text=False,
     quorum_delivery_limit=20,
     letters_show_rejections=True,
     quorum_priorities="two-levels",
     quorum_takeover_by_priority=True,
     quorum_returns_by_age=True,
     classic_leader_locator=True,
-    classic_shown=True,
+    untyped_is_classic=True,
     stream_filters_refused=True,
     failover_argument=False,
     continues_client_x_death=False,

@@ -226,7 +226,7 @@ class ServerConnection(ABC):
         name = self.settings.anonymous_user
         if name == GUEST and self.broker.users.guest_is_locked:
             return ""
-        return name if self.broker.profile.prefers_amqp_1 else ""
+        return name if self.broker.profile.anonymous_login else ""
 
     def log_in(self, mechanism: str, response: bytes) -> None:
         """Find out who the client is. Raises as `authenticate`; a refusal is logged."""

@@ -49,6 +49,8 @@ def test_every_profile_announces_itself_as_rabbitmq_of_its_version() -> None:
 DIFFERENCES: list[tuple[str, tuple[object, ...]]] = [
     ("frame_min", (4096, 4096, 8192, 8192)),
     ("prefers_amqp_1", (False, False, True, True)),
+    ("anonymous_login", (False, False, True, True)),
+    ("master_locator_must_be_text", (True, True, False, False)),
     ("max_message_size", (128 << 20, 128 << 20, 16 << 20, 16 << 20)),
     ("amqp_0_8", (True, True, False, False)),
     ("delivery_mode_above_2", (False, True, True, True)),
@@ -69,7 +71,7 @@ DIFFERENCES: list[tuple[str, tuple[object, ...]]] = [
     ("stream_filters_refused", (False, False, True, True)),
     ("failover_argument", (True, True, False, False)),
     ("texts_of_4", (False, False, True, True)),
-    ("classic_shown", (False, False, True, True)),
+    ("untyped_is_classic", (False, False, True, True)),
     ("x_death_as_table", (True, False, False, False)),
     ("transient_nonexclusive_queues", (True, True, True, False)),
     ("server_name_prefix", (False, False, True, True)),

@@ -80,7 +80,7 @@ def _vhost(vhost: VHost) -> Row:
 
 def _queues(vhost: VHost, transient: bool) -> Iterator[Row]:
     # A queue that names no type would be imported as one of the default type.
-    typed = vhost.profile.classic_shown or vhost.default_queue_type not in {None, "classic"}
+    typed = vhost.profile.untyped_is_classic or vhost.default_queue_type not in {None, "classic"}
     for queue in vhost.queues.values():
         kind = {"x-queue-type": queue.kind} if typed else {}
         declared = queue.declaration

@@ -87,7 +87,7 @@ def queue_fields(node: Node) -> Fields[BaseQueue]:
 
 
 def _arguments(queue: BaseQueue) -> object:
-    kind = {"x-queue-type": queue.kind} if queue.vhost.profile.classic_shown else {}
+    kind = {"x-queue-type": queue.kind} if queue.vhost.profile.untyped_is_classic else {}
     return as_json({**queue.declaration.arguments, **kind})
 
 

@@ -47,8 +47,7 @@ def check_equivalent_queue(
         return
     _check_property("durable", where, current.lasting, requested.lasting)
     _check_property("auto_delete", where, current.auto_delete, requested.auto_delete)
-    # From 4.0 on a queue that names no type is given one before it is compared.
-    usual: Table = {"x-queue-type": "classic"} if profile.texts_of_4 else {}
+    usual: Table = {"x-queue-type": "classic"} if profile.untyped_is_classic else {}
     there, asked = {**usual, **current.arguments}, {**usual, **requested.arguments}
     for key in kind_arguments(current.kind, profile):
         _check_argument(key, where, there, asked)

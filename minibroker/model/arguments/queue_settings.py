@@ -134,7 +134,7 @@ def _check_master_locator(declaration: QueueDeclaration, profile: Profile) -> No
     where = declaration.arguments.get("x-queue-master-locator", "")
     if profile.master_locator_refused and "x-queue-master-locator" in declaration.arguments:
         raise _deprecated("queue_master_locator")
-    if not isinstance(where, str) and not profile.classic_leader_locator:  # RabbitMQ fails at it
+    if profile.master_locator_must_be_text and not isinstance(where, str):
         raise InternalError(f"x-queue-master-locator of {declaration} is no text: {where!r}")
 
 
