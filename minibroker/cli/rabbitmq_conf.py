@@ -7,13 +7,13 @@ What means something here is translated, and the rest is named. Source: RabbitMQ
 
 from __future__ import annotations
 
-import os
 import re
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, TypeAlias
 
 from ..common.userfiles import read_text
+from ..management.process import machine_memory
 from ..management.to_json import VERBS
 from ..server.settings import OptionError
 
@@ -236,4 +236,7 @@ def _bracketed(host: str) -> str:
 
 def _share_of_memory(text: str) -> str:
     """A part of this machine's memory, in bytes."""
-    return str(int(float(text) * os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")))
+    whole = machine_memory()
+    if not whole:
+        raise ValueError("the size of memory is not known: use vm_memory_high_watermark.absolute")
+    return f"{float(text) * whole:.0f}"

@@ -26,7 +26,7 @@ def machine_memory() -> int:
     """Bytes of memory of the machine; 0 where that is not known."""
     try:
         return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    except (AttributeError, ValueError, OSError):  # pragma: no cover -- not a POSIX system
+    except (AttributeError, ValueError, OSError):  # not a POSIX system
         return 0
 
 

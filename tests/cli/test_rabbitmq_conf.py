@@ -166,8 +166,20 @@ def test_permissions_of_the_default_user_hold_in_the_default_vhost(tmp_path: Pat
 def test_the_share_of_memory_is_that_of_this_machine(tmp_path: Path) -> None:
     half = read(tmp_path, "vm_memory_high_watermark.relative = 0.5")["memory-limit"]
     assert read(tmp_path, "vm_memory_high_watermark = 0.25")["memory-limit"] == half // 2
-    with pytest.raises(OptionError, match="line 1: vm_memory_high_watermark: 'much'"):
-        read(tmp_path, "vm_memory_high_watermark = much")
+
+
+@pytest.mark.parametrize("share", ["much", "inf", "nan"])
+def test_a_share_of_memory_is_a_number(tmp_path: Path, share: str) -> None:
+    with pytest.raises(OptionError, match=f"line 1: vm_memory_high_watermark: '{share}'"):
+        read(tmp_path, f"vm_memory_high_watermark = {share}")
+
+
+def test_a_share_of_memory_is_refused_where_the_system_does_not_tell_the_whole(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delattr("os.sysconf")
+    with pytest.raises(OptionError, match=r"line 1: .* vm_memory_high_watermark\.absolute"):
+        read(tmp_path, "vm_memory_high_watermark.relative = 0.5")
 
 
 def test_a_name_in_a_value_stands_for_another_key_or_a_variable(tmp_path: Path) -> None:
