@@ -29,6 +29,8 @@ MAX_TEXT = 255
 """Bytes of UTF-8 in a short string (AMQP 0-9-1 section 4.2.5.3)."""
 MAX_OCTET = 255
 USUAL_MODES = frozenset({None, 1, PERSISTENT})
+STREAM_OFFSET = "x-stream-offset"
+"""A consumer's argument for where it begins in a stream, and the header that says where it is."""
 PSEUDO_QUEUE = "amq.rabbitmq.reply-to"
 """In `reply_to` it asks for the address of the publisher's channel (RabbitMQ's direct reply-to)."""
 

@@ -11,7 +11,7 @@ from fnmatch import translate
 from hashlib import blake2b
 from typing import Any
 
-from minibroker.wire.properties import FIELDS
+from minibroker.wire.properties import FIELDS, STREAM_OFFSET
 
 from ..exceptions import MiniBrokerClientError
 from ..transport.base import Carried, Delivery, PropertyValues
@@ -76,7 +76,7 @@ def danger_in(queue: str, delivery: Delivery) -> str | None:
         headers = delivery.message.properties.headers or {}
     except MiniBrokerClientError:
         return None
-    if "x-stream-offset" in headers:
+    if STREAM_OFFSET in headers:
         return f"if queue {queue!r} is a stream, all that comes while it is not read is skipped"
     returns = headers.get("x-delivery-count")
     if delivery.redelivered and isinstance(returns, int) and returns >= OFTEN:

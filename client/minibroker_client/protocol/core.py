@@ -16,7 +16,7 @@ from typing import Any
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.spec import MethodRecord
 from minibroker.wire.native import BULK, grouped
-from minibroker.wire.properties import Properties
+from minibroker.wire.properties import STREAM_OFFSET, Properties
 
 from .. import exceptions
 from ..transport.base import (
@@ -38,7 +38,6 @@ from .shell import PendingAnswer, Shell, answered
 
 logger = logging.getLogger(__name__)
 MOST_CHANNELS = 0xFFFF
-OFFSET = "x-stream-offset"
 WITHOUT_STREAM_NACKS = "3.9.", "3.10.", "3.11.", "3.12."
 """The versions of RabbitMQ that close a connection for a nack of what a stream has delivered."""
 
@@ -204,7 +203,7 @@ class ProtocolChannel(ReleasedMethods):
         """basic.consume."""
 
         def started(answer: spec.BasicConsumeOk) -> str:
-            has_offset = OFFSET in method.arguments
+            has_offset = STREAM_OFFSET in method.arguments
             self.subscribed(Subscription(answer.consumer_tag, callback, no_ack, has_offset))
             return answer.consumer_tag
 
@@ -273,7 +272,7 @@ class ProtocolChannel(ReleasedMethods):
         version = str(self.connection.server_properties.get("version"))
         if delivery.consumer is None or not version.startswith(WITHOUT_STREAM_NACKS):
             return False
-        return OFFSET in (delivery.properties.headers or {})
+        return STREAM_OFFSET in (delivery.properties.headers or {})
 
     def has_come(self, tag: str) -> bool:
         """Whether something came for a consumer and was not handed out."""

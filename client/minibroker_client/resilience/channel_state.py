@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any, TypeAlias
 
 from minibroker.wire.amqp import spec
+from minibroker.wire.properties import STREAM_OFFSET
 
 from ..exceptions import ConnectionLost, PreconditionFailed
 from ..prefetching import FEW, counts_returns
@@ -22,7 +23,6 @@ from .leaving import ERRORS, catch_up, stop_consumer
 from .steps import resolve
 from .topology import Topology
 
-OFFSET = "x-stream-offset"
 Prefetch: TypeAlias = tuple[spec.BasicQos, ...]
 """The calls of `qos` that count: the last one for each consumer, and a global one after it."""
 
@@ -50,12 +50,12 @@ class StartedConsumer:
         """If it reads a stream, note how far it comes: the broker does not."""
         declared = topology.queues.get(self.queue)
         is_stream = declared is not None and declared.arguments.get("x-queue-type") == "stream"
-        if not (is_stream or OFFSET in (self.arguments or ())):
+        if not (is_stream or STREAM_OFFSET in (self.arguments or ())):
             return
         callback, offsets = self.callback, deque[int](maxlen=self.limit)
 
         def note(delivery: Delivery) -> None:
-            offset = (delivery.message.properties.headers or {}).get(OFFSET)
+            offset = (delivery.message.properties.headers or {}).get(STREAM_OFFSET)
             if isinstance(offset, int):
                 offsets.append(offset)
             callback(delivery)
@@ -66,7 +66,7 @@ class StartedConsumer:
         """`consume` on a transport's channel; in a stream with the oldest that may be unacked."""
         arguments = self.arguments
         if self.offsets:
-            arguments = {**(arguments or {}), OFFSET: min(self.offsets)}
+            arguments = {**(arguments or {}), STREAM_OFFSET: min(self.offsets)}
         return raw.consume(
             self.queue, self.callback, tag=tag, no_ack=self.no_ack, exclusive=self.exclusive,
             arguments=arguments,

@@ -8,6 +8,7 @@ from typing import TypeAlias, cast
 
 from ...errors import InternalError, PreconditionFailed
 from ...wire.fields import FieldValue, Table, type_name
+from ...wire.properties import STREAM_OFFSET
 from ..profile import Profile, noted
 from .checks import begins_with_number, check_bool, check_integer, check_not_negative, parse_age
 from .settings import QueueKind
@@ -70,8 +71,8 @@ def parse_consumer(
         priority=cast("int", given.get("x-priority", 0)),
         timeout=cast("int | None", given.get("x-consumer-timeout")),
     )
-    if "x-stream-offset" in given:
-        settings.stream_offset = _stream_offset(given["x-stream-offset"], where)
+    if STREAM_OFFSET in given:
+        settings.stream_offset = _stream_offset(given[STREAM_OFFSET], where)
     if "x-stream-filter" in given:
         wanted = given["x-stream-filter"]
         values = wanted if isinstance(wanted, list) else [wanted]
@@ -109,4 +110,4 @@ def _stream_offset(value: FieldValue, where: str) -> StreamOffset:
     if age is not None:
         return timedelta(milliseconds=age)
     reason = f"{{invalid_stream_offset_arg,{{{type_name(value)},{erlang_term(value)}}}}}"
-    raise invalid_argument("x-stream-offset", where, reason)
+    raise invalid_argument(STREAM_OFFSET, where, reason)

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 from ...errors import InternalError
 from ...wire.lettered import Long
+from ...wire.properties import STREAM_OFFSET
 from ..arguments import QueueDeclaration, QueueKind, QueueSettings
 from ..message import Message
 from ..timers import Timer
@@ -211,7 +212,7 @@ class Stream(BaseQueue):
             waiting.appendleft(consumer)
         if self.shown is None or self.shown[0] is not stored.message:  # the same for all readers
             offset = Long(stored.seq)
-            self.shown = stored.message, stored.message.with_headers({"x-stream-offset": offset})
+            self.shown = stored.message, stored.message.with_headers({STREAM_OFFSET: offset})
         self.deal(Entry(self, self.shown[1], stored.seq))
 
     def requeue(self, entries: list[Entry], cause: str) -> None:

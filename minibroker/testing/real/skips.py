@@ -8,6 +8,7 @@ import pytest
 
 from ...clock import ManualClock, SystemClock
 from ...model.message import Message
+from ...wire.properties import STREAM_OFFSET
 from ..watching.messages import QueuedMessage
 
 OPTION = "--minibroker-real"
@@ -67,7 +68,7 @@ class FetchedMessage(QueuedMessage):
         """It is without the headers that its queue adds on the way out."""
         headers = dict(message.headers)
         count = headers.pop("x-delivery-count", None)
-        headers.pop("x-stream-offset", None)
+        headers.pop(STREAM_OFFSET, None)
         if len(headers) != len(message.headers):
             properties = message.properties.replace(headers=headers or None)
             message = Message(message.exchange, message.routing_key, properties, message.body)
