@@ -21,6 +21,14 @@ if TYPE_CHECKING:
 LARGEST = (1 << 63) - 1
 
 
+class TooManyQueues(PreconditionFailed):
+    """A limit of queues is reached. AMQP has no reply code for that; MQTT has."""
+
+
+class TooManyConnections(NotAllowed):
+    """A limit of connections is reached."""
+
+
 @dataclass(slots=True)
 class Limits:
     """How many there may be in a virtual host, or in the whole broker; None for any number, as for
@@ -50,7 +58,7 @@ def check_queue_limits(vhost: VHost, name: str) -> None:
         (vhost.broker.limits.queues, everywhere, "cluster"),
     ):
         if _reached(limit, count):
-            raise PreconditionFailed(
+            raise TooManyQueues(
                 f"cannot declare queue '{name}': queue limit in {where} ({limit}) is reached"
             )
 
@@ -77,17 +85,17 @@ def check_connection_limits(vhost: VHost, user: str, own: int | None) -> None:
     vhosts = vhost.broker.vhosts.values()
     limit = vhost.broker.limits.connections
     if _reached(limit, sum(len(each.connections) for each in vhosts)):
-        raise NotAllowed(f"connection refused: node connection limit ({limit}) is reached")
+        raise TooManyConnections(f"connection refused: node connection limit ({limit}) is reached")
     limit = vhost.limits.connections
     if _reached(limit, len(vhost.connections)):
-        raise NotAllowed(
+        raise TooManyConnections(
             f"access to vhost '{vhost.name}' refused for user '{user}': "
             f"connection limit ({limit}) is reached"
         )
     if own is None:
         return  # before counting: opening one must not look at all others
     if _reached(own, sum(each.user == user for other in vhosts for each in other.connections)):
-        raise NotAllowed(
+        raise TooManyConnections(
             f"connection refused for user '{user}': user connection limit ({own}) is reached"
         )
 

@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import Any
 
 from ...errors import AccessRefused, AMQPError, ConnectionForced, NotAllowed, PreconditionFailed
+from ...model.limits import TooManyConnections, TooManyQueues
 from ...wire import mqtt
 from ...wire.mqtt import MQTT5, Connect, MQTTError, PropertyValues, Publish, Reader, Reason
 from ..protocol import CLOSED, GREETING, OPEN, OPENING, ServerConnection
@@ -37,14 +38,14 @@ _REASONS: dict[type[AMQPError], Reason] = {
     ConnectionForced: Reason.SERVER_SHUTTING_DOWN,
     NotAllowed: Reason.NOT_AUTHORIZED,
     PreconditionFailed: Reason.IMPLEMENTATION_SPECIFIC,
+    TooManyConnections: Reason.QUOTA_EXCEEDED,
+    TooManyQueues: Reason.QUOTA_EXCEEDED,
 }
 
 
 def _reason_of(error: AMQPError) -> Reason:
     if isinstance(error, MQTTError):
         return error.reason
-    if str(error).endswith(") is reached"):  # a limit has no reply code of its own
-        return Reason.QUOTA_EXCEEDED
     return _REASONS.get(type(error), Reason.UNSPECIFIED)
 
 
