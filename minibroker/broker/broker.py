@@ -653,25 +653,26 @@ class Broker:
             self._ensure_open()
             host = self.model.vhost(vhost)
             policy.check(host.profile, operator)
+            replaced = host.policies.delete(name, operator)
             host.policies.set(policy, operator)
             self._keep(fact)  # first: what follows from it may fail, and the policy is there
-        self._apply_policies(host)
+        self._apply_policies(host, policy, replaced or policy)
 
-    def _apply_policies(self, host: VHost) -> None:
+    def _apply_policies(self, host: VHost, *changed: Policy) -> None:
         """Tell the queues what applies now, in turns with others."""
-        in_turns(self._lock, partial(next, host.apply_policies(), False))
+        in_turns(self._lock, partial(next, host.apply_policies(*changed), False))
 
     def delete_policy(self, name: str, *, vhost: str = "/", operator: bool = False) -> bool:
         """Remove a policy; False if there is none of that name."""
         with self._lock:
             self._ensure_open()
             host = self.model.vhost(vhost)
-            found = host.policies.delete(name, operator)
-            if found:
-                self._keep(facts.fact(kinds.POLICY_REMOVED, vhost, name, operator))
-        if found:
-            self._apply_policies(host)
-        return found
+            policy = host.policies.delete(name, operator)
+            if policy is None:
+                return False
+            self._keep(facts.fact(kinds.POLICY_REMOVED, vhost, name, operator))
+        self._apply_policies(host, policy)
+        return True
 
     # -- parameters
 

@@ -951,7 +951,8 @@ class Channel:
             self.vhost.unsettled.add(self, settlement)
             return
         self.carry_out(settlement)
-        self.resume()
+        if self.shared.most is not None:  # else only those have credit again that have settled
+            self.resume()
 
     def carry_out(self, settlement: Settlement) -> None:
         """Tell the queues of a settlement, or of a piece of one."""

@@ -141,13 +141,10 @@ class Connection:
 
         Those of a channel that would have to be acked, or only those of one of its consumers.
         """
-        self._take_out(
-            lambda consumer: (
-                consumer.channel is channel
-                and not consumer.no_ack
-                and (only is None or consumer is only)
+        if channel.had_consumers[0]:  # else the outbox, however long, has none
+            self._take_out(
+                lambda each: each.channel is channel and not each.no_ack and only in {None, each}
             )
-        )
 
     def take_back(self, channel: Channel, tag: str) -> list[Entry]:
         """Take what came for a consumer, and nobody has looked at, out of the outbox: in order.

@@ -298,7 +298,8 @@ def _routing_keys(message: Message) -> tuple[str, ...]:
     shown = message.headers.get("CC") if message.copies else None
     if not isinstance(shown, list | tuple):
         return (message.routing_key,)
-    return message.routing_key, *(key for key in message.copies if key in shown)
+    keys = {key for key in shown if isinstance(key, str)}
+    return message.routing_key, *(key for key in message.copies if key in keys)
 
 
 def _read_deaths(header: FieldValue) -> tuple[Death, ...]:

@@ -7,6 +7,7 @@ and node are the whole broker here.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -51,26 +52,24 @@ def check_limit(what: str, limit: object) -> None:
 
 
 def check_queue_limits(vhost: VHost, name: str) -> None:
-    """Refuse to make one more queue. Raises PreconditionFailed. O(virtual hosts)."""
-    everywhere = sum(len(each.queues) for each in vhost.broker.vhosts.values())
-    for limit, count, where in (
-        (vhost.limits.queues, len(vhost.queues), f"vhost '{vhost.name}'"),
-        (vhost.broker.limits.queues, everywhere, "cluster"),
+    """Refuse to make one more queue. Raises PreconditionFailed."""
+    for limit, vhosts, where in (
+        (vhost.limits.queues, (vhost,), f"vhost '{vhost.name}'"),
+        (vhost.broker.limits.queues, vhost.broker.vhosts.values(), "cluster"),
     ):
-        if _reached(limit, count):
+        if _reached(limit, (len(each.queues) for each in vhosts)):
             raise TooManyQueues(
                 f"cannot declare queue '{name}': queue limit in {where} ({limit}) is reached"
             )
 
 
 def check_exchange_limits(vhost: VHost, name: str) -> None:
-    """Refuse to make one more exchange. Raises PreconditionFailed. O(virtual hosts)."""
-    everywhere = sum(len(each.exchanges) for each in vhost.broker.vhosts.values())
-    for limit, count in (
-        (vhost.limits.exchanges, len(vhost.exchanges)),
-        (vhost.broker.limits.exchanges, everywhere),
+    """Refuse to make one more exchange. Raises PreconditionFailed."""
+    for limit, vhosts in (
+        (vhost.limits.exchanges, (vhost,)),
+        (vhost.broker.limits.exchanges, vhost.broker.vhosts.values()),
     ):
-        if _reached(limit, count):
+        if _reached(limit, (len(each.exchanges) for each in vhosts)):
             raise PreconditionFailed(
                 f"cannot declare exchange '{name}' in vhost '{vhost.name}': "
                 f"exchange limit of {limit} is reached"
@@ -78,35 +77,27 @@ def check_exchange_limits(vhost: VHost, name: str) -> None:
 
 
 def check_connection_limits(vhost: VHost, user: str, own: int | None) -> None:
-    """Refuse to open one more connection; `own` is the user's limit, None for any number.
-
-    Raises NotAllowed. O(virtual hosts), with a limit for the user O(connections).
-    """
-    vhosts = vhost.broker.vhosts.values()
-    limit = vhost.broker.limits.connections
-    if _reached(limit, sum(len(each.connections) for each in vhosts)):
+    """Refuse to open one more connection; `own` is the user's limit. Raises NotAllowed."""
+    broker = vhost.broker
+    limit = broker.limits.connections
+    if _reached(limit, (len(each.connections) for each in broker.vhosts.values())):
         raise TooManyConnections(f"connection refused: node connection limit ({limit}) is reached")
     limit = vhost.limits.connections
-    if _reached(limit, len(vhost.connections)):
+    if _reached(limit, (len(vhost.connections),)):
         raise TooManyConnections(
             f"access to vhost '{vhost.name}' refused for user '{user}': "
             f"connection limit ({limit}) is reached"
         )
-    if own is None:
-        return  # before counting: opening one must not look at all others
-    if _reached(own, sum(each.user == user for other in vhosts for each in other.connections)):
+    if _reached(own, (each.user == user for each in broker.connections())):
         raise TooManyConnections(
             f"connection refused for user '{user}': user connection limit ({own}) is reached"
         )
 
 
 def check_channel_limits(broker: BrokerModel, user: str) -> None:
-    """Refuse to open one more channel of a user. Raises NotAllowed. With a limit O(channels)."""
+    """Refuse to open one more channel of a user. Raises NotAllowed."""
     limit = broker.parameters.get((None, USER_LIMITS, user), {}).get("max-channels")
-    if limit is None:
-        return
-    connections = [each for vhost in broker.vhosts.values() for each in vhost.connections]
-    if _reached(limit, sum(len(each.channels) for each in connections if each.user == user)):
+    if _reached(limit, (len(each.channels) for each in broker.connections() if each.user == user)):
         raise NotAllowed(
             f"number of channels opened for user '{user}' has reached the maximum allowed user "
             f"limit of ({limit})"
@@ -122,5 +113,6 @@ def check_size(size: int, most: int) -> None:
         )
 
 
-def _reached(limit: int | None, count: int) -> bool:
-    return limit is not None and 0 <= limit <= count
+def _reached(limit: int | None, counts: Iterable[int]) -> bool:
+    """Without a limit nothing is counted: making one more must not look at all others."""
+    return limit is not None and 0 <= limit <= sum(counts)

@@ -84,11 +84,11 @@ class Policy:
     priority: int = 0
     """Of the policies that match, the one with the highest priority applies, and no other."""
     apply_to: ApplyTo = "all"
-    _matches: Callable[[str], object] = field(init=False, repr=False)
+    matches: Callable[[str], object] = field(init=False, repr=False)
 
     def __post_init__(self) -> None:
         try:
-            self._matches = re.compile(self.pattern).search
+            self.matches = re.compile(self.pattern).search
         except re.error as error:
             raise ValueError(f"policy {self.name!r}: pattern {self.pattern!r}: {error}") from None
         if self.apply_to not in get_args(ApplyTo):
@@ -149,14 +149,14 @@ class Policy:
         is_known_to_it = kind != "classic" or profile.classic_leader_locator
         return (
             self.apply_to in _QUEUE_TARGETS[kind]
-            and self._matches(name) is not None
+            and self.matches(name) is not None
             and all(kind in _kinds_with(key) for key in self.definition)
             and (is_known_to_it or "queue-leader-locator" not in self.definition)
         )
 
     def applies_to_exchange(self, name: str) -> bool:
         """Whether it matches an exchange of that name."""
-        return self.apply_to in _EXCHANGE_TARGETS and self._matches(name) is not None
+        return self.apply_to in _EXCHANGE_TARGETS and self.matches(name) is not None
 
 
 class PolicySet:
@@ -176,9 +176,9 @@ class PolicySet:
         """Add a policy that was checked, in place of one with its name."""
         self._by_name[operator][policy.name] = policy
 
-    def delete(self, name: str, operator: bool = False) -> bool:
-        """Remove a policy; False if there is none of that name."""
-        return self._by_name[operator].pop(name, None) is not None
+    def delete(self, name: str, operator: bool = False) -> Policy | None:
+        """Remove a policy, and return it; None if there is none of that name."""
+        return self._by_name[operator].pop(name, None)
 
     def copy(self) -> PolicySet:
         """A copy that can be changed independently."""
@@ -195,7 +195,7 @@ class PolicySet:
         """The policy that applies to a queue: of those that match, the highest priority, and of
         equal priorities the first by name (RabbitMQ leaves that open).
         """
-        policies, profile = self.list(operator), self._profile
+        policies, profile = self._by_name[operator].values(), self._profile
         return _highest(each for each in policies if each.applies_to_queue(name, kind, profile))
 
     def definition(self, name: str, kind: QueueKind) -> dict[str, FieldValue]:
@@ -204,7 +204,9 @@ class PolicySet:
 
     def match_exchange(self, name: str) -> Policy | None:
         """The policy that applies to an exchange, chosen like `match_queue`."""
-        return _highest(policy for policy in self.list() if policy.applies_to_exchange(name))
+        return _highest(
+            each for each in self._by_name[False].values() if each.applies_to_exchange(name)
+        )
 
     def queue_settings(self, name: str, settings: QueueSettings) -> QueueSettings:
         """The settings that apply to a queue, from those of its arguments."""
@@ -223,7 +225,7 @@ class PolicySet:
 
 
 def _highest(policies: Iterable[Policy]) -> Policy | None:
-    return max(policies, key=lambda policy: policy.priority, default=None)
+    return min(policies, key=lambda policy: (-policy.priority, policy.name), default=None)
 
 
 def _kinds_with(key: str) -> tuple[QueueKind, ...]:

@@ -26,7 +26,7 @@ from .exchanges.sources import Sources
 from .limits import Limits
 from .message import Message
 from .parameters import METADATA, QUEUE_EXPIRY
-from .policy import PolicySet
+from .policy import Policy, PolicySet
 from .queues import KINDS, BaseQueue, Entry
 from .queues.ledgers import both
 from .routing import Router
@@ -274,17 +274,18 @@ class VHost:
 
     # -- policies
 
-    def apply_policies(self) -> Iterator[bool]:
-        """The policies changed: tell every queue and exchange what applies now, one in each step.
+    def apply_policies(self, *changed: Policy) -> Iterator[bool]:
+        """Policies came or went: tell each queue and exchange that they match what applies now.
 
-        The answer of each is that there may be more.
+        One in each step; the answer of each is that there may be more.
         """
         for queue in list(self.queues.values()):
-            if not queue.deleted:
+            if not queue.deleted and any(each.matches(queue.name) for each in changed):
                 queue.reconfigure(self.policies.queue_settings(queue.name, queue.declared))
             yield True
         for exchange in list(self.exchanges.values()):
-            self._set_alternate(exchange)
+            if any(each.matches(exchange.name) for each in changed):
+                self._set_alternate(exchange)
             yield True
         self.router.forget()
 

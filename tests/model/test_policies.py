@@ -611,3 +611,16 @@ def test_up_to_3_13_a_policy_with_a_leader_locator_is_for_no_classic_queue(
     for _ in range(2):
         channel.publish("", "q", b"")
     assert channel.declare_queue("q").message_count == left
+
+
+@pytest.mark.parametrize("change", [{"pattern": "^other$"}, {"apply_to": "streams"}])
+def test_what_a_policy_does_not_match_any_more_gets_the_next_one(broker, channel, change):
+    queue = broker.vhosts["/"].queues[channel.declare_queue("name").queue]
+    channel.declare_exchange("name")
+    exchange = broker.vhosts["/"].exchanges["name"]
+    broker.set_policy("low", "", {"max-length": 1, "alternate-exchange": "low"})
+    high = {"pattern": "^name$", "definition": {"max-length": 2, "alternate-exchange": "high"}}
+    broker.set_policy("high", **high, priority=1)
+    assert (queue.settings.max_length, exchange.alternate) == (2, "high")
+    broker.set_policy("high", **high | change, priority=1)
+    assert (queue.settings.max_length, exchange.alternate) == (1, "low")

@@ -285,10 +285,9 @@ def count_consumers(queue: BaseQueue, handed_out: Iterable[Entry]) -> int:
     they hold something, and so does each `basic.get`; those that stand by for the single active
     consumer do not.
     """
-    holders: set[object] = {
-        (consumer.channel, consumer.tag) for consumer in queue.consumers.all if consumer.active
-    }
-    if queue.unacked:
+    active = [consumer for consumer in queue.consumers.all if consumer.active]
+    holders: set[object] = {(consumer.channel, consumer.tag) for consumer in active}
+    if queue.unacked != sum(each.full - each.credit for each in active):  # others hold some
         for entry in handed_out:
             if entry.queue is queue:
                 consumer = entry.consumer

@@ -203,7 +203,7 @@ def _restore_settings(state: State, model: BrokerModel) -> None:
         policy = Policy(name, pattern, table, priority, apply_to)
         model.vhosts[vhost].policies.set(policy, operator)
     for each in model.vhosts.values():
-        list(each.apply_policies())  # to the predeclared exchanges: there is nothing else yet
+        list(each.apply_policies(*each.policies.list()))  # to the predeclared exchanges
 
 
 def _restore_exchange(state: State, vhost: VHost, values: list[Any], journal: Journal) -> None:
