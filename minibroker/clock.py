@@ -132,14 +132,14 @@ class ManualClock:
         "pauses",
     )
 
-    def __init__(self, start: int = 1_767_225_600_000) -> None:
+    def __init__(self, start: float = 1_767_225_600_000) -> None:
         """Starts at `start`, milliseconds since the epoch (the first instant of 2026, UTC).
 
         Raises ValueError for a time before the epoch, which AMQP has no timestamp for.
         """
         if start < 0:
             raise ValueError(f"the clock starts at {start}: no timestamp is before 1970")
-        self._now = start
+        self._now = round(start)
         self.before: list[Callable[[], object]] = []
         """Called by each `advance` before the time moves: for what is on its way already."""
         self.pauses: list[Callable[[], bool]] = []

@@ -14,6 +14,7 @@ import threading
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
+from numbers import Number
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, cast, get_args
 
@@ -85,9 +86,8 @@ class Broker:
         compress: "lz4" to compress bodies from 1 KiB on in the log.
         segment_size: bytes of one file of the log.
 
-    Raises ValueError for an unknown profile, a limit below 0 or an invalid setting of the log;
-    LogLocked when the log is open already, LogDamaged and LogVersionUnknown when it cannot be
-    read, OSError.
+    Raises TypeError or ValueError that names an invalid setting; LogLocked when the log is open
+    already, LogDamaged and LogVersionUnknown when it cannot be read, OSError.
     """
 
     def __init__(  # noqa: PLR0913 -- the settings of a broker
@@ -102,6 +102,9 @@ class Broker:
         compress: str | None = None,
         segment_size: int = SEGMENT_SIZE,
     ) -> None:
+        _check_number("memory_limit", memory_limit, "bytes")
+        _check_number("blocked_timeout", blocked_timeout, "seconds")
+        _check_number("segment_size", segment_size, "bytes")
         self.clock: Clock = SystemClock() if clock is None else clock
         self.profile = get_profile(profile)
         self.closed = False
@@ -142,7 +145,7 @@ class Broker:
         self.users = self.model.users
         self.vhosts = self.model.vhosts
         self.timers = timers
-        options = DurabilityOptions(fsync, compress, segment_size)
+        options = DurabilityOptions(fsync, compress, int(segment_size))
         if isinstance(self.clock, ManualClock):
             self.clock.attach(self)
         self._ahead = 0
@@ -580,7 +583,8 @@ class Broker:
 
         Raises as `set_permissions` does.
         """
-        check_text("an exchange", exchange)
+        for what, text in (("an exchange", exchange), ("write", write), ("read", read)):
+            check_text(what, text)
         topic = TopicPermissions(exchange, write, read)
         with self._lock:
             others = self._other_topics(user, vhost, exchange)
@@ -899,6 +903,12 @@ class Broker:
         """Assert the invariants of everything in it; for tests."""
         with self._lock:
             self.model._check()
+
+
+def _check_number(name: str, value: object, unit: str) -> None:
+    """Refuse at once what would fail only when memory or disk are full."""
+    if not isinstance(value, Number | None):
+        raise TypeError(f"{name} must be a number of {unit}, not {value!r}")
 
 
 def _tags(tags: Iterable[str]) -> tuple[str, ...]:

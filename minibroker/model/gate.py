@@ -21,6 +21,8 @@ ANNOUNCED = (MEMORY, DISK)
 QUIET = 2500
 """Milliseconds after "you may go on" in which nobody is told to wait again: RabbitMQ looks at its
 memory as often (`vm_memory_monitor`), and near a limit that would change with every message."""
+FOR_EVER = 4_000_000
+"""Seconds above which a timeout is none: on Windows a lock cannot wait much longer."""
 
 
 class Gate:
@@ -100,6 +102,8 @@ class Gate:
             return
         self._make_room()
         seconds = self._timeout if timeout is None else timeout
+        if seconds is not None and seconds > FOR_EVER:
+            seconds = None
         if not self._waiting.wait_for(lambda: not self.holds or ended(), seconds):
             raise PublisherBlocked(
                 f"{self.detail}, and that did not change within {seconds} seconds"

@@ -19,6 +19,8 @@ HASHES = {16: "md5", 32: "sha256", 64: "sha512"}
 
 def hash_password(password: str, salt: bytes) -> str:
     """What is kept of a password. Raises ValueError for an empty one, or a salt of another size."""
+    if not isinstance(password, str):
+        raise TypeError(f"a password must be a str, not {type(password).__name__}")
     if not password:
         raise ValueError("a password must not be empty: no client could log in with it")
     if len(salt) != SALT_SIZE:

@@ -5,7 +5,9 @@ Many threads that wait: `test_threads`.
 
 from __future__ import annotations
 
+import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING
 
 import pytest
@@ -128,6 +130,22 @@ def test_before_anybody_waits_it_may_open_the_gate_itself() -> None:
     with lock:
         gate.wait(None, lambda: False)
     assert (assisted, gate.on) == (["once"], False)
+
+
+@pytest.mark.parametrize("timeout", [float("inf"), sys.maxsize])
+def test_a_timeout_that_is_longer_than_a_lock_can_wait_is_for_ever(timeout: float) -> None:
+    waiting = threading.Condition()
+    gate = Gate(waiting=waiting)
+    gate.shut(MEMORY, lambda: "it is full")
+
+    def make_room() -> None:
+        with waiting:  # only once the other one waits
+            gate.open(MEMORY)
+
+    with ThreadPoolExecutor() as threads, waiting:
+        threads.submit(make_room)
+        gate.wait(timeout, lambda: False)
+    assert not gate.on
 
 
 def test_the_reasons_of_the_gate_are_in_the_text_of_the_error() -> None:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING
 
 import pytest
 
-from minibroker import PROFILES, Broker, ManualClock, SystemClock, TopicPermissions
+from minibroker import PROFILES, Broker, ManualClock, Properties, SystemClock, TopicPermissions
 from minibroker.errors import (
     AccessRefused,
     ConnectionForced,
@@ -35,6 +36,24 @@ def test_without_a_clock_it_takes_the_system_s() -> None:
 def test_an_unknown_profile_is_named_with_those_there_are() -> None:
     with pytest.raises(ValueError, match="no profile 'rabbitmq-1'.*rabbitmq-4.2"):
         Broker(profile="rabbitmq-1")
+
+
+@pytest.mark.parametrize("setting", ["memory_limit", "blocked_timeout", "segment_size"])
+@pytest.mark.parametrize("value", ["65536", "1GB", timedelta(seconds=5)])
+def test_a_setting_that_is_no_number_is_named_before_anything_is_made(tmp_path, setting, value):
+    with pytest.raises(TypeError, match=f"{setting} must be a number of (bytes|seconds), not"):
+        Broker(data=tmp_path / "log", **{setting: value})
+    assert not (tmp_path / "log").exists()
+
+
+def test_sizes_and_times_may_be_floats(make_broker, tmp_path):
+    clock = ManualClock(1_767_225_600.123456 * 1000)
+    broker = make_broker(data=tmp_path, clock=clock, segment_size=1e4, memory_limit=1e9)
+    channel = broker.connect().channel()
+    channel.declare_queue("q", durable=True, arguments={"x-message-ttl": 1000})
+    for _ in range(3):
+        channel.publish("", "q", bytes(9000), Properties(delivery_mode=2))
+        broker.sync()
 
 
 def test_a_profile_of_one_s_own_applies(make_broker: Callable[..., Broker]) -> None:

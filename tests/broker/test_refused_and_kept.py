@@ -49,12 +49,17 @@ REFUSED: dict[str, Call] = {
     "a user with a tag that is no text": lambda b, _: b.add_user("u", [NO_TEXT]),
     "a user whose name is no text": lambda b, _: b.add_user(NO_TEXT),
     "a user whose password is no text": lambda b, _: b.add_user("u", password=NO_TEXT),
+    "a user with a number as password": lambda b, _: b.add_user("u", password=1234),
+    "a password of bytes": lambda b, _: b.change_password("known", b"secret"),
     "a virtual host whose name is no text": lambda b, _: b.add_vhost(NO_TEXT),
     "a permission that is no text": lambda b, _: b.set_permissions("known", write=NO_TEXT),
     "a permission of bytes": lambda b, _: b.set_permissions("known", read=b".*"),
     "a topic permission of something else": lambda b, _: b.set_permissions(
         "known",
         topics=["amq.topic"],
+    ),
+    "a topic permission without a pattern": lambda b, _: b.set_topic_permissions(
+        "known", "/", "amq.topic", write=None
     ),
     "a topic permission for no text": lambda b, _: b.set_permissions(
         "known", topics=[TopicPermissions(NO_TEXT, "", "")]

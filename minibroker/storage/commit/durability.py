@@ -95,7 +95,7 @@ class Durability:
         Raises FileExistsError when something is there, LogError when the log cannot be written, and
         OSError.
         """
-        target = Path(expanded(os.fsdecode(path)))
+        target = Path(expanded(os.fsdecode(path))).resolve()  # a link is not to be replaced
         if target.exists() and any(target.iterdir()):
             raise FileExistsError(f"{target} is not empty: a snapshot needs a directory of its own")
         target.parent.mkdir(parents=True, exist_ok=True)

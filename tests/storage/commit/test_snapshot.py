@@ -56,6 +56,13 @@ def test_what_was_not_committed_yet_is_in_it(
         assert copy.vhosts["/"].queues["c"].message_count == 601
 
 
+def test_the_directory_may_be_named_by_a_link(world: Restarts, tmp_path: Path) -> None:
+    (tmp_path / "other disk").mkdir()
+    (tmp_path / "backup").symlink_to("other disk")
+    world.broker.snapshot(tmp_path / "backup")
+    assert any(is_checkpoint(each.name) for each in (tmp_path / "other disk").iterdir())
+
+
 def test_the_broker_goes_on_as_if_nothing_had_been(
     world: Restarts, channel: Channel, tmp_path: Path
 ) -> None:
