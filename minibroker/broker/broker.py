@@ -105,6 +105,7 @@ class Broker:
         _check_number("memory_limit", memory_limit, "bytes")
         _check_number("blocked_timeout", blocked_timeout, "seconds")
         _check_number("segment_size", segment_size, "bytes")
+        options = DurabilityOptions(fsync, compress, int(segment_size))
         self.clock: Clock = SystemClock() if clock is None else clock
         self.profile = get_profile(profile)
         self.closed = False
@@ -120,36 +121,16 @@ class Broker:
         self._lock = threading.RLock()
         self._durability: Durability | None = None
         self._ticker: Ticker | None = None
-        failed = Failures().tell
-        timers = Timers()
-        if not isinstance(self.clock, ManualClock):
-            self._ticker = Ticker(self, self.clock, failed)
-            timers = Timers(self._ticker.earlier, self._timer_failed)
-        self.model = BrokerModel(
-            self.clock.now,
-            partial(secrets.token_urlsafe, 16),
-            self._lock,
-            self.profile,
-            timers=timers,
-            wall=getattr(self.clock, "wall", None),  # a test's clock has but one time
-            # By a test's clock nothing happens until it moves.
-            most=sys.maxsize if isinstance(self.clock, ManualClock) else SOME,
-            memory_limit=memory_limit,
-            waiting=threading.Condition(self._lock),
-            blocked_timeout=blocked_timeout,
-            wait_for_guard=after_others,
-            failed=failed,
-        )
+        self._ahead = 0
+        """Milliseconds that the time by which everything falls due is ahead of the clock."""
+        self.model = self._new_model(memory_limit, blocked_timeout)
         """Its virtual hosts and the rules across them, for servers and the log."""
         self._prepare()
         self.users = self.model.users
         self.vhosts = self.model.vhosts
-        self.timers = timers
-        options = DurabilityOptions(fsync, compress, int(segment_size))
+        self.timers = self.model.timers
         if isinstance(self.clock, ManualClock):
             self.clock.attach(self)
-        self._ahead = 0
-        """Milliseconds that the time by which everything falls due is ahead of the clock."""
         if data is None:
             self.model.add_vhost("/")
         else:
@@ -157,6 +138,27 @@ class Broker:
         self.contents = Contents(self.model, self._ensure_open, self._relieve)
         """What lies in the queues, to look at and to send on."""
         on_fork(self)
+
+    def _new_model(self, memory_limit: int | None, blocked_timeout: float | None) -> BrokerModel:
+        failed = Failures().tell
+        timers, most = Timers(), sys.maxsize  # by a test's clock nothing happens until it moves
+        if not isinstance(self.clock, ManualClock):
+            self._ticker = Ticker(self, self.clock, failed)
+            timers, most = Timers(self._ticker.earlier, self._timer_failed), SOME
+        return BrokerModel(
+            self.clock.now,
+            partial(secrets.token_urlsafe, 16),
+            self._lock,
+            self.profile,
+            timers=timers,
+            wall=getattr(self.clock, "wall", None),  # a test's clock has but one time
+            most=most,
+            memory_limit=memory_limit,
+            waiting=threading.Condition(self._lock),
+            blocked_timeout=blocked_timeout,
+            wait_for_guard=after_others,
+            failed=failed,
+        )
 
     def _prepare(self) -> None:
         """Add to `model` what has to be there before the first virtual host: for the test kit."""

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from ..common.advice import warn_user
 from ..errors import (
-    AccessRefused,
     AMQPError,
     ChannelInvalid,
     InternalError,
@@ -26,11 +25,7 @@ from ..wire.properties import PLAIN, PSEUDO_QUEUE, USUAL_MODES, Properties
 from . import credit
 from .access import Kind
 from .ack_timeouts import AckTimeouts, timeout_of
-from .arguments import (
-    QueueDeclaration,
-    parse_consumer,
-    parse_name_prefix,
-)
+from .arguments import QueueDeclaration, parse_consumer, parse_name_prefix
 from .commits import Commit
 from .counts import answers
 from .declare import check_name, plain_name
@@ -643,7 +638,7 @@ class Channel:
             no_ack: deliveries are settled at once.
             exclusive: no other consumer of the queue may be there or come; only classic queues
                 look at it.
-            arguments: `x-priority`, `x-stream-offset`, `x-consumer-timeout`.
+            arguments: `x-priority`, `x-stream-offset`; from RabbitMQ 4.3 on `x-consumer-timeout`.
             callback: see above.
             credited: it gets only what `credit.grant` lets it have.
 
@@ -662,20 +657,11 @@ class Channel:
                 encode_table(arguments or {})
             except (TypeError, ValueError) as error:
                 _cannot_be_carried(self, error)
-            reply = None
-            if queue == PSEUDO_QUEUE:
-                if not no_ack:
-                    raise PreconditionFailed("reply consumer cannot acknowledge")
-                if self.reply is not None:
-                    raise PreconditionFailed("reply consumer already set")
-                reply = ReplyQueue(self.vhost.broker.unique(), self.vhost)
-            source = reply or self._readable(queue)
-            tag = tag or f"amq.ctag-{self.vhost.broker.unique()}"
-            # RabbitMQ does not look at the arguments of a direct reply.
-            given = None if reply else arguments
-            vhost = self.vhost
+            reply = self._new_reply_queue(no_ack) if queue == PSEUDO_QUEUE else None
+            source, vhost = reply or self._readable(queue), self.vhost
+            tag = tag or f"amq.ctag-{vhost.broker.unique()}"
+            given = None if reply else arguments  # RabbitMQ does not look at those of a reply
             settings = parse_consumer(given, source.name, vhost.name, source.kind, vhost.profile)
-            self._check_exclusive(source, exclusive)
             consumer = Consumer(
                 self,
                 source,
@@ -691,34 +677,35 @@ class Channel:
             check_consumer(consumer)
             if reply is not None:
                 self.reply = vhost.replies[reply.name] = reply
-            self.consumers[tag] = consumer
-            acking, others = self.had_consumers
-            self.had_consumers = acking or not no_ack, others or no_ack
-            self.shared.place_last(consumer)
-            self.watches = True
-            self.timeouts.expect(timeout_of(source, consumer))
-            try:
-                source.subscribe(consumer)
-            except InternalError:
-                del self.consumers[tag]  # the log of a stream could not be read
-                raise
+            self._subscribe(consumer)
         if source.message_count and consumer in source.waiting:
             self.connection.finish(source.go_on)
         return tag
+
+    def _new_reply_queue(self, no_ack: bool) -> ReplyQueue:
+        if not no_ack:
+            raise PreconditionFailed("reply consumer cannot acknowledge")
+        if self.reply is not None:
+            raise PreconditionFailed("reply consumer already set")
+        return ReplyQueue(self.vhost.broker.unique(), self.vhost)
+
+    def _subscribe(self, consumer: Consumer) -> None:
+        self.consumers[consumer.tag] = consumer
+        acking, others = self.had_consumers
+        self.had_consumers = acking or not consumer.no_ack, others or consumer.no_ack
+        self.shared.place_last(consumer)
+        self.watches = True
+        self.timeouts.expect(timeout_of(consumer.queue, consumer))
+        try:
+            consumer.queue.subscribe(consumer)
+        except InternalError:
+            del self.consumers[consumer.tag]  # the log of a stream could not be read
+            raise
 
     def _readable(self, name: str) -> BaseQueue:
         name = self.queue_name(name)
         self.connection.access.check("read", "queue", name)
         return self.vhost.declarations.queue(name, self.connection)
-
-    def _check_exclusive(self, queue: BaseQueue, exclusive: bool) -> None:
-        consumers = queue.consumers
-        if queue.kind == "classic" and (
-            consumers.exclusive
-            or (exclusive and (consumers.all or queue.settings.single_active_consumer))
-        ):
-            vhost = self.vhost.name
-            raise AccessRefused(f"queue '{queue.name}' in vhost '{vhost}' in exclusive use")
 
     def cancel(self, tag: str) -> None:
         """End a consumer; what it holds unacked stays so. Unknown tags are ignored.

@@ -1,4 +1,4 @@
-"""What quorum queues and streams do not do, though a classic queue does.
+"""What a kind of queue refuses: mostly what a classic queue does, and the others do not.
 
 Source: RabbitMQ's `rabbit_quorum_queue` and `rabbit_stream_queue`; RabbitMQ documentation,
 "Quorum Queues" and "Streams and Super Streams".
@@ -6,7 +6,7 @@ Source: RabbitMQ's `rabbit_quorum_queue` and `rabbit_stream_queue`; RabbitMQ doc
 
 from __future__ import annotations
 
-from ...errors import NotImplementedByBroker, PreconditionFailed, ResourceLocked
+from ...errors import AccessRefused, NotImplementedByBroker, PreconditionFailed, ResourceLocked
 from ..profile import noted
 from .base import BaseQueue
 from .consumers import Consumer
@@ -15,6 +15,11 @@ from .consumers import Consumer
 def check_consumer(consumer: Consumer) -> None:
     """Refuse a consumer that its queue could not serve."""
     queue = consumer.queue
+    if queue.kind == "classic" and (
+        queue.consumers.exclusive
+        or (consumer.exclusive and (queue.consumers.all or queue.settings.single_active_consumer))
+    ):
+        raise AccessRefused(f"queue '{queue.name}' in vhost '{queue.vhost.name}' in exclusive use")
     if queue.kind == "stream":
         is_newer, where = queue.vhost.profile.texts_of_4, queue.declaration
         if not consumer.prefetch and not consumer.credited:
