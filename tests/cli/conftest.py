@@ -1,7 +1,19 @@
-"""The same logs as in the tests of `inspection`."""
+"""The same logs as in the tests of `inspection`, and a place without a broker."""
 
 from __future__ import annotations
+
+import socket
+
+import pytest
 
 from ..storage.inspection.conftest import make_log, running, whole
 
 __all__ = ["make_log", "running", "whole"]
+
+
+@pytest.fixture
+def nobody():
+    """Host and port where nobody listens: it is bound, so that no other has it."""
+    with socket.socket() as bound:
+        bound.bind(("127.0.0.1", 0))
+        yield f"127.0.0.1:{bound.getsockname()[1]}"

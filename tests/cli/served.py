@@ -45,7 +45,7 @@ def refused(*arguments: str, **variables: str) -> str:
     """What the command says when it cannot start, without a process of its own."""
     said, told = StringIO(), StringIO()
     with (
-        patch.dict(os.environ, environment(**variables), clear=True),
+        patch.dict(os.environ, environment(**{"MINIBROKER_PORT": "0", **variables}), clear=True),
         redirect_stdout(told),
         redirect_stderr(said),
         warnings.catch_warnings(action="ignore", category=ResourceWarning),

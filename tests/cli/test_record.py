@@ -184,12 +184,12 @@ def wrong(capsys: Capture, *arguments: str) -> str:
 
 
 def test_what_keeps_it_from_starting_is_one_line(
-    upstream: str, out: Path, tmp_path: Path, capsys: Capture
+    upstream: str, nobody: str, out: Path, tmp_path: Path, capsys: Capture
 ) -> None:
     def said(*options: str, url: str = upstream, to: Path = out) -> str:
         return wrong(capsys, "--upstream", url, "--out", str(to), *options)
 
-    assert "amqp://127.0.0.1:1 cannot be reached" in said(url="amqp://guest:secret@127.0.0.1:1")
+    assert f"amqp://{nobody} cannot be reached" in said(url=f"amqp://guest:secret@{nobody}")
     assert "is not amqp://host or amqps://host" in said(url="http://host")
     assert "--listen: 'x' is not HOST:PORT; for any free port: 127.0.0.1:0" in said("--listen", "x")
     assert "is not HOST:PORT" in said("--listen", "127.0.0.1:99999")

@@ -170,17 +170,16 @@ def test_what_is_missing_in_a_trace_is_told(tmp_path: Path, capsys: Capture) -> 
 @pytest.mark.parametrize(
     ("content", "options", "said"),
     [
-        (None, ["--to", "amqp://127.0.0.1:1"], "No such file"),
-        (b"hello\n", ["--to", "amqp://127.0.0.1:1"], "it is no trace"),
-        (b"damaged", ["--to", "amqp://127.0.0.1:1"], "line 9"),
+        (None, ["--to", "amqp://{}"], "No such file"),
+        (b"hello\n", ["--to", "amqp://{}"], "it is no trace"),
+        (b"damaged", ["--to", "amqp://{}"], "line 9"),
         (b"", [], "--to is missing"),
-        (b"", ["--to", "amqp://127.0.0.1:1"], "refused"),
+        (b"", ["--to", "amqp://{}"], "refused"),
         (b"", ["--to", "x://y"], "no transport for URL scheme 'x'"),
     ],
 )
-def test_what_cannot_be_used_is_one_line_and_2(
-    content: bytes | None, options: list[str], said: str, trace: Path, capsys: Capture
-) -> None:
+def test_what_cannot_be_used_is_one_line_and_2(content, options, said, trace, nobody, capsys):
+    options = [each.format(nobody) for each in options]
     if content is None:
         trace.unlink()
     elif content.endswith(b"\n"):

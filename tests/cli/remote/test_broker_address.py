@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 from typing import TYPE_CHECKING
 
 import pytest
@@ -39,13 +38,10 @@ def test_the_environment_says_where_the_broker_is(
 
 
 def test_who_does_not_answer_is_named_and_the_status_is_2(
-    capsys: pytest.CaptureFixture[str],
+    nobody: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    with socket.socket() as nobody:  # bound, so that no other has the port
-        nobody.bind(("127.0.0.1", 0))
-        place = f"127.0.0.1:{nobody.getsockname()[1]}"
-        assert main(["status", "--url", place]) == 2
-    assert f"no answer from {place}" in capsys.readouterr().err
+    assert main(["status", "--url", nobody]) == 2
+    assert f"no answer from {nobody}" in capsys.readouterr().err
 
 
 def test_the_port_of_amqp_is_told_apart(capsys: pytest.CaptureFixture[str]) -> None:
