@@ -19,6 +19,8 @@ from ...wire.lettered import OddText
 from ...wire.mqtt import MQTTError, PropertyValues, Reader, Reason
 from ...wire.properties import MAX_TEXT, PERSISTENT, Properties
 
+Shape = tuple[str, ...]
+
 TRANSIENT = 1
 LONGEST = 65_535
 """Bytes of a text of MQTT."""
@@ -76,6 +78,21 @@ def matches(topic_filter: str, topic: str) -> bool:
     return len(levels) == len(wanted) and all(
         each in {"+", level} for each, level in zip(wanted, levels, strict=True)
     )
+
+
+def shape_of(topic_filter: str) -> Shape:
+    """The wildcards of a filter in their places; its other levels are empty."""
+    return tuple(level if level in {"+", "#"} else "" for level in topic_filter.split("/"))
+
+
+def filters_for(topic: str, shapes: Iterable[Shape]) -> list[str]:
+    """The filters of these shapes that mean a topic: one of each at most."""
+    levels = [*topic.split("/"), ""]  # "a/#" means "a", too
+    return [
+        "/".join([wildcard or level for wildcard, level in zip(shape, levels, strict=False)])
+        for shape in shapes
+        if len(shape) == len(levels) - 1 or (shape[-1] == "#" and len(shape) <= len(levels))
+    ]
 
 
 def to_amqp(qos: int, values: PropertyValues, retain: bool = False) -> Properties:

@@ -23,7 +23,18 @@ from ...wire.fields import Table
 from ...wire.mqtt import MQTT5, Connect, Publish, Reason
 from ...wire.properties import PERSISTENT, Properties
 from ..protocol import ServerConnection
-from .conversion import CLIENT, RETAIN, filter_of, key_of, matches, to_amqp, to_mqtt, topic_of
+from .conversion import (
+    CLIENT,
+    RETAIN,
+    Shape,
+    filter_of,
+    filters_for,
+    key_of,
+    shape_of,
+    to_amqp,
+    to_mqtt,
+    topic_of,
+)
 from .retained import PATIENT, RetainedMessages, enqueue, expiry_of
 
 EXCHANGE = "amq.topic"
@@ -108,8 +119,11 @@ class Session:
         """How many messages of QoS 1 the client takes before it acks one."""
         self._largest_packet = said.properties.get("maximum_packet_size", mqtt.LARGEST)
         self.subscriptions: dict[str, Subscription] = {}
-        self._special: dict[str, Subscription] = {}
-        """Those with options by which a message is looked at before it is sent."""
+        self._special: set[str] = set()
+        """The filters with options by which a message is looked at before it is sent."""
+        self._no_local: set[str] = set()
+        self._shapes: dict[Shape, None] = {}
+        """Of all filters so far, in their order: thousands of filters have a few."""
         self._names = tuple(name.format(self.client_id) for name in QUEUES)
         self._model = connection.model
         self._vhost = self._model.vhost
@@ -201,14 +215,15 @@ class Session:
         if known is not None:
             self._unbind(key_of(topic_filter), known)
             del self.subscriptions[topic_filter]
-            self._special.pop(topic_filter, None)
+            self._special.discard(topic_filter)
+            self._no_local.discard(topic_filter)
         return known is not None
 
     def _enter(self, topic_filter: str, wanted: Subscription) -> None:
         self.subscriptions[topic_filter] = wanted
-        self._special.pop(topic_filter, None)
-        if self._is_5 and wanted.is_special:
-            self._special[topic_filter] = wanted
+        self._shapes[shape_of(topic_filter)] = None
+        for group, is_in in (self._special, wanted.is_special), (self._no_local, wanted.no_local):
+            (group.add if self._is_5 and is_in else group.discard)(topic_filter)
 
     def _unbind(self, key: str, known: Subscription) -> None:
         self._channel.unbind_queue(self._names[known.qos], EXCHANGE, key, known.arguments)
@@ -223,7 +238,7 @@ class Session:
                 return
             self.unreleased.add(message.identifier)
         values = to_amqp(min(message.qos, 1), message.properties, message.retain)
-        if self._special and any(each.no_local for each in self._special.values()):
+        if self._no_local:
             values = values.replace(headers={**(values.headers or {}), CLIENT: self.client_id})
         key, channel = key_of(message.topic), self._channel
         if message.qos:
@@ -350,12 +365,10 @@ class Session:
         message, now = entry.message, self._vhost.now()
         matched: list[Subscription] = []
         if self._special:
-            name, is_own = topic.decode(), message.headers.get(CLIENT) == self.client_id
-            among = self.subscriptions if is_own else self._special
+            is_own = message.headers.get(CLIENT) == self.client_id
             queue = int(_is_to_ack(entry))  # by its QoS: the other one has a copy of its own
-            matched = [
-                each for it, each in among.items() if each.qos == queue and matches(it, name)
-            ]
+            found = map(self.subscriptions.get, filters_for(topic.decode(), self._shapes))
+            matched = [each for each in found if each is not None and each.qos == queue]
             if is_own and not (matched := [each for each in matched if not each.no_local]):
                 return False
         expiry = expiry_of(message, now)

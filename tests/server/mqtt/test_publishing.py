@@ -9,11 +9,12 @@ import pytest
 
 from minibroker import Broker, Properties
 from minibroker.model.gate import BEHIND
-from minibroker.server.mqtt.conversion import to_mqtt
+from minibroker.server.mqtt.conversion import matches, to_mqtt
 from minibroker.wire import mqtt
 from minibroker.wire.fields import type_name
 from minibroker.wire.mqtt import MQTT5, Reason
 
+from ...counting import calls
 from .mqtt_pair import Device
 
 if TYPE_CHECKING:
@@ -336,6 +337,31 @@ def test_each_copy_of_a_message_is_for_the_subscriptions_of_its_quality(make_bro
         (1, 6),
     ]
     assert [each.values for each in device.publish("a", qos=0)] == [{"subscription_id": [5]}]
+
+
+@pytest.mark.parametrize("topic", ["a", "a/b", "a/", "/a", "a/b/c", "b/b", "a/*", "a/b/c/d"])
+def test_a_message_has_the_identifiers_of_all_subscriptions_that_mean_it(make_broker, topic):
+    filters = ["#", "+", "a", "a/#", "a/+", "+/+", "a/b", "+/b/#", "a/+/c", "a/b/c/#", "/+", "a/"]
+    device = Device(make_broker(), MQTT5)
+    device.connect()
+    for number, each in enumerate(filters, 1):
+        device.subscribe(each, qos=0, subscription_id=[number])
+    (said,) = device.publish(topic, qos=0)
+    found = [filters[number - 1] for number in sorted(said.values["subscription_id"])]
+    assert found == [each for each in filters if matches(each, topic)]
+
+
+@pytest.mark.parametrize("options", [0, 4])
+def test_a_message_costs_the_same_however_many_subscriptions_have_options(make_broker, options):
+    def cost(count):
+        device = Device(make_broker(), MQTT5)
+        device.connect()
+        for number in range(count):
+            device.subscribe(f"{number}/+", qos=0, options=options, subscription_id=[1])
+        device.publish("0/a", qos=0)
+        return len(calls(lambda: device.publish("0/a", qos=0)))
+
+    assert cost(50) == cost(2)
 
 
 def test_a_packet_has_no_more_bytes_than_a_body_may_have(make_broker):
