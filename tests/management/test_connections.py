@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from unittest.mock import patch
 from urllib.parse import quote
 
 import pika
@@ -81,6 +82,15 @@ def test_users_see_and_close_their_own(broker, as_user):
         assert bob(method, "/connections/username/ann").status == 401
     assert ann("DELETE", "/connections/username/ann").status == 204
     assert [each.user for each in broker.connections()] == ["bob"]
+
+
+def test_the_connections_of_a_user_are_closed_together(broker, ask):
+    connections = [broker.connect() for _ in range(3)]
+    model = type(broker.model)
+    with patch.object(model, "close_connections", wraps=broker.model.close_connections) as closing:
+        assert ask("DELETE", "/connections/username/guest", X_Reason="bye").status == 204
+    assert closing.call_count == 1
+    assert {str(each.error) for each in connections} == {"CONNECTION_FORCED - bye"}
 
 
 def test_a_list_of_connections_outlasts_the_end_of_a_virtual_host(broker, ask, monkeypatch):

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 from operator import attrgetter
 from typing import Any
 
+from ...errors import ConnectionForced
 from ...model.channel import Channel
 from ...model.connection import Connection
 from ...model.counts import channel_counts
@@ -157,10 +158,10 @@ def _connections_of_user(request: ApiRequest) -> object:
 
 def _close(request: ApiRequest) -> None:
     reason = request.headers.get("x-reason", "Closed via management plugin")
-    for each in _of_user(request) if "user" in request.names else [_find(request)]:
-        if each.user != request.login.name:
-            request.login.ensure("administrator")
-        request.broker.close_connection(each.address, f"CONNECTION_FORCED - {reason}")
+    found = _of_user(request) if "user" in request.names else [_find(request)]
+    if any(each.user != request.login.name for each in found):
+        request.login.ensure("administrator")
+    request.broker.model.close_connections(found, ConnectionForced(f"CONNECTION_FORCED - {reason}"))
 
 
 def _sessions(request: ApiRequest) -> object:
