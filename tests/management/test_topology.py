@@ -180,3 +180,11 @@ def test_what_a_consumer_has_of_a_stream_is_not_counted_twice(ask, broker):
     channel.consume("s", arguments={"x-stream-offset": "first"})
     for found in (ask.get("/queues/%2F/s"), ask.get("/overview")["queue_totals"]):
         assert (found["messages"], found["messages_unacknowledged"]) == (1, 0)
+
+
+def test_a_queue_is_shown_with_the_expiry_that_counts(ask, broker):
+    ask("PUT", "/queues/%2F/q", {"arguments": {"x-expires": 5000}})
+    vhost = broker.vhosts["/"]
+    with vhost.guard:
+        vhost.set_expiry(vhost.queues["q"], 7000)
+    assert ask.get("/queues/%2F/q")["arguments"] == {"x-expires": 7000}

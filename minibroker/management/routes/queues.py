@@ -88,7 +88,9 @@ def queue_fields(node: Node) -> Fields[BaseQueue]:
 
 def _arguments(queue: BaseQueue) -> object:
     kind = {"x-queue-type": queue.kind} if queue.vhost.profile.untyped_is_classic else {}
-    return as_json({**queue.declaration.arguments, **kind})
+    expires = queue.declared.expires  # a client of MQTT may have changed it since
+    expiry = {} if expires is None else {"x-expires": expires}
+    return as_json({**queue.declaration.arguments, **kind, **expiry})
 
 
 def _policy_name(queue: BaseQueue, operator: bool = False) -> str | None:
