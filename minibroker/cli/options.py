@@ -8,17 +8,21 @@ from __future__ import annotations
 import re
 import tomllib
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any
 
 from ..common.advice import meant, nearest
 from ..common.userfiles import expanded, read_text
 from ..server.settings import LISTEN, OPTIONS, USER, Option, OptionError
-from .rabbitmq_conf import Configuration, is_configuration, read_configuration
+from .rabbitmq_conf import SAME, Configuration, read_configuration
 
 PREFIX = "MINIBROKER_"
 TABLES = {"listen": LISTEN, "users": USER}
 """Keys of the file that are no options: lists of tables, with their keys."""
 KNOWN = {option.name: option for option in OPTIONS}
+IN_BOTH = (*SAME, "handshake_timeout", "loopback_users", "max_connections")
+OURS_ALONE = {*KNOWN, *TABLES} - {key.replace("_", "-") for key in IN_BOTH}
+"""The keys that no `rabbitmq.conf` has."""
 _OTHERS = re.compile(r"(SERVICE_(HOST|PORT)|PORT_\d+_|TEST_|URL$)")
 """Variables that Kubernetes makes for a service of our name, and those of this project's tests."""
 
@@ -66,19 +70,31 @@ def _read(
 ) -> tuple[Configuration, dict[str, Any]]:
     """What is said in RabbitMQ's words, in files and the environment, and in our TOML."""
     try:
-        if config and is_configuration(expanded(config)):
+        if config and _is_of_rabbitmq(expanded(config)):
             return read_configuration(expanded(config), environment), {}
         return read_configuration(None, environment), _toml(config) if config else {}
     except OSError as error:
         raise OptionError(f"{config} cannot be read: {error.strerror or error}") from None
 
 
+def _is_of_rabbitmq(path: str) -> bool:
+    """A directory or a `.conf` is, unless that is TOML with a key that only we have."""
+    if not path.endswith(".conf") or Path(path).is_dir():
+        return Path(path).is_dir()
+    try:
+        keys = [key for key, value in _toml(path).items() if not isinstance(value, dict)]
+    except OptionError:
+        return True
+    return OURS_ALONE.isdisjoint(keys)
+
+
 def _split(option: Option, text: str) -> str | list[str]:
     """A variable as the command line would have it: several values have commas between them."""
     if not option.several:
         return text
-    # What has no colon is the rest of a password with a comma.
-    return re.split(r",(?=[^,]*:)" if option.name == "user" else ",", text)
+    if option.name == "user":  # what has no colon is the rest of a password with a comma
+        return re.split(r",\s*(?=[^,]*:)", text)
+    return [each.strip() for each in text.split(",") if each.strip()]
 
 
 def _value(option: Option, said: object, where: str) -> Any:

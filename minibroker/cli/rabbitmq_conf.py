@@ -50,11 +50,6 @@ Line: TypeAlias = tuple[str, str, str]
 """A key, its value, and where they stand."""
 
 
-def is_configuration(path: str) -> bool:
-    """Whether a file, or a directory with such files, is RabbitMQ's and not ours."""
-    return path.endswith(".conf") or Path(path).is_dir()
-
-
 def read_configuration(path: str | None, environment: Mapping[str, str]) -> Configuration:
     """Read a file, or `rabbitmq.conf` and all of `conf.d` in a directory: the last line counts.
     Then the environment; without a path only that.
@@ -101,9 +96,9 @@ def _lines(file: Path) -> Iterator[Line]:
 
 def _filled(key: str, values: dict[str, str], environment: Mapping[str, str], place: str) -> str:
     """The value of a key with what `$(NAME)` stands for. Raises OptionError."""
-    others = {name: value for name, value in values.items() if name != key}  # no circle
 
     def meant(match: re.Match[str]) -> str:
+        others = {name: value for name, value in values.items() if name != key}  # no circle
         if match[1] in others:
             return _filled(match[1], others, environment, place)
         if match[1] not in environment:
@@ -143,6 +138,13 @@ class Configuration:
     def _take(self, key: str) -> str | None:
         return self._values.pop(key, None)
 
+    def _is(self, key: str, yes: str = "true", no: str = "false") -> bool:
+        """Take a key that has one of two words; the second if it is missing."""
+        value = self._values.pop(key, no)
+        if value not in {yes, no}:
+            raise OptionError(f"{self._lines[key]}: {value!r}: {yes} or {no} is wanted")
+        return value == yes
+
     def _keys(self, prefix: str) -> list[str]:
         return [key for key in self._values if key.startswith(prefix)]
 
@@ -169,7 +171,7 @@ class Configuration:
     def _loopback_users(self) -> None:
         """Those who are named, and `guest` unless the opposite is said."""
         keys = self._keys("loopback_users.")
-        said = {key.partition(".")[2]: self._values.pop(key) != "false" for key in keys}
+        said = {key.partition(".")[2]: self._is(key) for key in keys}
         names = [name for name, is_one in ({"guest": True} | said).items() if is_one]
         if keys:
             self._set(keys[0], "loopback-users", ",".join(names) or "none")
@@ -184,10 +186,7 @@ class Configuration:
 
     def _default_user(self) -> None:
         name, password = self._take("default_user"), self._take("default_pass")
-        tags = {
-            key.rpartition(".")[2]: self._values.pop(key) == "true"
-            for key in self._keys("default_user_tags.")
-        }
+        tags = {key.rpartition(".")[2]: self._is(key) for key in self._keys("default_user_tags.")}
         verbs = {verb: self._take(f"default_permissions.{verb}") for verb in VERBS}
         verbs = {verb: pattern for verb, pattern in verbs.items() if pattern is not None}
         user: dict[str, Any] = {"name": name or "guest", "password": password or "guest"}
@@ -201,6 +200,8 @@ class Configuration:
     def _listeners(self) -> None:
         """The first one is that of the options; the others are tables."""
         tls = self._tls()
+        if "tls-cert" not in tls and (keys := self._keys("listeners.ssl.")):
+            raise OptionError(f"{self._lines[keys[0]]}: ssl_options.certfile is missing")
         plain = list(self._places("listeners.tcp."))
         places = plain + [(key, place | tls) for key, place in self._places("listeners.ssl.")]
         if (plain or self._take("listeners.tcp") == "none") and places:
@@ -222,8 +223,8 @@ class Configuration:
             "tls-key": self._take("ssl_options.keyfile"),
             "tls-ca": self._take("ssl_options.cacertfile"),
         }
-        required = self._take("ssl_options.fail_if_no_peer_cert") == "true"
-        if self._take("ssl_options.verify") == "verify_peer":
+        required = self._is("ssl_options.fail_if_no_peer_cert")
+        if self._is("ssl_options.verify", "verify_peer", "verify_none"):
             found["tls-verify"] = "required" if required else "optional"
         else:
             found["tls-ca"] = None

@@ -57,6 +57,18 @@ def test_what_may_be_given_several_times_is_a_list_everywhere(tmp_path: Path) ->
     assert collected(file=tmp_path, content="vhost = 'a'")["vhost"] == ["a"]
 
 
+def test_blanks_beside_the_commas_of_a_variable_are_no_part_of_a_name() -> None:
+    values = collected({}, {"MINIBROKER_USER": "ann:x, y, bob:z", "MINIBROKER_VHOST": "a , b c,"})
+    assert (values["user"], values["vhost"]) == ([("ann", "x, y"), ("bob", "z")], ["a", "b c"])
+
+
+@pytest.mark.parametrize("name", ["broker.toml", "broker.conf", "broker"])
+def test_a_file_with_our_keys_is_ours_whatever_it_is_called(tmp_path: Path, name: str) -> None:
+    (tmp_path / name).write_text('data = "queues"\nmax_queues = 5\nuser = ["ann:x"]\n')
+    values = collected({"config": str(tmp_path / name)})
+    assert (values["data"], values["max-queues"], values["user"]) == ("queues", 5, [("ann", "x")])
+
+
 @pytest.mark.parametrize(
     ("name", "text", "value"),
     [
