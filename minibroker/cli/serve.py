@@ -1,7 +1,7 @@
 """`minibroker serve`: a broker on sockets, until a signal ends it.
 
-Standard output gets a line when it accepts connections, and one that says where its HTTP API is;
-logs and errors go to standard error.
+Standard output gets a line when it accepts connections, and one each for `--mqtt` and
+`--management`; logs and errors go to standard error.
 """
 
 from __future__ import annotations
@@ -241,8 +241,10 @@ class BrokerProcess:
         print(f"ready {server.url}", flush=True)
         for url in server.mqtt_urls[:1]:
             print(f"mqtt {url}", flush=True)
-        if management is not None:
+        if management is not None and self._values["management"] is not None:
             print(f"management {management}", flush=True)
+        elif management is not None:  # a script that asked for none expects one line
+            logger.info("management %s", management)
         logger.info("Server startup complete")  # for who waits for a RabbitMQ's log to say so
         logger.info("ready on %s", ", ".join(server.urls), extra={"fields": {"urls": server.urls}})
 

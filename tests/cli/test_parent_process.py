@@ -53,7 +53,7 @@ def waiting(*command: str) -> Iterator[subprocess.Popen[str]]:
 
 def test_a_broker_ends_cleanly_when_its_parent_is_killed(tmp_path: Path) -> None:
     ready, data = str(tmp_path / "ready.json"), str(tmp_path / "data")
-    options = ("--no-management", "--ready-file", ready, "--data", data)
+    options = ("--ready-file", ready, "--data", data)
     with waiting("-c", STARTER, *options) as parent:
         assert parent.stdout is not None
         assert parent.stderr is not None

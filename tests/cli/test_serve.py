@@ -71,6 +71,16 @@ def test_it_says_where_it_is_ready_serves_and_ends_with_0_on_a_signal() -> None:
             assert "connected user='guest' vhost='/'" in log
 
 
+def test_a_script_reads_one_line_and_one_for_each_address_that_it_asked_for() -> None:
+    with Served() as served:
+        assert "management http://127.0.0.1:" in served.line("management")
+        served.process.terminate()
+        assert served.process.stdout.read() == ""
+    with Served("--mqtt", "0", "--management", "0") as served:
+        lines = [served.process.stdout.readline().partition(":")[0] for _ in range(2)]
+        assert lines == ["mqtt mqtt", "management http"]
+
+
 def test_each_event_loop_serves_and_a_second_signal_ends_it_at_once(loop: str) -> None:
     with Served("--loop", loop) as served, Client(served.port) as client:
         assert isinstance(client.opened, spec.ConnectionOpenOk)

@@ -100,6 +100,7 @@ def test_a_connection_is_closed_by_its_page(
 def tested(other_programs: None) -> Iterator[str]:
     """The page of a broker under test."""
     command = [sys.executable, "-m", "minibroker", "serve", "--port", "0", "--test"]
+    command += ["--management", "0"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
         lines = iter(process.stdout.readline, "")
