@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import argparse
 import re
+import sys
 from collections.abc import Sequence
 from importlib import import_module
+from io import TextIOWrapper
 from typing import Any
 
 from ..common.advice import meant
@@ -76,6 +78,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     Wrong usage, `--help` and `--version` end the process. Raises BrokenPipeError when whoever reads
     the output has seen enough.
     """
+    if isinstance(sys.stdout, TextIOWrapper) and sys.stdout.errors == "strict":
+        sys.stdout.reconfigure(errors="backslashreplace")  # on Windows a pipe lacks most characters
     options = make_parser().parse_args(arguments)
     return options.run(options) or 0
 

@@ -26,6 +26,7 @@ from ..management.definitions import (
 )
 from ..server.settings import OptionError
 from .remote.api import DEFAULT, VARIABLE, Api, NotThere, Refused, Unreachable
+from .remote.text import say_json
 
 EPILOG = f"""The broker is the one of --url, or of {VARIABLE} in the environment, or {DEFAULT}.
 Exit status: 0 if it was done, 1 if the definitions were refused, 2 for wrong usage or a broker that
@@ -114,10 +115,10 @@ def _export(options: argparse.Namespace) -> None:
     else:
         with _open(options.data) as broker:
             found = export_definitions(broker, options.vhost)
-    text = json.dumps(found, indent=2, ensure_ascii=False) + "\n"
     if options.file == "-":
-        sys.stdout.write(text)
+        say_json(found)
     else:
+        text = json.dumps(found, indent=2, ensure_ascii=False) + "\n"
         Path(expanded(options.file)).write_text(text, encoding="utf-8")
 
 

@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import json
+import sys
+from io import BytesIO, TextIOWrapper
+
 import pytest
 
 import minibroker
+from minibroker import Broker
 from minibroker.cli import main
 from minibroker.cli.remote import COMMANDS as REMOTE
 
@@ -110,3 +115,25 @@ def test_each_command_has_a_line_of_the_help(
     lines = capsys.readouterr().out.split("  COMMAND\n")[1].split("\n\n")[0].splitlines()
     # argparse puts the help of a long name into the line below it.
     assert [line.split()[0] for line in lines if line[4] != " "] == commands
+
+
+@pytest.mark.parametrize("encoding", ["cp1252", "ascii"])
+@pytest.mark.parametrize(
+    ("words", "is_json"),
+    [
+        (["definitions", "export", "--data"], True),
+        (["definitions", "import", "-", "--data"], False),
+        (["log", "dump"], True),
+        (["log", "check"], False),
+    ],
+)
+def test_any_name_can_be_printed_in_any_encoding(tmp_path, monkeypatch, encoding, words, is_json):
+    name, data = "é✓🙂", tmp_path / "✓"
+    with Broker(data=data) as broker:
+        broker.connect().channel().declare_queue(name, durable=True)
+    given, printed = BytesIO(json.dumps({"vhosts": [{"name": name}]}).encode()), BytesIO()
+    monkeypatch.setattr(sys, "stdin", TextIOWrapper(given))
+    monkeypatch.setattr(sys, "stdout", TextIOWrapper(printed, encoding, write_through=True))
+    assert main([*words, str(data)]) == 0
+    wanted = json.dumps(name) if is_json else r"\u2713"
+    assert wanted.encode() in printed.getvalue()

@@ -54,7 +54,9 @@ class Api:
 
     def __init__(self, url: str | None = None) -> None:
         """Raises ValueError for a URL that cannot be one, without what may be a password."""
-        url = url or os.environ.get(VARIABLE) or DEFAULT
+        url = (os.environ.get(VARIABLE) or DEFAULT) if url is None else url
+        if not url.strip():  # a variable of a script that is not set
+            raise ValueError("the URL is empty")
         text = url.strip() if is_url(url) else f"http://{url.strip()}"
         parts = read_url(text)
         if parts.scheme not in PORTS:
@@ -86,8 +88,11 @@ class Api:
     ) -> Any:
         """The answer to a request, None if it is empty; `names` are the parts of its path.
 
-        Raises Refused, NotThere, Unreachable.
+        Raises Refused, NotThere, Unreachable; ValueError for an empty name, as the path without it
+        is about something else.
         """
+        if "" in names:
+            raise ValueError("a name is empty")
         path = "/".join(["/api", *(quote(name, safe="") for name in names)])
         if query:
             path += f"?{urlencode(query)}"

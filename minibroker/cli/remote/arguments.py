@@ -40,9 +40,8 @@ def _common(parser: ArgumentParser, run: Run, command: str) -> None:
     """What all have that ask a broker."""
     parser.epilog = EPILOG
     parser.add_argument("--url", metavar="URL", help="http://user:password@host:15672")
-    add_name(
-        parser, "vhosts", "--vhost", help="the virtual host (default: /, and all of them in lists)"
-    )
+    about = "the virtual host (default: /, and all of them in lists)"
+    add_name(parser, "vhosts", "--vhost", default=None if command in LISTS else "/", help=about)
     parser.add_argument("--json", action="store_true", help="for scripts: JSON on standard output")
     parser.set_defaults(run=partial(_run, run), command=command)
 

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import base64
+import os
 import sys
 from argparse import Namespace
 from collections.abc import Iterable
 from typing import Any
 
+from ...common.advice import meant
+from ...wire.properties import FIELDS
 from . import rabbitmq
 from .api import Api, NotThere, Refused
 from .objects import pairs, texts
@@ -21,7 +24,7 @@ NUMBERS = ("delivery_mode", "priority", "timestamp")
 
 def run_peek(api: Api, options: Namespace) -> None:
     """Show messages, and leave them where they are."""
-    vhost = options.vhost or "/"
+    vhost = options.vhost
     body: dict[str, Any] = {"count": options.count, "encoding": "auto", "unacked": options.unacked}
     if options.after is not None:
         body["after"] = options.after
@@ -46,7 +49,7 @@ def run_get(api: Api, options: Namespace) -> None:
     if options.raw and not options.json and sys.stdout.isatty():
         raise ValueError("--raw is for a file or a pipe: on a terminal a body could do anything")
     body = {"count": options.count, "encoding": "auto", "ackmode": "ack_requeue_false"}
-    found = api.ask("POST", "queues", options.vhost or "/", options.name, "get", body=body)
+    found = api.ask("POST", "queues", options.vhost, options.name, "get", body=body)
     if options.json:
         say_json(found)
     elif options.raw:
@@ -110,12 +113,14 @@ def _flat(message: Any) -> dict[str, Any]:
 
 def run_publish(api: Api, options: Namespace) -> int:
     """Publish a message: that of the command line, or standard input."""
-    body = sys.stdin.buffer.read() if options.body in {None, "-"} else options.body.encode()
+    body = sys.stdin.buffer.read() if options.body in {None, "-"} else os.fsencode(options.body)
     properties = pairs(options.property)
     if options.header:
         properties["headers"] = pairs(options.header)
     properties.setdefault("delivery_mode", 1 if options.transient else 2)
     for name, text in texts(options.property).items():
+        if name not in FIELDS:  # the API would pass over it
+            raise ValueError(f"there is no property {name!r}{meant(name, FIELDS)}")
         if name in NUMBERS and not isinstance(properties[name], int):
             raise ValueError(f"{name} is a number")
         if name not in {"headers", *NUMBERS} and not isinstance(properties[name], str):
@@ -127,7 +132,7 @@ def run_publish(api: Api, options: Namespace) -> int:
         "properties": properties,
     }
     exchange = options.exchange or "amq.default"
-    answer = api.ask("POST", "exchanges", options.vhost or "/", exchange, "publish", body=sent)
+    answer = api.ask("POST", "exchanges", options.vhost, exchange, "publish", body=sent)
     if options.json:
         say_json(answer)
     elif not answer["routed"]:
@@ -137,7 +142,7 @@ def run_publish(api: Api, options: Namespace) -> int:
 
 def run_purge(api: Api, options: Namespace) -> None:
     """Delete all that is ready in a queue."""
-    api.ask("DELETE", "queues", options.vhost or "/", options.name, "contents", timeout=None)
+    api.ask("DELETE", "queues", options.vhost, options.name, "contents", timeout=None)
     say(f"queue {escaped(options.name)} is empty")
 
 
@@ -166,7 +171,7 @@ def _change_messages(
     api: Api, options: Namespace, verb: str, body: dict[str, Any], done: str
 ) -> int:
     """Have it done, and print what came of it; 1 if some messages stay."""
-    vhost = options.vhost or "/"
+    vhost = options.vhost
     try:
         found = api.ask("POST", "queues", vhost, options.name, verb, body=body, timeout=None)
     except NotThere:
@@ -174,7 +179,7 @@ def _change_messages(
         if "to" in body:
             api.get("queues", vhost, body["to"])
         if "exchange" in body:
-            api.get("exchanges", vhost, body["exchange"])
+            api.get("exchanges", vhost, body["exchange"] or "amq.default")
         found = rabbitmq.send_on(api, vhost, options.name, verb, body)
     if options.json:
         say_json(found)

@@ -54,7 +54,7 @@ def _user(options: Namespace) -> dict[str, Any]:
     password = options.password
     if password is None:  # others of the machine see a command line
         is_terminal = sys.stdin.isatty()
-        password = getpass.getpass() if is_terminal else sys.stdin.readline().rstrip("\r\n")
+        password = getpass.getpass() if is_terminal else sys.stdin.readline().strip("\ufeff\r\n")
     if not password:
         raise ValueError("a password is wanted: by --password, or on standard input")
     return {"password": password, "tags": options.tags}
@@ -119,7 +119,7 @@ def run_delete(api: Api, options: Namespace) -> None:
 
 
 def _path(options: Namespace) -> tuple[str, ...]:
-    vhost = options.vhost or "/"
+    vhost = options.vhost
     if options.object == "binding":
         kind = "e" if options.to_exchange else "q"
         return "bindings", vhost, "e", options.source, kind, options.name

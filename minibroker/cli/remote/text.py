@@ -102,10 +102,9 @@ def terminal_width() -> int | None:
 
 
 def say(*lines: str) -> None:
-    """Print lines, with escapes for what the encoding of the output does not have."""
-    encoding = getattr(sys.stdout, "encoding", None) or "utf-8"
+    """Print lines."""
     for line in lines:
-        print(line.encode(encoding, "backslashreplace").decode(encoding))
+        print(line)
 
 
 def say_json(found: object) -> None:

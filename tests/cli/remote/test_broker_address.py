@@ -29,6 +29,12 @@ def test_a_url_is_read_as_it_was_meant(url: str, place: str) -> None:
     assert Api(url).place == place
 
 
+@pytest.mark.parametrize("url", ["", " "])
+def test_an_empty_url_does_not_stand_for_another_broker(url: str) -> None:
+    with pytest.raises(ValueError, match="the URL is empty"):
+        Api(url)
+
+
 def test_the_environment_says_where_the_broker_is(
     ours: Command, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from io import StringIO
 from typing import TYPE_CHECKING
 
 import pytest
@@ -221,6 +222,11 @@ def test_the_server_of_a_wrong_password_is_named_and_the_password_not(command: C
         (["publish", "a", "1", "--header", "n"], "NAME=VALUE is wanted, not 'n'"),
         (["publish", "a", "1", "--property", "priority=high"], "priority is a number"),
         (["declare", "policy", "p", "^q"], "a policy sets something"),
+        (["publish", "a", "1", "--property", "content-type=x"], "did you mean 'content_type'"),
+        (["peek", ""], "a name is empty"),
+        (["purge", "a", "--vhost", ""], "a name is empty"),
+        (["delete", "queue", "a", "--vhost", ""], "a name is empty"),
+        (["definitions", "export", "--vhost", ""], "a name is empty"),
     ],
 )
 def test_wrong_usage_is_told_with_the_status_2(ours: Command, words: list[str], said: str) -> None:
@@ -241,6 +247,19 @@ def test_a_property_that_is_a_text_is_sent_as_it_was_typed(ours: Command, text: 
     ours("declare", "queue", "q")
     ours("publish", "q", "x", "--property", f"message_id={text}")
     assert ours.json("get", "q")[0]["properties"]["message_id"] == text
+
+
+def test_a_body_has_the_bytes_of_the_command_line(ours: Command) -> None:
+    ours("declare", "queue", "q")
+    ours("publish", "q", b"caf\xe9".decode(errors="surrogateescape"))
+    assert ours("peek", "q")[-1].endswith(r"caf\xe9")
+
+
+@pytest.mark.parametrize("line", ["pw", "pw\r\n", "\ufeffpw\r\n"])
+def test_a_password_is_a_line_of_standard_input(ours, broker, monkeypatch, line):
+    monkeypatch.setattr(sys, "stdin", StringIO(line))
+    ours("declare", "user", "ann")
+    assert broker.users.verify("ann", b"pw")
 
 
 def test_the_word_ready_and_the_number_0_are_shown_like_any_other(ours: Command) -> None:
