@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 
 from ...clock import ManualClock
 from ...model.channel import Channel
+from ...model.connection import Connection
 from ...model.naming import name_of_channel, name_of_connection, name_of_consumer
 from ...model.queues import Entry
 from ...model.vhost import VHost
@@ -144,14 +145,21 @@ class Settler:
 
     def _wait(self, seconds: float, vhosts: list[VHost]) -> None:
         with self._changed:
-            held = any(True for vhost in vhosts for _ in in_flight(vhost, self._is_parked))
-            self._changed.wait(seconds if held else min(seconds, SOON))
+            self._changed.wait(seconds if self._is_held(vhosts) else min(seconds, SOON))
+
+    def _is_held(self, vhosts: list[VHost]) -> bool:
+        """Whether a delivery is in flight. It stops at the first one: there is a look for each."""
+        with self._changed:
+            clients = [each for vhost in vhosts for each in vhost.connections]
+            channels = (channel for each in clients for channel in each.channels)
+            held = (entry for channel in channels for entry in channel.handed_out())
+            return not all(map(self._is_parked, held)) or any(map(any, map(_not_taken, clients)))
 
     def _is_settled(self, vhosts: list[VHost], consumed: Collection[str]) -> bool:
         if isinstance(self.broker.clock, ManualClock):
             self.broker.clock.catch_up()
         before = self.broker.recorder.changes
-        if self._reasons(vhosts, consumed) or unread_by(self.broker.hosted):
+        if self._is_held(vhosts) or unread_by(self.broker.hosted):
             return False
         return not self._reasons(vhosts, consumed) and self.broker.recorder.changes == before
 
@@ -249,15 +257,17 @@ def in_flight(vhost: VHost, parked: Callable[[Entry], bool] = lambda _: False) -
             if channel.transaction is not None and channel.transaction.published:
                 count = len(channel.transaction.published)
                 yield f"{name_of_channel(channel)} has not committed {count} publishes"
-        waiting = [
-            item
-            for item in connection.outbox
-            if isinstance(item, Entry) and item.consumer is not None and item.consumer.no_ack
-        ]
-        if waiting:
+        if waiting := list(_not_taken(connection)):
             name = name_of_connection(connection)
             bodies = samples([item.message.body for item in waiting])
             yield f"{len(waiting)} deliveries for {name} were not taken yet{bodies}"
+
+
+def _not_taken(connection: Connection) -> Iterator[Entry]:
+    """Deliveries that need no ack, and still lie in its outbox."""
+    for item in list(connection.outbox):  # its client takes from it without the lock
+        if isinstance(item, Entry) and item.consumer is not None and item.consumer.no_ack:
+            yield item
 
 
 def _held_by(channel: Channel, parked: Callable[[Entry], bool]) -> Iterator[str]:

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from collections import deque
 
 import aio_pika
 import pika
 import pytest
 
 from minibroker.testing import NotSettled, TestBroker
+
+from ...counting import calls
 
 
 def test_a_broker_in_which_nothing_happens_is_settled() -> None:
@@ -195,3 +198,42 @@ def test_a_queue_that_nobody_consumes_yet_can_be_waited_for() -> None:
 
         broker.settle(consumed=["orders"], drive=drive)
         assert len(channel.consumers) == 1
+
+
+def test_a_consumer_may_take_deliveries_while_they_are_looked_at(broker: TestBroker) -> None:
+    connection = broker.connect()
+    channel = connection.channel()
+    channel.declare_queue("q")
+    channel.consume("q", no_ack=True)
+
+    class Meanwhile:
+        """Lets the consumer go on when it is looked at, as another thread does by chance."""
+
+        @property
+        def __class__(self):
+            connection.outbox.pop()
+            return Meanwhile
+
+    deque.append(connection.outbox, Meanwhile())
+    channel.publish("", "q", b"1")
+    broker.settle(timeout=1)
+
+
+@pytest.mark.parametrize("no_ack", [False, True])
+def test_a_look_costs_the_same_however_much_is_in_flight(broker: TestBroker, no_ack: bool) -> None:
+    connection = broker.connect()
+    channel = connection.channel()
+    channel.declare_queue("q")
+    channel.consume("q", no_ack=no_ack)
+
+    def take_one() -> None:
+        entry = connection.drain(0)
+        if not no_ack:
+            channel.ack(entry.tag)
+
+    def cost(messages: int) -> int:
+        for _ in range(messages):
+            channel.publish("", "q", b"1")
+        return len(calls(lambda: broker.settle(60, drive=take_one)))
+
+    assert cost(200) < 2.2 * cost(100)
