@@ -71,7 +71,8 @@ class ClockWaits:
         held = self._held()
         if not held:
             self._usual = busy_places()
-        if resting and not self._is_worked_at(held, Deadline(GRACE)) and not self._is_driven():
+        grace = Deadline(GRACE)
+        if resting and not self._is_worked_at(held, grace) and not self._is_driven(grace):
             self._told = self._broker.recorder.told
 
     def _follow(self) -> bool:
@@ -109,7 +110,7 @@ class ClockWaits:
                 self._busy = 0.0  # with something else
                 return
             if resting and not self._is_worked_at(held, grace):
-                if not self._is_driven():
+                if not self._is_driven(deadline):
                     return
                 held = self._held()
             if not deadline.left:
@@ -139,15 +140,18 @@ class ClockWaits:
             return False
         return bool(busy_places() - self._usual)
 
-    def _is_driven(self) -> bool:
-        """Let consumers in this thread act; whether they did."""
-        drive = self._broker.clock.drive
+    def _is_driven(self, deadline: Deadline) -> bool:
+        """Let consumers in this thread act, for as long as they do; whether they did."""
+        drive, recorder = self._broker.clock.drive, self._broker.recorder
         if drive is None:
             return False
-        before = self._broker.recorder.changes
+        before = last = recorder.changes
         drive()
+        while recorder.changes != last and deadline.left:
+            last = recorder.changes
+            drive()
         self._settler.catch_up()
-        return self._broker.recorder.changes != before
+        return recorder.changes != before
 
     def _leave(self, held: dict[Channel, Entry]) -> None:
         """Stop waiting for consumers that take too long, with a warning."""

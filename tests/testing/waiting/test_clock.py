@@ -20,6 +20,8 @@ from minibroker.common.advice import UsageWarning
 from minibroker.testing import TestBroker
 from minibroker.testing.waiting import clock_waits, deadline
 
+from ...counting import calls
+
 
 def back(queue: str) -> dict[str, str]:
     """Arguments of a queue whose dead letters go to another one."""
@@ -402,3 +404,19 @@ def test_what_another_thread_is_about_to_send_is_there_when_a_test_asks(broker: 
         for number in range(1, 21):
             channel.basic_publish("", "jobs", b"1")
             broker.assert_queue("jobs", ready=number)
+
+
+def test_who_takes_one_message_at_a_time_is_driven_without_pauses(broker: TestBroker) -> None:
+    connection = broker.connect()
+    channel = connection.channel()
+    channel.consume("jobs")
+    for _ in range(100):
+        publish(broker, "jobs")
+
+    def take_one() -> None:
+        if connection.outbox:
+            channel.ack(connection.drain(0).tag)
+
+    made = calls(lambda: broker.clock.advance("1s", drive=take_one))
+    broker.assert_queue("jobs", ready=0, unacked=0)
+    assert made.count("wait_for_rest") < 50
