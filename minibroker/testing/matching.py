@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import difflib
 import pprint
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, TypeVar
 
 Many = TypeVar("Many", bound=Iterable[str])
 WIDTH = 88
 """Of the lines in which a value is shown."""
+BLOCK = 10
+"""Lines in a row that a difference shows."""
 
 
 class Anything:
@@ -82,7 +84,19 @@ def difference(expected: object, actual: object, indent: str = "     ") -> list[
     left, right = _lines(_aligned(expected, actual)), _lines(actual)
     if left == right:
         return [f"{indent}{expected!r} is not equal to {actual!r}"]
-    return [f"{indent}{line.rstrip()}" for line in difflib.ndiff(left, right)]
+    return [f"{indent}{line.rstrip()}" for line in _changes(left, right)]
+
+
+def _changes(left: list[str], right: list[str]) -> Iterator[str]:
+    """As `ndiff`, which takes minutes for some hundred lines that differ, but only their first."""
+    for group in difflib.SequenceMatcher(None, left, right).get_grouped_opcodes(BLOCK // 2):
+        if group[0][1]:
+            yield "..."
+        for _, begin, end, other_begin, other_end in group:
+            one, other = left[begin:end], right[other_begin:other_end]
+            yield from difflib.ndiff(one[:BLOCK], other[:BLOCK])
+            if one[BLOCK:] or other[BLOCK:]:
+                yield "..."
 
 
 def _aligned(expected: object, actual: object) -> object:

@@ -12,6 +12,8 @@ from minibroker.testing.assertions import no_queue, wanted
 from minibroker.testing.matching import ANYTHING, difference
 from minibroker.testing.texts import listed
 
+from ...counting import calls
+
 JSON = Properties(content_type="application/json")
 NEEDS = "content_type='application/json', or expect bytes"
 
@@ -143,3 +145,16 @@ def test_values_that_look_the_same_are_said_not_to_be_equal() -> None:
 
 def test_a_function_is_said_not_to_have_accepted_the_value() -> None:
     assert difference(refuse, 3) == [f"     {refuse!r} did not accept 3"]
+
+
+def test_long_values_cost_no_more_than_their_length_and_show_where_they_differ() -> None:
+    def orders(count: int, state: str) -> list[object]:
+        return [{"order": number, "state": state} for number in range(count)]
+
+    def cost(count: int) -> int:
+        return len(calls(lambda: difference(orders(count, "sent"), orders(count, "paid"))))
+
+    assert cost(40) < 2 * cost(20)
+    lines = difference(orders(500, "paid"), [*orders(499, "paid"), 7], "")
+    assert lines[0] == "..."
+    assert lines[-2:] == ["-  {'order': 499, 'state': 'paid'}]", "+  7]"]
