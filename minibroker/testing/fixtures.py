@@ -16,7 +16,7 @@ from .faults.trigger import describe_unused
 from .kit_broker import TestBroker
 from .kit_vhost import Questions, TestVHost
 from .lint import describe
-from .matching import a_list
+from .matching import a_list, between_commas
 from .patches.program_time import move_program
 from .snapshots import Snapshot
 
@@ -99,8 +99,12 @@ def _settings(config: pytest.Config) -> dict[str, Any]:
     return {
         "profile": profile,
         "strict": config.getoption("--minibroker-strict") or config.getini("minibroker_strict"),
-        "plugins": config.getini("minibroker_plugins"),
+        "plugins": _listed(config, "minibroker_plugins"),
     }
+
+
+def _listed(config: pytest.Config, name: str) -> list[str]:
+    return between_commas(",".join(config.getini(name)))
 
 
 def shared_broker(request: pytest.FixtureRequest) -> TestBroker:
@@ -142,7 +146,7 @@ def _lint(request: pytest.FixtureRequest, asked: Questions) -> str:
         text = "@pytest.mark.broker_lint has two settings: broker_lint(ignore=[...], also=[...])"
         warn_at(text, (str(request.node.path), request.node.location[1] + 1))
     findings = asked.lint(
-        [*a_list("ignore", given.get("ignore", ())), *config.getini("minibroker_lint_ignore")],
-        [*a_list("also", given.get("also", ())), *config.getini("minibroker_lint_also")],
+        [*a_list("ignore", given.get("ignore", ())), *_listed(config, "minibroker_lint_ignore")],
+        [*a_list("also", given.get("also", ())), *_listed(config, "minibroker_lint_also")],
     )
     return describe(findings)

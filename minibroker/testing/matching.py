@@ -77,6 +77,11 @@ def a_list(name: str, given: Many) -> Many:
     return given
 
 
+def between_commas(text: str) -> list[str]:
+    """The entries of a list as people type it."""
+    return [each.strip() for each in text.split(",") if each.strip()]
+
+
 def difference(expected: object, actual: object, indent: str = "     ") -> list[str]:
     """The lines by which two values differ: `-` was expected, `+` was there, `?` points at it."""
     if _is_predicate(expected):

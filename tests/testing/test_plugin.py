@@ -354,9 +354,9 @@ def test_the_configuration_says_what_the_lint_does_in_every_test(
     project: Project,
 ) -> None:
     project.configure(
-        "minibroker_lint_ignore = unroutable-publish leaked-connection:*1",
+        "minibroker_lint_ignore = unroutable-publish, leaked-connection:*1",
         "minibroker_lint_also = unconfirmed-publish",
-        "minibroker_plugins = rabbitmq_delayed_message_exchange",
+        "minibroker_plugins = rabbitmq_delayed_message_exchange,rabbitmq_shovel",
     )
     result = project.run(
         """

@@ -6,13 +6,15 @@ from typing import Any
 
 from ...model.explaining import explain
 from ..assertions import PROPERTIES
-from ..matching import ANYTHING
+from ..matching import ANYTHING, between_commas
 from . import views
 from .endpoint import HttpError
 from .routing import BODIES, Request, Route
 from .target import Target
 
 NAMES = tuple(sorted(PROPERTIES - {"timestamp"}))
+NUMBERS = ("priority", "delivery_mode")
+TEXTS = tuple(name for name in NAMES if name not in {*NUMBERS, "mandatory"})
 PUBLISHED = ("vhost", "exchange", "routing_key", *BODIES, "headers", *NAMES)
 DEAD = ("vhost", "queue", "reason", *BODIES, "to")
 QUEUE = ("vhost", "name", "ready", "unacked", "consumers", "bodies", "within")
@@ -28,14 +30,9 @@ def _published(target: Target, request: Request) -> object:
 
 def _wanted(request: Request) -> dict[str, Any]:
     """What a message has to be like, for `Assertions.published`."""
-    wanted: dict[str, Any] = {
-        name: request.fields[name]
-        for name in ("exchange", "routing_key", *NAMES)
-        if request.has(name)
-    }
-    wanted |= request.counts("priority", "delivery_mode")
-    if "mandatory" in wanted:
-        wanted["mandatory"] = str(wanted["mandatory"]).lower() == "true"
+    wanted = request.texts("exchange", "routing_key", *TEXTS) | request.counts(*NUMBERS)
+    if request.has("mandatory"):
+        wanted["mandatory"] = request.flag("mandatory")
     if request.has("headers"):
         wanted["headers"] = request.table("headers")
     return {**wanted, **_wanted_body(request)}
@@ -97,7 +94,7 @@ def _assert_queue(target: Target, request: Request) -> object:
 
 def _settle(target: Target, request: Request) -> object:
     where = target.at(request.vhost)
-    consumed = [name for name in request.text("consumed", "").split(",") if name]
+    consumed = between_commas(request.text("consumed", ""))
     timeout = request.number("timeout", 5.0)
     if request.has("vhost"):
         where.settle(timeout, consumed=consumed)
@@ -151,8 +148,8 @@ def _journey(target: Target, request: Request) -> object:
 
 
 def _lint(target: Target, request: Request) -> object:
-    codes = {name: text.split(",") for name, text in request.texts("ignore", "also").items()}
-    found = target.at(request.vhost).lint(**codes)
+    ignore, also = (between_commas(request.text(name, "")) for name in ("ignore", "also"))
+    found = target.at(request.vhost).lint(ignore, also)
     findings = [{"code": each.code, "subject": each.subject, "text": each.text} for each in found]
     return {"findings": findings}
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import base64
 import difflib
 import json
-import math
 import re
+import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -54,7 +54,7 @@ class Request:
                 value = float(value)
         if isinstance(value, bool) or not isinstance(value, int | float):
             raise _wrong(name, value, "a number")
-        if not math.isfinite(value) or value < 0:
+        if not 0 <= value <= sys.float_info.max:
             raise _wrong(name, value, "a number from 0 on")
         return value
 
@@ -66,8 +66,10 @@ class Request:
         return int(value)
 
     def flag(self, name: str, default: bool = False) -> bool:
-        """Yes or no: `true` or `false` in JSON."""
+        """Yes or no: `true` or `false`, also as a text in a query."""
         value = self._value(name, default)
+        if isinstance(value, str):
+            value = {"true": True, "false": False}.get(value.lower(), value)
         if not isinstance(value, bool):
             raise _wrong(name, value, "true or false")
         return value

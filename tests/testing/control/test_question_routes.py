@@ -179,3 +179,23 @@ def test_what_is_wrong_with_a_topology_is_found(ask: Caller, connection: LocalCo
     left = ask.get("/lint", ignore=",".join(codes))["findings"]
     assert left == []
     assert "there is no rule 'x'" in ask.refused("GET", "/lint", 400, ignore="x")
+
+
+@pytest.mark.parametrize("form", ["{},{}", " {}, {} ", "{},,{},"])
+def test_a_list_may_have_blanks_and_empty_entries(
+    ask: Caller, connection: LocalConnection, form: str
+) -> None:
+    publish(connection, b"1")
+    ignore = form.format("unread-queue", "leaked-connection")
+    assert ask.get("/lint", ignore=ignore, also="") == {"findings": []}
+    for queue in ("orders", "dead"):
+        connection.channels[0].consume(queue)
+    connection.channels[0].ack(1)
+    ask.post("/settle", consumed=form.format("orders", "dead"), timeout=0)
+
+
+@pytest.mark.parametrize(
+    "field", [{"mandatory": 1}, {"mandatory": "yes"}, {"message_id": 7}, {"routing_key": 7}]
+)
+def test_what_no_message_can_have_does_not_pass_for_not_published(ask: Caller, field) -> None:
+    assert repr(*field) in ask.refused("POST", "/assert/not_published", 400, **field)
