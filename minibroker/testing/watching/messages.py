@@ -35,8 +35,13 @@ def decoded(body: bytes, properties: Properties) -> object:
         plain = compression.decompress(body, packed) if isinstance(packed, str) else body
         if content_type is None or content_type in UNSAFE:
             return plain
-        if content_type.startswith("text/"):
-            return plain.decode(encoding or "utf-8")
+        kind, _, parameters = map(str.strip, content_type.lower().partition(";"))
+        if kind.startswith("text/"):
+            charset = parameters.partition("charset=")[2].partition(";")[0].strip('"')
+            return plain.decode(encoding or charset or "utf-8")
+        is_json = kind == "application/json" or kind.endswith("+json")
+        if is_json and content_type not in serialization.registry.type_to_name:
+            content_type = "application/json"
         return serialization.loads(plain, content_type, encoding or "binary", accept=[content_type])
     except (SerializationError, ValueError, LookupError):
         return body

@@ -113,3 +113,20 @@ def test_json_without_a_content_type_does_not_pass_for_not_dead_lettered(
     broker.assert_dead_lettered("bills", body={"id": 7}, times=0)
     with pytest.raises(AssertionError, match="1 message was dead-lettered .*, not 0"):
         broker.assert_dead_lettered(body={"id": 7}, times=0)
+
+
+@pytest.mark.parametrize(
+    ("content_type", "body", "value"),
+    [
+        ("application/json; charset=utf-8", '["ä"]'.encode(), ["ä"]),
+        ("Application/JSON", b"[1]", [1]),
+        ("application/cloudevents+json;charset=UTF-8", b"[1]", [1]),
+        ('Text/Plain; Charset="ISO-8859-1"', b"\xe4", "ä"),
+    ],
+)
+def test_a_content_type_may_have_any_case_and_parameters(
+    broker: TestBroker, channel: Channel, content_type: str, body: bytes, value: object
+) -> None:
+    channel.publish("", "orders", body, Properties(content_type=content_type))
+    broker.assert_published(body=value)
+    broker.assert_published(body=body)
