@@ -177,7 +177,7 @@ class Questions(Assertions):
         self._purge()
         self.settle(timeout)
         self._purge()  # what they have published meanwhile
-        broker.faults.forget()
+        broker.faults.forget(self._vhost_name)
         with broker.model.guard:
             broker.recorder.forget(self._vhost_name)
         broker.report_unused(unused)

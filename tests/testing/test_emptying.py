@@ -90,3 +90,15 @@ def test_what_happened_is_forgotten_under_the_lock_of_other_clients(broker, monk
     broker.empty()
     broker.at("other").close()
     assert held == [True, True]
+
+
+def test_what_faults_did_in_other_virtual_hosts_is_remembered(broker: TestBroker) -> None:
+    broker.faults.on("publish").nack()
+    with broker.at("shop") as shop, broker.connect() as here, shop.connect() as there:
+        here.channel().publish("", "here", b"7")
+        there.channel().publish("", "there", b"7")
+        broker.faults.now(here).abort()
+        shop.empty()
+        assert [each.what for each in broker.faults.happened] == ["nack", "abort"]
+        assert "there" not in str(broker.faults)
+        assert "before that" not in str(broker.faults)

@@ -43,6 +43,8 @@ class FaultRecord:
     """The name of what was asked for, such as `close_connection`."""
     text: str
     """The same with its arguments, and what it was done at."""
+    vhost: str | None = None
+    """Where; None for what was done to the whole broker."""
 
     def __str__(self) -> str:
         return f"{shown_time(self.time)}  {self.text}"
@@ -303,15 +305,16 @@ class Faults:
             return ""  # it had its chances
         return f"{awaited} never happened: {why_unused(trigger, self.broker.model.vhosts)}"
 
-    def forget(self) -> None:
-        """Empty `happened`."""
+    def forget(self, vhost: str | None = None) -> None:
+        """Empty `happened`; with `vhost` the other virtual hosts keep what happened in them."""
         with self.guard:
-            self._happened.clear()
-            self.count = 0
+            others = self._others(vhost)
+            self._happened = deque([each for each in self._happened if each.vhost in others], KEPT)
+            self.count = len(self._happened)
 
-    def note(self, what: str, text: str) -> None:
+    def note(self, what: str, text: str, vhost: str | None = None) -> None:
         """Add to `happened`. Called under the broker's lock."""
-        self._happened.append(FaultRecord(self.broker.model.now(), what, text))
+        self._happened.append(FaultRecord(self.broker.model.now(), what, text, vhost))
         self.count += 1
 
     def __str__(self) -> str:
@@ -339,7 +342,7 @@ class Faults:
             if fault.trigger.left == 0:
                 faults.remove(fault)
         for action in case.actions:
-            self.note(action.what, f"{action.text} at {case}")
+            self.note(action.what, f"{action.text} at {case}", case.connection.vhost.name)
         if case.actions and case.message is not None:
             done = ", ".join(action.text for action in case.actions)
             text = f"a fault of the test at its {case.kind}: {done}"
@@ -416,7 +419,7 @@ class ChosenConnections:
             raise LookupError(f"no connection {self._wanted!r}; those that are open: {names}")
         what = text.partition("(")[0]
         for each in found:
-            self._faults.note(what, f"{text} of {name_of_connection(each)}")
+            self._faults.note(what, f"{text} of {name_of_connection(each)}", each.vhost.name)
         return found
 
 
