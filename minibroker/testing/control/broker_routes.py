@@ -99,7 +99,8 @@ def _publish(target: Target, request: Request) -> object:
             channel = connection.channel()
             with vhost.guard:
                 channel.publish(exchange, key, body, properties, mandatory, AT_ONCE)
-                return views.of_published(target.at(request.vhost).published()[-1])
+                trails = reversed(target.broker.recorder.trails.values())
+                return views.of_published(next(each.published for each in trails if each.published))
     except NotFound as error:
         raise HttpError(404, error.reply_text) from None
     except (AMQPError, PublisherBlocked) as error:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
+from functools import cache, partial
 
 from ...model.channel import GENERATED
 from ...model.direct_reply import is_reply_address
@@ -446,12 +447,12 @@ def priority_with_max_length(usage: Usage) -> Findings:
 def alternate_exchange_missing(usage: Usage) -> Findings:
     """An exchange has an alternate exchange that does not exist."""
     exchanges = usage.vhost.exchanges
+    near = cache(partial(suggestion, names=[name for name in exchanges if name]))
     for exchange in exchanges.values():
         wanted = exchange.alternate
         if wanted and wanted not in exchanges:
-            near = suggestion(wanted, [name for name in exchanges if name])
             text = f"exchange {exchange.name!r} has the alternate exchange {wanted!r}, which"
-            yield exchange.name, f"{text} does not exist{near}"
+            yield exchange.name, f"{text} does not exist{near(wanted)}"
 
 
 @rule(

@@ -6,6 +6,7 @@ import threading
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from itertools import takewhile
 from typing import Any, TypeVar
 
 from ...common.real_time import monotonic
@@ -210,7 +211,8 @@ def _name_of_channel(event: Event) -> str:
 
 def _settle(waiting: dict[int, T], number: int, multiple: bool) -> list[T]:
     """Take one out; with `multiple` all up to it, and all for 0."""
-    numbers = [each for each in waiting if not number or each <= number] if multiple else [number]
+    up_to = takewhile(lambda each: not number or each <= number, waiting)  # they are in order
+    numbers = list(up_to) if multiple else [number]
     return [waiting.pop(each) for each in numbers if each in waiting]
 
 

@@ -9,6 +9,9 @@ from typing import TYPE_CHECKING, Any
 import pika
 import pytest
 
+from minibroker.testing.control import routes
+
+from ...counting import calls
 from .asking import Caller
 
 if TYPE_CHECKING:
@@ -222,3 +225,14 @@ def test_many_may_ask_at_once(ask: Caller, broker: TestBroker, channel: Any) -> 
         thread.join()
     assert ask.get("/queues/q")["ready"] == 80
     assert ask.get("/clock")["iso"] == "2026-01-01T00:01:20.000+00:00"
+
+
+def test_a_publish_costs_the_same_however_many_came_before(target, broker: TestBroker) -> None:
+    def cost() -> int:
+        return len(calls(lambda: routes().answer(target, "POST", "/publish", {})))
+
+    cost()
+    before = cost()
+    for _ in range(100):
+        cost()
+    assert cost() < before + 50

@@ -9,6 +9,8 @@ import pytest
 
 from minibroker.wire.properties import Properties
 
+from ...counting import calls
+
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel
     from minibroker.testing import TestBroker
@@ -78,3 +80,9 @@ def test_an_exchange_that_a_rabbitmq_has_only_with_a_plugin_is_found(
     with TestBroker(plugins=[plugin]) as other:
         other.connect().channel().declare_exchange("later", kind, arguments=arguments)
         assert "needs-plugin" not in {each.code for each in other.lint()}
+
+
+def test_a_name_that_many_exchanges_miss_is_searched_for_once(broker, channel) -> None:
+    for number in range(5):
+        channel.declare_exchange(f"x{number}", arguments={"alternate-exchange": "strays"})
+    assert calls(broker.lint).count("suggestion") == 1
