@@ -67,7 +67,7 @@ class Header:
         except (ValueError, RecursionError):
             found = None
         if not isinstance(found, dict) or found.get("format") != FORMAT:
-            raise ValueError(f"it does not begin with the format {FORMAT!r}: it is no trace")
+            raise ValueError(f"it does not begin with format {FORMAT!r} in UTF-8: it is no trace")
         version = found.get("version")
         if version != VERSION:
             raise ValueError(
@@ -258,6 +258,8 @@ class Trace:
         self.torn: int | None = None
         """After an iteration: the number of the last line, if it was not written whole."""
         with self.path.open("rb") as file:
+            if not file.seekable():
+                raise TraceError(f"{self.path} is a pipe: a trace is read twice, so save it first")
             first = file.readline()
         if not first.endswith(b"\n"):
             raise TraceError(
@@ -274,6 +276,8 @@ class Trace:
         with self.path.open("rb") as file:
             file.readline()
             for number, line in enumerate(file, 2):
+                if line.isspace():
+                    continue
                 try:
                     event = event_of(line)
                 except (ValueError, RecursionError) as error:

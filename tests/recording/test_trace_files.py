@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import resource
 import signal
 import stat
+from io import FileIO
 from pathlib import Path
 
 import pytest
@@ -145,3 +147,24 @@ def test_a_file_that_cannot_take_its_first_line_is_closed(path: Path) -> None:
     with pytest.raises(OSError, match="No space left"):
         TraceWriter("/dev/full", HEADER, overwrite=True)
     assert len(list(Path("/proc/self/fd").iterdir())) == before
+
+
+def test_a_trace_may_have_been_saved_by_an_editor(path: Path) -> None:
+    written(path)
+    path.write_bytes(b"\xef\xbb\xbf" + path.read_bytes().replace(b"\n", b"\r\n \r\n"))
+    assert list(read_trace(path)) == SAMPLES
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le"])
+def test_a_trace_in_another_encoding_is_told_so(path: Path, encoding: str) -> None:
+    path.write_bytes(HEADER.line().decode().encode(encoding))
+    with pytest.raises(TraceError, match="in UTF-8"):
+        read_trace(path)
+
+
+def test_a_pipe_is_refused_and_does_not_pass_for_an_empty_trace() -> None:
+    reader, writer = os.pipe()
+    with FileIO(reader), FileIO(writer, "w") as pipe:
+        pipe.write(HEADER.line())
+        with pytest.raises(TraceError, match="is a pipe"):
+            read_trace(f"/dev/fd/{reader}")
