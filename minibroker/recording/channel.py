@@ -121,6 +121,7 @@ class ChannelRecorder:
                     *self._origin("server"), exchange, routing_key, code, text, *_content(command)
                 )
             case spec.BasicCancel(consumer_tag):
+                self._consumers.pop(consumer_tag, None)
                 return events.Cancelled(*self._origin("server"), consumer_tag)
         return self._answered(command)
 
@@ -174,6 +175,8 @@ class ChannelRecorder:
                     *origin, queue, tag, request.no_ack, request.exclusive, request.arguments
                 )
             case spec.BasicCancel(consumer_tag):
+                if answer is not None:  # else deliveries may still be on their way
+                    self._consumers.pop(consumer_tag, None)
                 return events.Cancelled(*origin, consumer_tag)
         return None
 

@@ -257,3 +257,12 @@ def test_the_rest_amounts_to_nothing(method: MethodRecord) -> None:
     talk.client(method)
     talk.server(spec.BasicQosOk(), spec.ChannelFlowOk(), spec.AccessRequestOk())
     assert talk.events == []
+
+
+def test_consumers_that_have_ended_are_not_remembered() -> None:
+    talk = Talk().open()
+    for tag in "ab":
+        talk.call(spec.BasicConsume("q", tag), spec.BasicConsumeOk(tag))
+    talk.call(spec.BasicCancel("a"), spec.BasicCancelOk("a"))
+    talk.server(spec.BasicCancel("b"))
+    assert not talk.recorder._channels[1]._consumers
