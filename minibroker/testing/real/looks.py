@@ -12,12 +12,12 @@ from functools import partial
 
 from minibroker_client.exceptions import ChannelException
 
+from ...model.profile import get_profile
 from ..watching.messages import QueuedMessage
 from .control_connection import ControlConnection
 from .skips import skip
 from .traffic import Traffic
 
-LIMIT = 20
 BY_ITSELF = {"x-message-ttl", "x-max-length", "x-max-length-bytes"}
 """The arguments by which a queue lets messages go that no client has taken."""
 
@@ -50,7 +50,9 @@ class Looks:
         before = traffic.changes, traffic.touched[queue]
         there = control.look(queue, partial(traffic.looked, queue), is_quorum)
         self._last[queue] = _Look(there, *before)
-        limit = traffic.arguments(queue).get("x-delivery-limit", LIMIT)
+        limit = traffic.arguments(queue).get(
+            "x-delivery-limit", get_profile().quorum_delivery_limit
+        )
         counts = (each.requeued or 0 for each in there)
         is_used_up = is_quorum and isinstance(limit, int) and 0 <= limit <= max(counts, default=-1)
         if is_used_up and control.state(queue).message_count < len(there):
