@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from minibroker import ManualClock, Properties
 from minibroker.model.profile import PROFILES
 from minibroker.testing import TestBroker
-from minibroker.testing.snapshots.memory_files import MemoryFiles
+from minibroker.testing.snapshots.through_log import MemoryFiles
 
 from ..snapshots.contents import contents
 from ..snapshots.steps import STEPS, Driver, Step, topology
