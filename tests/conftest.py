@@ -46,12 +46,6 @@ FULL = os.environ.get("MINIBROKER_FULL") == "1"
 OTHERS = {"rabbitmq", *(server.kind for server in SERVERS)}
 """The servers of others, as parameters of tests name them."""
 
-LEFT_SOCKET = pytest.mark.filterwarnings(
-    "default:Exception ignored .*<socket.socket:pytest.PytestUnraisableExceptionWarning"
-)
-"""Among the libraries of others a socket that nobody closed is shown, and fails no test: it is
-collected during any later one. In `make test` it is an error."""
-
 # No deadline and no complaint about slow examples: a busy machine must not fail a test.
 _ANY_MACHINE = settings(
     database=None, deadline=None, print_blob=True, suppress_health_check=[HealthCheck.too_slow]
@@ -102,8 +96,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             or "other_programs" in getattr(item, "fixturenames", ())
         ):
             item.add_marker(pytest.mark.integration)
-        if item.get_closest_marker("integration"):
-            item.add_marker(LEFT_SOCKET)
 
 
 @pytest.fixture(scope="session")

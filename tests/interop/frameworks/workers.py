@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import gc
 import os
 import signal
 import subprocess
 import sys
 import time
-import warnings
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -102,8 +100,8 @@ class Application:
             if process.poll() is None:
                 os.killpg(process.pid, signal.SIGKILL)
             process.wait()
+        answers = getattr(self.celery.backend, "result_consumer", None)
+        if answers and answers._connection:  # `close` leaves its socket to the collector
+            answers._connection.collect()
         self.celery.close()
         needed_module("kombu.pools").reset()
-        with warnings.catch_warnings():  # Celery leaves sockets of answers to the collector
-            warnings.simplefilter("ignore", ResourceWarning)
-            gc.collect()
