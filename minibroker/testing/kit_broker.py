@@ -33,7 +33,7 @@ from .faults.faulty_socket import FaultySocket
 from .faults.kill import kill, let_go_of_ports, restart
 from .faults.trigger import UnusedFault, describe_unused
 from .kit_vhost import Questions, TestVHost
-from .lint.rabbitmq_plugins import missing_plugin
+from .lint.rules import missing_plugin
 from .matching import a_list
 from .patches.addresses import redirected
 from .snapshots import Snapshot, apply, take

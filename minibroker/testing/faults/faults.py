@@ -22,8 +22,7 @@ from ..watching.messages import original_of
 from .case import KINDS, Case, Kind
 from .delays import Block, LateConfirms
 from .fault import Fault, error_of
-from .faulty_socket import ClientSockets, cut
-from .transport import Split
+from .faulty_socket import ClientSockets, Split, cut
 from .trigger import Filters, Trigger, UnusedFault, checked_kind, is_of, why_unused
 
 if TYPE_CHECKING:

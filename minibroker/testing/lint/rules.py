@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cache, partial
 
@@ -23,7 +23,6 @@ from ...model.vhost import VHost
 from ..texts import counted
 from ..watching import Recorder, SentError
 from ..watching.messages import DeadMessage, PublishedMessage, original_of, ready_entries
-from .rabbitmq_plugins import missing_plugin
 
 Findings = Iterator[tuple[str, str]]
 """The subject and the sentence of each finding."""
@@ -453,6 +452,24 @@ def alternate_exchange_missing(usage: Usage) -> Findings:
         if wanted and wanted not in exchanges:
             text = f"exchange {exchange.name!r} has the alternate exchange {wanted!r}, which"
             yield exchange.name, f"{text} does not exist{near(wanted)}"
+
+
+PLUGINS = {
+    "x-delayed-message": "rabbitmq_delayed_message_exchange",
+    "x-consistent-hash": "rabbitmq_consistent_hash_exchange",
+}
+"""By the exchange type that it brings (RabbitMQ documentation, "Plugins")."""
+
+
+def missing_plugin(
+    kind: str, arguments: Mapping[str, object], plugins: Collection[str]
+) -> tuple[str, str] | None:
+    """The exchange type and its plugin that such an exchange needs besides those that are there."""
+    for each in (kind, arguments.get("x-delayed-type")):
+        plugin = PLUGINS.get(each) if isinstance(each, str) else None
+        if isinstance(each, str) and plugin is not None and plugin not in plugins:
+            return each, plugin
+    return None
 
 
 @rule(

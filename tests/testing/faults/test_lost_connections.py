@@ -14,8 +14,7 @@ import pytest
 from minibroker.server import Server
 from minibroker.testing import TestBroker
 from minibroker.testing.faults import Faults
-from minibroker.testing.faults.faulty_socket import FaultySocket, cut, socket_of
-from minibroker.testing.faults.transport import FaultyTransport
+from minibroker.testing.faults.faulty_socket import FaultySocket, FaultyTransport, cut, socket_of
 from minibroker_client import Connection as Client
 from minibroker_client.exceptions import ConnectionLost
 

@@ -10,7 +10,7 @@ from random import Random
 
 import pytest
 
-from minibroker.testing.faults.transport import FaultyTransport, Split
+from minibroker.testing.faults.faulty_socket import FaultyTransport, Split
 
 
 class Far:

@@ -17,7 +17,7 @@ from minibroker.model.connection import Connection
 from minibroker.testing import TestBroker
 from minibroker.testing.faults import Case, FaultRecord, Faults
 from minibroker.testing.faults.faults import RefusingUsers
-from minibroker.testing.faults.transport import Split
+from minibroker.testing.faults.faulty_socket import Split
 from minibroker.testing.faults.trigger import Filters, Trigger, checked_kind, is_of
 
 from .outboxes import bodies, confirms, deliveries
