@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import difflib
 import re
 import threading
 from collections.abc import Callable, Iterable, Mapping
@@ -12,6 +11,7 @@ from typing import TypeVar
 from urllib.parse import quote
 
 from ...clock import ManualClock
+from ...common.advice import meant
 from ...model.connection import Connection
 from ...model.queues import BaseQueue
 from ...model.users import GUEST, User
@@ -171,8 +171,7 @@ def _look_up(what: str, name: str, known: Mapping[str, T], where: str = "") -> T
     if found is not None:
         return found
     names = sorted(known)
-    near = difflib.get_close_matches(name, names, 1)
-    hint = f"; did you mean {near[0]!r}?" if near else ""
+    hint = meant(name, names)
     raise HttpError(404, f"there is no {what} {name!r}{where}{hint}", {"known": names[:100]})
 
 

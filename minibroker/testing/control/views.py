@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
-
 from ...model.connection import Connection
 from ...model.exchanges import Exchange
 from ...model.message import Message
 from ...model.queues import BaseQueue, Consumer
 from ...model.vhost import VHost
 from ...wire.as_json import bytes_to_json, for_people
+from ..patches.program_time import as_datetime
 from ..watching.messages import DeadMessage, PublishedMessage, QueuedMessage
 
 
@@ -21,10 +20,9 @@ def of_value(value: object) -> object:
 def iso_time(time: int) -> str | None:
     """Milliseconds since the epoch in ISO 8601, UTC; None after the year 9999."""
     try:
-        moment = datetime.fromtimestamp(time // 1000, UTC)
-    except (OverflowError, ValueError, OSError):
+        return as_datetime(time).isoformat(timespec="milliseconds")
+    except OverflowError:
         return None
-    return moment.replace(microsecond=time % 1000 * 1000).isoformat(timespec="milliseconds")
 
 
 def of_time(time: int) -> dict[str, object]:

@@ -50,9 +50,8 @@ class Looks:
         before = traffic.changes, traffic.touched[queue]
         there = control.look(queue, partial(traffic.looked, queue), is_quorum)
         self._last[queue] = _Look(there, *before)
-        limit = traffic.arguments(queue).get(
-            "x-delivery-limit", get_profile().quorum_delivery_limit
-        )
+        usual = get_profile().quorum_delivery_limit
+        limit = traffic.arguments(queue).get("x-delivery-limit", usual)
         counts = (each.requeued or 0 for each in there)
         is_used_up = is_quorum and isinstance(limit, int) and 0 <= limit <= max(counts, default=-1)
         if is_used_up and control.state(queue).message_count < len(there):
