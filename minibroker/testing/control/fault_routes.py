@@ -198,9 +198,9 @@ def _restart(target: Target, request: Request) -> object:
 
 FAULTS = (
     Route("POST", "/faults", _add, "let something go wrong `at` a publish, delivery, ack, get, "
-          "declare, requeue or connect: the first, or that with this `number` from now on; `every` "
-          "so many, so many `times` in a row, or each with a `chance` from 0 to 1. `do` is one "
-          "action or a list", (*WHEN, *FILTERS, *HOW)),
+          "declare, requeue or connect: the first, or that with this `number` from now on; with "
+          "`every` true its multiples, too; so many `times` in a row, or each with a `chance` from "
+          "0 to 1. `do` is one action or a list", (*WHEN, *FILTERS, *HOW)),
     Route("POST", "/faults/now", _now, "close, cut or freeze a connection, or all, at once: `do` "
           "is close_connection, abort or half_open",
           ("connection", "do", "code", "text")),
