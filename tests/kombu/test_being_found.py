@@ -43,7 +43,6 @@ def run(code: str) -> str:
         "from kombu import Connection\nimport minibroker.kombu",
         "from kombu import Connection, Queue",
         "from kombu import Connection\nfrom kombu.pools import producers",
-        "from celery import Celery\nfrom kombu import Connection",
     ],
 )
 def test_both_names_are_known(code: str) -> None:

@@ -38,8 +38,12 @@ def test_a_countdown_is_over_when_the_test_says_so(
 
 @pytest.mark.parametrize("application", ["in process"], indirect=True)
 def test_a_worker_without_an_event_loop_follows_the_clock_too(
-    application: Application, clock: ManualClock
+    application: Application, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    # Such a worker sends its acks, and sees that it is to end, after a wait of two seconds.
+    monkeypatch.setattr(
+        "minibroker.kombu.Transport.drain_events", lambda _, own, **__: own.drain_events(0.01)
+    )
     with (
         follow_clock(application.app, application.broker),
         application.worker(use_eventloop=False),  # as on Windows

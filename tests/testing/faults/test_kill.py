@@ -243,7 +243,7 @@ def test_a_log_cannot_be_forgotten(tmp_path: Path) -> None:
         with pytest.raises(ValueError, match=r"kill\(keep=False\) with a log"):
             broker.kill(keep=False)
         with pytest.raises(ValueError, match=r"kill\(keep=False\) with a log"):
-            broker.faults.after(publish=1).kill(keep=False)
+            broker.faults.after(publish=1).optional().kill(keep=False)
         assert not broker.killed
 
 

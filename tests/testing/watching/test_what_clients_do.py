@@ -380,8 +380,9 @@ def test_a_message_that_was_out_of_memory_is_still_the_same(tmp_path: Path) -> N
         broker.sync()
         broker.vhosts["/"].queues["long"].page_out(1 << 60)
         channel.consume("long", tag="c")
+        trails = broker.recorder.trails.values()
         whole = [["published", "entered", "delivered"]] * 2000
-        assert [whats(broker.recorder, number) for number in range(2000)] == whole
+        assert [[step.what for step in each.steps] for each in trails] == whole
 
 
 # -- what is put into the outbox of a connection is told, and comes out as ever
