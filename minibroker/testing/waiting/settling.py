@@ -159,7 +159,8 @@ class Settler:
         if isinstance(self.broker.clock, ManualClock):
             self.broker.clock.catch_up()
         before = self.broker.recorder.changes
-        if self._is_held(vhosts) or unread_by(self.broker.hosted):
+        is_busy = self._is_held(vhosts) or self._reasons(vhosts, consumed)
+        if is_busy or unread_by(self.broker.hosted):
             return False
         return not self._reasons(vhosts, consumed) and self.broker.recorder.changes == before
 

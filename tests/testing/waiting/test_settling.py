@@ -11,6 +11,7 @@ import pika
 import pytest
 
 from minibroker.testing import NotSettled, TestBroker
+from minibroker.testing.waiting import settling
 
 from ...counting import calls
 
@@ -237,3 +238,11 @@ def test_a_look_costs_the_same_however_much_is_in_flight(broker: TestBroker, no_
         return len(calls(lambda: broker.settle(60, drive=take_one)))
 
     assert cost(200) < 2.2 * cost(100)
+
+
+def test_sockets_are_looked_at_after_all_work_has_ended(broker: TestBroker, monkeypatch) -> None:
+    looks = []
+    monkeypatch.setattr(settling, "unread_by", lambda _: looks.append("sockets"))
+    with broker.settler.knowing(lambda _: False, lambda: looks.append("work") or []):
+        broker.settle()
+    assert looks[:2] == ["work", "sockets"]  # what a task sends last lies in one
