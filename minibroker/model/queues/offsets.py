@@ -5,9 +5,9 @@ What is not held is pages: a `Place` loads the one that somebody reads.
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections import OrderedDict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, cast
 
 from ..message import Message
@@ -39,16 +39,18 @@ COMPACT = 1024
 """Places of entries that are gone are reclaimed when there are so many, and as many as there are
 entries left: amortised O(1), where a deque would make reading by offset O(n)."""
 LOADED = 16
-"""Pages that stay loaded: so many readers may read at different offsets without loading twice."""
+"""Pages that stay loaded, besides those in which readers stand."""
 
 
 class Offsets:
     """Entries from offset `first` up to `next`, without a gap."""
 
-    __slots__ = ("_gone", "_held", "_loaded", "_pages", "_place", "first", "next")
+    __slots__ = ("_gone", "_held", "_loaded", "_pages", "_place", "_readers", "first", "next")
 
-    def __init__(self, place: QueuePlace[Any] | None) -> None:
+    def __init__(self, place: QueuePlace[Any] | None, readers: Iterable[int] = ()) -> None:
+        """`readers` is a view of the offsets that are read next."""
         self._place = place
+        self._readers = readers
         self.first = 0
         self.next = 0
         """The offset of the entry that comes next."""
@@ -84,11 +86,17 @@ class Offsets:
             assert self._place is not None
             loaded = cast("list[StreamEntry]", self._place.load(page))
             self._loaded[first] = loaded
-            if len(self._loaded) > LOADED:
-                self._loaded.popitem(last=False)
+            self.unload()
         else:
             self._loaded.move_to_end(first)
         return loaded
+
+    def unload(self) -> None:
+        """Forget the pages that were read longest ago, unless a reader stands in them."""
+        readers = sorted(self._readers)
+        for first, entries in list(self._loaded.items())[:-LOADED]:
+            if bisect_left(readers, first) == bisect_left(readers, first + len(entries)):
+                del self._loaded[first]
 
     @property
     def oldest_is_held(self) -> bool:

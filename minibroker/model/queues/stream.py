@@ -82,13 +82,13 @@ class Stream(BaseQueue):
         owner: Connection | None = None,
         place: QueuePlace[Any] | None = None,
     ) -> None:
-        self.offsets = Offsets(place)
         self.size = 0
         """Bytes of the bodies."""
         self.chunk = self.turn = 0
         """The first offset of what came together last, and in which turn that was."""
         self.positions: dict[Consumer, int] = {}
         """The offset that each consumer reads next."""
+        self.offsets = Offsets(place, self.positions.values())
         self.shown: tuple[Message, Message] | None = None
         """The message that was read last, and the same with its offset."""
         self.later: DeferredWork | None = None
@@ -138,6 +138,8 @@ class Stream(BaseQueue):
     def lose(self, consumer: Consumer) -> None:
         """A reader leaves."""
         self.positions.pop(consumer, None)
+        if not self.positions:
+            self.offsets.unload()
         super().lose(consumer)
 
     def _offset(self, consumer: Consumer) -> int:

@@ -14,6 +14,7 @@ from minibroker.model.queues.offsets import COMPACT, LOADED, Offsets, StreamEntr
 from minibroker.model.queues.paged import HELD, HELD_BYTES, PAGE, Page
 
 from ...broker.restarts import Restarts
+from ...counting import calls
 
 if TYPE_CHECKING:
     from minibroker import Broker
@@ -123,6 +124,25 @@ def test_one_that_is_read_again_stays_loaded_while_others_go(
     for page in [piece for piece in offsets.pieces() if isinstance(piece, Page)][1:]:
         offsets.at(page.seqs[0])
         assert offsets.at(0) is first
+
+
+def test_the_page_of_each_reader_stays_loaded_until_the_last_one_leaves(world, channel):
+    publish(channel, 3000)
+    world.broker.sync()
+    offsets = stream(world.broker).offsets
+    starts = [page.seqs[0] for page in offsets.pieces() if isinstance(page, Page) and len(page) > 1]
+    assert len(starts) > LOADED
+    channel.qos(1)
+    for offset in starts:
+        channel.consume("s", arguments={"x-stream-offset": offset})
+
+    def read_on() -> None:
+        for tag in list(channel.unacked):
+            channel.ack(tag)
+
+    assert [name for name in calls(read_on) if name.endswith("Place.load")] == []
+    channel.close()
+    assert len(offsets._loaded) <= LOADED
 
 
 def test_the_oldest_leave_one_by_one_also_out_of_a_page(world: Restarts, channel: Channel) -> None:

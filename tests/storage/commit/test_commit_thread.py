@@ -202,8 +202,9 @@ def test_a_broker_that_gets_no_thread_leaves_its_directory_free(
 
 
 def test_a_publisher_is_refused_only_while_the_disk_is_still_as_it_was(
-    threaded: Broker, files: FaultyFiles
+    threaded: Broker, files: FaultyFiles, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("minibroker.model.broker_model.QUIET", 0)
     connection = threaded.connect()
     channel = connection.channel()
     for _ in range(2):
