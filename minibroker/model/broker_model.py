@@ -195,6 +195,8 @@ class BrokerModel:
             self.gate.shut(
                 MEMORY, lambda: f"the queues hold {alarm.used} bytes, the limit is {alarm.limit}"
             )
+            if self.journal is not None:
+                self.journal.committer.has_work()  # a sync may make room
         else:
             self.gate.open(MEMORY)
 

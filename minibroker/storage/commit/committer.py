@@ -168,8 +168,8 @@ class Committer:
             if not self.commit() and writer.busy:  # by who may have begun while it was bad
                 self.changed.wait_for(lambda: not writer.busy, LOOK)
                 self.commit()
-        elif self.worker is None:
-            self.commit()
+        elif self.worker is None and self.commit() and self.journal.has_work:
+            self.commit()  # the transient messages that the first one has spilled
 
     def wait(self, sync: bool = False) -> None:
         """Return when everything reported so far is committed. May be called under the lock.

@@ -261,15 +261,16 @@ class LogWriter:
             return True
         if not log.unsynced:
             return False
-        if self.sync_asked:
+        if self.sync_asked or policy.always:
             return True
-        if policy.interval is not None:
-            return self.now() - self.synced_at >= policy.interval
-        return policy.always
+        return (policy.interval is not None or self.gate.on) and self.sync_due == 0
 
     @property
     def sync_due(self) -> float | None:
-        """Seconds until the policy wants a sync; None: it does not. To be called under the lock."""
+        """Seconds until the policy or the memory limit wants a sync; None: neither does."""
+        alarm = self.model.alarm
+        if alarm is not None and alarm.on and self.log.unsynced:
+            return 0  # only what is on the disk leaves the memory
         if self.policy.interval is None or not self.log.unsynced:
             return None
         return max(0.0, self.synced_at + self.policy.interval - self.now())

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from faulty import FaultyFiles
-from minibroker import Broker
+from minibroker import Broker, ManualClock, Properties, SystemClock
 from minibroker.errors import InternalError, LogError, PublisherBlocked, PublisherRefused
 from minibroker.events import Blocked, Confirmed, Unblocked
 from minibroker.storage.commit.worker import ASLEEP, AWAKE, LAZY, LINGER, RETRY, Worker
@@ -216,6 +216,31 @@ def test_a_publisher_is_refused_only_while_the_disk_is_still_as_it_was(
         files.heal()
         channel.publish("", "q", b"m", PERSISTENT)
         assert next_of(connection) == Unblocked()
+
+
+@pytest.mark.parametrize("fsync", ["always", "interval:1h", "never"])
+@pytest.mark.parametrize("mode", [1, 2], ids=["transient", "persistent"])
+@pytest.mark.parametrize("clock", [SystemClock, ManualClock])
+def test_no_publisher_waits_for_memory_that_a_sync_would_free(files, fsync, mode, clock):
+    with Broker(data=files, fsync=fsync, clock=clock(), memory_limit=500_000) as broker:
+        channel = broker.connect().channel()
+        channel.declare_queue("q", durable=True)
+        for _ in range(2000):
+            channel.publish("", "q", b"", Properties(delivery_mode=mode), timeout=LONG)
+
+
+def test_it_wakes_for_that_also_when_another_queue_fills_the_memory(files, monkeypatch):
+    monkeypatch.setattr("minibroker.storage.commit.worker.RECENT", 0)  # it sleeps at once
+    with Broker(data=files, fsync="never", memory_limit=2 << 20) as broker:
+        channel = broker.connect().channel()
+        channel.declare_queue("q", durable=True)
+        channel.declare_queue("transient")
+        for _ in range(20):
+            channel.publish("", "q", bytes(100_000), PERSISTENT)
+        committer = committer_of(broker)
+        until(broker, lambda: not committer.journal.has_work and not committer.writer.busy)
+        for _ in range(2):
+            channel.publish("", "transient", bytes(100_000), timeout=LONG)
 
 
 def test_an_interval_is_kept_without_anybody_waiting(files: FaultyFiles) -> None:
