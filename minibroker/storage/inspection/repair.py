@@ -21,7 +21,7 @@ from dataclasses import dataclass, field
 from ...errors import LogError
 from ..journal import checkpoint
 from ..journal.state import State
-from ..segments.filesystem import TEMPORARY, FileSystem
+from ..segments.filesystem import FileSystem, is_temporary
 from ..segments.segment import is_segment, position_of
 from .check import check
 from .consistency import mend
@@ -88,7 +88,7 @@ def repair(
             with suppress(OSError):  # the checkpoint first: without it the others mean nothing
                 _delete(files, sorted(set(files.list()) - there, reverse=True))
             raise
-    _delete(files, [name for name in files.list() if name.endswith(TEMPORARY) or name in names])
+    _delete(files, [name for name in files.list() if is_temporary(name) or name in names])
     rest = check(files).problems
     if rest:
         raise LogError(f"the repaired log is not whole: {rest[0]}")

@@ -6,6 +6,7 @@ Names are plain file names in that one directory.
 from __future__ import annotations
 
 import os
+import re
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Protocol
@@ -16,6 +17,8 @@ PIECE = 1 << 20
 """Bytes of a large file that are copied or written at a time."""
 TEMPORARY = ".tmp"
 """The suffix of files that were being written: without a rename they mean nothing."""
+is_temporary = re.compile(r"([0-9]+\.(segment|checkpoint)|reserve)(\.tmp|\.[0-9]+)*\.tmp").fullmatch
+"""Whether a name is that of such a file of a log, and not of somebody else's."""
 FLAGS = os.O_RDWR | getattr(os, "O_CLOEXEC", 0) | getattr(os, "O_BINARY", 0)
 _sync_data = getattr(os, "fdatasync", os.fsync)
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 from ...errors import LogDamaged
 from . import record
-from .filesystem import PIECE, TEMPORARY, File, FileSystem
+from .filesystem import PIECE, File, FileSystem, is_temporary
 from .frame import Frames
 from .log import SEGMENT_SIZE, Log, cut
 from .segment import (
@@ -64,7 +64,7 @@ class Recovery:
     def __post_init__(self) -> None:
         self.end = self._synced = self.since
         self.sizes = self.files.list()
-        self.superfluous = [name for name in self.sizes if name.endswith(TEMPORARY)]
+        self.superfluous = list(filter(is_temporary, self.sizes))
         names = sorted(filter(is_segment, self.sizes))
         for name in names:
             segment = self._read_header(name, last=name == names[-1])

@@ -347,3 +347,11 @@ def test_a_newer_version_is_not_touched(whole: Contents) -> None:
 def test_a_broker_refuses_what_is_repaired_here(whole: Contents) -> None:
     with pytest.raises(LogDamaged):
         counted(FaultyFiles(damaged(whole, sparse_of(whole), 100)))
+
+
+def test_files_that_are_not_of_the_log_stay(whole: Contents) -> None:
+    contents = {**whole, "notes.tmp": b"mine", "1.segment.tmp": b""}
+    contents[checkpoint_of(contents)] = b"damaged"
+    done, files = repaired(contents)
+    assert done.problems
+    assert [name for name in files.list() if name.endswith(".tmp")] == ["notes.tmp"]

@@ -70,11 +70,13 @@ def test_only_frames_from_a_position_on_are_read() -> None:
 
 def test_other_files_do_not_matter_and_temporary_ones_are_deleted() -> None:
     files, _ = filled(2)
-    for name in ("lock", "5.checkpoint", "5.checkpoint.tmp", "00.segment.tmp"):
+    temporary = ["00.segment.tmp", "00.segment.tmp.7.tmp", "5.checkpoint.tmp", "reserve.1.tmp"]
+    others = ["2026.tmp", "5.checkpoint", "lock", "my.segment.tmp", "notes.tmp"]
+    for name in temporary + others:
         files.create(name).close()
     opened = open_log(files)
-    assert sorted(opened.superfluous) == ["00.segment.tmp", "5.checkpoint.tmp"]
-    assert sorted(files.list()) == [segment_name(0), "5.checkpoint", "lock"]
+    assert sorted(opened.superfluous) == temporary
+    assert sorted(files.list()) == [segment_name(0), *others]
 
 
 def test_all_segments_carry_the_same_identity() -> None:
@@ -269,7 +271,7 @@ def test_finishing_that_failed_can_be_done_again() -> None:
     files, _ = filled(3)
     for number in range(4):
         left = files.after_kill()
-        left.create("1.tmp").close()
+        left.create("1.segment.tmp").close()
         left.fail(at=number)
         with pytest.raises(OSError, match="No space left"):
             open_log(left)
