@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from ...model.explaining import explain
 from ..assertions import PROPERTIES
 from ..matching import ANYTHING, between_commas
 from . import views
@@ -121,13 +120,9 @@ def _errors(target: Target, request: Request) -> object:
 
 
 def _explain(target: Target, request: Request) -> object:
-    vhost = target.vhost(request.vhost)
-    headers = request.table("headers")
-    with vhost.guard:
-        made = explain(
-            vhost, request.text("exchange", ""), request.text("routing_key", ""), headers
-        )
-        return {"text": str(made), "explanation": views.of_value(made.as_dict())}
+    exchange, key = request.text("exchange", ""), request.text("routing_key", "")
+    made = target.at(request.vhost).explain(exchange, key, request.table("headers"))
+    return {"text": str(made), "explanation": views.of_value(made.as_dict())}
 
 
 def _journey(target: Target, request: Request) -> object:

@@ -70,7 +70,7 @@ class Target:
 
     def connection(self, name: str) -> Connection:
         """The connection of this name, or number. Called under the broker's lock."""
-        connections = [each for host in self.broker.vhosts.values() for each in host.connections]
+        connections = list(self.broker.model.connections())
         for each in connections:
             if name == str(number_of(each)):
                 return each
