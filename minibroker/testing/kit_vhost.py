@@ -134,7 +134,6 @@ class Questions(Assertions):
         Raises NotSettled, which is an AssertionError and a TimeoutError, with who holds what.
         """
         __tracebackhide__ = True
-        self._broker.settler.catch_up()
         self._broker.settler.settle(self._settling, timeout, drive, a_list("consumed", consumed))
 
     async def settle_async(

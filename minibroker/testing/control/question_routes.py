@@ -99,7 +99,6 @@ def _settle(target: Target, request: Request) -> object:
         where.settle(timeout, consumed=consumed)
     else:
         broker = target.broker
-        broker.settler.catch_up()
         broker.settler.settle(lambda: list(broker.vhosts.values()), timeout, None, consumed)
     return {"settled": True, "next_deadline": target.deadline}
 

@@ -1,6 +1,6 @@
 """A real broker, reached once in a run, and the proxy in front of it for each test.
 
-The proxy is that of `recording`. It lets clients log in as guest, whoever it is that the broker knows, so
+The proxy is that of `recording`. It lets clients log in as guest, whoever the broker knows, so
 that the URL that a test has, and may print, is without a secret. And it asks the broker about what
 clients declare before the broker gets the declaration, whose answer would not tell whether it made
 anything: what was not there is to be deleted behind the test.

@@ -114,6 +114,7 @@ class Settler:
     ) -> None:
         """Return when nothing is in flight in these virtual hosts; see `Questions.settle`."""
         __tracebackhide__ = True
+        self.catch_up()
         deadline = Deadline(timeout)
         while not self._is_settled(vhosts(), consumed):
             left = deadline.left
@@ -218,9 +219,8 @@ class Settler:
         self, vhosts: list[VHost], deadline: Deadline, consumed: Collection[str], hint: str = ""
     ) -> NotSettled:
         reasons = [*self._reasons(vhosts, consumed), *unread_by(self.broker.hosted)]
-        reasons = reasons or [
-            "messages go round without end, or something new happens all the time"
-        ]
+        if not reasons:
+            reasons.append("messages go round without end, or something new happens all the time")
         lines: list[str] = []
         due = self.broker.next_deadline()
         if due is not None:

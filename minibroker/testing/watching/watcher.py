@@ -185,9 +185,8 @@ class RecordingWatcher:
         queue, coming = entry.queue, self._coming
         message = original_of(entry)
         if coming is not None and message.body is coming.body and not self.recorder.known(message):
-            self.recorder.name(
-                self.recorder.trail(coming, queue.vhost.name), message
-            )  # the log keeps a copy
+            # The log keeps a copy.
+            self.recorder.name(self.recorder.trail(coming, queue.vhost.name), message)
         trail = self.recorder.trail(message, queue.vhost.name)
         if queue.place is not None:
             self.recorder.name(trail, place_of(entry))
