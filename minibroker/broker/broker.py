@@ -22,6 +22,7 @@ from ..clock import Clock, ManualClock, SystemClock
 from ..common.failures import Failures
 from ..common.forks import give_free, on_fork
 from ..common.turns import after_others, in_turns
+from ..common.userfiles import absolute
 from ..errors import ConnectionForced, PreconditionFailed
 from ..model.access import Access, Permissions, TopicPermissions
 from ..model.arguments import QueueKind
@@ -109,7 +110,8 @@ class Broker:
         self.clock: Clock = SystemClock() if clock is None else clock
         self.profile = get_profile(profile)
         self.closed = False
-        self.directory = os.fsdecode(data) if isinstance(data, str | bytes | os.PathLike) else None
+        path = data if isinstance(data, str | bytes | os.PathLike) else None
+        self.directory = None if path is None else str(absolute(path))
         """That of its log, if it has one."""
         self.where = "in memory" if self.directory is None else f"on {self.directory}"
         """How a forked child is told which broker it cannot use."""

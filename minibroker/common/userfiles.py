@@ -22,6 +22,11 @@ def expanded(path: str) -> str:
     return os.path.expanduser(path)  # noqa: PTH111 -- that of Path raises where there is no home
 
 
+def absolute(path: str | bytes | os.PathLike[str]) -> Path:
+    """The path, expanded, so that it means the same after the process has changed its directory."""
+    return Path(expanded(os.fsdecode(path))).absolute()
+
+
 def readable(path: str | os.PathLike[str], what: str) -> str:
     """The path, expanded, of a file that can be read. `OSError` names it and `what` it is."""
     place = expanded(os.fspath(path))

@@ -14,7 +14,7 @@ from shutil import rmtree
 from tempfile import mkdtemp
 from typing import Any
 
-from ...common.userfiles import expanded
+from ...common.userfiles import absolute
 from ...errors import InternalError, LogError
 from ...model.broker_model import BrokerModel
 from ..journal import checkpoint as checkpoints
@@ -95,7 +95,7 @@ class Durability:
         Raises FileExistsError when something is there, LogError when the log cannot be written, and
         OSError.
         """
-        target = Path(expanded(os.fsdecode(path))).resolve()  # a link is not to be replaced
+        target = absolute(path).resolve()  # a link is not to be replaced
         if target.exists() and any(target.iterdir()):
             raise FileExistsError(f"{target} is not empty: a snapshot needs a directory of its own")
         target.parent.mkdir(parents=True, exist_ok=True)

@@ -11,7 +11,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Protocol
 
-from ...common.userfiles import expanded
+from ...common.userfiles import absolute
 
 PIECE = 1 << 20
 """Bytes of a large file that are copied or written at a time."""
@@ -127,7 +127,7 @@ class DiskFileSystem:
     """A directory of the operating system, made if it is not there."""
 
     def __init__(self, directory: str | bytes | os.PathLike[str]) -> None:
-        self.directory = Path(expanded(os.fsdecode(directory)))
+        self.directory = absolute(directory)
         made = [each for each in (self.directory, *self.directory.parents) if not each.exists()]
         self.directory.mkdir(parents=True, exist_ok=True)
         for each in made:

@@ -334,3 +334,21 @@ def test_a_broker_that_is_closed_leaves_the_directory_to_the_next_one(tmp_path: 
             first.snapshot(tmp_path / "copy")
     with Broker(data=data) as third:
         assert third.connect().channel().get("q").entry.message.body == b"confirmed"
+
+
+@pytest.mark.parametrize("is_there", [False, True], ids=["nothing", "one of the same name"])
+def test_the_directory_stays_the_same_when_the_process_goes_to_another(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, clock: ManualClock, is_there: bool
+) -> None:
+    (tmp_path / "elsewhere" / ("log" if is_there else "")).mkdir(parents=True)
+    monkeypatch.chdir(tmp_path)
+    with Broker(data="log", segment_size=4096, clock=clock) as broker:
+        channel = broker.connect().channel()
+        channel.declare_queue("q", durable=True)
+        monkeypatch.chdir("elsewhere")
+        for _ in range(3):
+            channel.publish("", "q", bytes(4096), PERSISTENT)
+            broker.sync()
+        assert broker.directory == str(tmp_path / "log")
+    with Broker(data=tmp_path / "log") as broker:
+        assert broker.connect().channel().declare_queue("q", passive=True).message_count == 3
