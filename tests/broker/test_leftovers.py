@@ -1,6 +1,7 @@
 """What comes and goes leaves nothing behind, however long broker, connection and channel live."""
 
 import asyncio
+from zlib import crc32
 
 import pytest
 
@@ -29,6 +30,10 @@ def a_call_with_a_direct_reply(broker, channel, name):
 
 def a_consumer_that_gets_nothing(broker, channel, name):
     channel.cancel(channel.consume("jobs", tag=name))
+
+
+def a_consumer_with_a_priority_of_its_own(broker, channel, name):
+    channel.cancel(channel.consume("jobs", arguments={"x-priority": crc32(name.encode())}))
 
 
 def a_consumer_whose_queue_is_deleted(broker, channel, name):

@@ -195,6 +195,8 @@ class Consumers:
         if consumer not in self.all:
             return
         self.all.remove(consumer)
+        if consumer.priority not in map(_priority, self.all):
+            del self._asked[consumer.priority]
         if not self.single_active or consumer is self.yielding:
             self.yielding, self.several = None, not self.single_active and len(self.all) > 1
         self._stop_waiting(consumer)
