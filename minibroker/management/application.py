@@ -14,6 +14,7 @@ from urllib.parse import unquote
 from starlette.applications import Starlette
 from starlette.concurrency import run_in_threadpool
 from starlette.middleware import Middleware
+from starlette.middleware.cors import CORSMiddleware
 from starlette.middleware.gzip import GZipMiddleware
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
@@ -63,6 +64,8 @@ def make(
     node: Node, origins: Collection[str], control: Control | None, is_closing: Callable[[], bool]
 ) -> Starlette:
     """The application of a broker. `is_closing` is whether answers that go on have to end."""
+    named = [origins] if isinstance(origins, str) else origins
+    origins = [each.rstrip("/").lower() for each in named]  # as browsers write them
     resources: list[Resource] = [each for module in MODULES for each in module.RESOURCES]
     if control is not None:
         resources += _passed_on(control)
@@ -100,6 +103,10 @@ def make(
             Refused: lambda _, refused: _refusal(cast("Refused", refused)),
         },
     )
+    if origins:
+        app.add_middleware(
+            CORSMiddleware, allow_origins=origins, allow_methods=["*"], allow_headers=["*"]
+        )
     app.router.redirect_slashes = False
     return app
 

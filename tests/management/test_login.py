@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from minibroker.management import app
+
 from .api_client import ApiClient
 
 
@@ -102,6 +104,22 @@ def test_requests_of_other_web_pages_are_refused(ask):
         assert ask("GET", "/overview", **headers).status == 403, headers
     link = {"sec_fetch_site": "cross-site", "sec_fetch_mode": "navigate"}
     assert ask("GET", "/overview", **link).status == 200
+
+
+@pytest.mark.parametrize("origins", [["https://a.com"], ["HTTPS://A.com/"], "https://a.com"])
+def test_a_browser_hears_that_the_pages_of_origins_may_ask_and_no_others(broker, hosted, origins):
+    switch, server = hosted
+    switch.now = app(broker, origins=origins)
+    ask, page = ApiClient(server.url), "https://a.com"
+    asked = {"access_control_request_headers": "authorization"}
+    for answer in (
+        ask("OPTIONS", "/vhosts/v", origin=page, access_control_request_method="PUT", **asked),
+        ask("PUT", "/vhosts/v", origin=page),
+    ):
+        assert answer.status < 300
+        assert answer.headers["access-control-allow-origin"] == page
+    other = ask("GET", "/overview", origin="https://a.co")
+    assert (other.status, other.headers.get("access-control-allow-origin")) == (403, None)
 
 
 def test_a_form_can_ask_whether_a_password_is_right(url):
