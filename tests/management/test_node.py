@@ -106,3 +106,11 @@ def test_a_broker_whose_publishers_wait_is_not_alive(ask, broker):
 def test_a_check_passes_if_all_that_it_names_is_there(ask, broker, check, status):
     with broker.listen("127.0.0.1"):
         assert ask("GET", f"/health/checks/{check}").status == status
+
+
+def test_the_check_of_the_connection_limit_fails_when_that_is_reached(ask, broker):
+    broker.set_limits(None, connections=1)
+    path = "/health/checks/below-node-connection-limit"
+    assert ask("GET", path).status == 200
+    with broker.connect():
+        assert ask("GET", path).status == 503

@@ -42,6 +42,12 @@ def _alarms(request: ApiRequest) -> object:
     return _failed("There are alarms in effect in the cluster", alarms=[alarm])
 
 
+def _connections(request: ApiRequest) -> object:
+    limit = request.broker.model.limits.connections
+    is_reached = limit is not None and 0 <= limit <= len(request.broker.connections())
+    return _failed("node connection limit is reached", limit=limit) if is_reached else OK
+
+
 def _port(request: ApiRequest) -> object:
     text = request.names["port"]
     if not text.isdecimal():
@@ -96,7 +102,7 @@ RESOURCES = (
     _check("metadata-store/initialized"),
     _check("metadata-store/initialized/with-data"),
     _check("is-in-service"),
-    _check("below-node-connection-limit"),
+    _check("below-node-connection-limit", _connections),
     _check("ready-to-serve-clients"),
     *(
         _check(f"quorum-queues-without-elected-leaders/{where}{which}")
