@@ -72,6 +72,13 @@ class Parser(argparse.ArgumentParser):
         super()._check_value(action, value)
 
 
+def count(text: str) -> int:
+    """The type of an argument that is a number from 0 on."""
+    if int(text) < 0:
+        raise ValueError(text)
+    return int(text)
+
+
 def main(arguments: Sequence[str] | None = None) -> int:
     """Do what the arguments say, those of the command line by default; give the exit status.
 

@@ -77,10 +77,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def _run(options: argparse.Namespace) -> int:
     try:
         programs = list(_programs(options))
-        measure = _address(options.against)
+        measure = Address.parse(options.against)
         version = announced_version(measure)
         with _target(options.target, version) as target:
-            return _compare(options, programs, version, measure, _address(target))
+            return _compare(options, programs, version, measure, Address.parse(target))
     except CannotConnect as error:
         print(f"minibroker: cannot connect: {error}", file=sys.stderr)
     except (OSError, ValueError) as error:
@@ -100,13 +100,6 @@ def _programs(options: argparse.Namespace) -> Iterator[Program]:
             yield Program.from_json(saved["program"] if is_difference else saved)
         except ValueError as error:
             raise ValueError(f"{file}: {error}") from None
-
-
-def _address(url: str) -> Address:
-    try:
-        return Address.parse(url)
-    except ValueError as error:
-        raise CannotConnect(str(error)) from None
 
 
 @contextmanager

@@ -19,6 +19,7 @@ from ..errors import LogError, LogLocked, LogVersionUnknown
 from ..storage.inspection import DiskArchive, NotALog, check, dump, open_directory, repair
 from ..storage.inspection.dump import BODY_BYTES
 from ..storage.segments import FileSystem
+from . import count
 
 Command: TypeAlias = Callable[[FileSystem, argparse.Namespace], int]
 
@@ -55,7 +56,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     dumping.add_argument(
         "--body-bytes",
-        type=_size,
+        type=count,
         default=BODY_BYTES,
         metavar="N",
         help="how much of each body is printed, in base64 (default: %(default)s bytes)",
@@ -66,13 +67,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     repairing.add_argument(
         "--dry-run", action="store_true", help="only say what would be lost, and change nothing"
     )
-
-
-def _size(text: str) -> int:
-    size = int(text)
-    if size < 0:
-        raise ValueError
-    return size
 
 
 def _run(command: Command, options: argparse.Namespace) -> int:

@@ -17,6 +17,7 @@ from minibroker_client.exceptions import MiniBrokerClientError
 from ..common.userfiles import expanded
 from ..recording import Event, Selection, Topology, Trace, paced, publishes, read_trace
 from ..recording.events import ExchangeDeclared, NotRecorded, Published, QueueDeclared
+from . import count
 from .processes import stopped_by_signals
 from .replay_target import Counts, DeclarationFailed, Targets, is_built_in
 
@@ -50,7 +51,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )  # fmt: skip
     add("--exchange", default="*", metavar="GLOB", help="only messages to such exchanges")
     add("--routing-key", default="*", metavar="GLOB", help="only messages with such routing keys")
-    add("--count", type=_count, metavar="N", help="at most so many messages")
+    add("--count", type=count, metavar="N", help="at most so many messages")
     add(
         "--fill", action="store_true",
         help="publish zeros of the same size for bodies that were not recorded",
@@ -67,13 +68,6 @@ def _speed(text: str) -> float | None:
     if not (math.isfinite(speed) and speed > 0):
         raise ValueError(text)
     return speed
-
-
-def _count(text: str) -> int:
-    count = int(text)
-    if count < 0:
-        raise ValueError(text)
-    return count
 
 
 @dataclass(slots=True)

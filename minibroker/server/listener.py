@@ -26,11 +26,10 @@ from ..wire.native import MAGIC
 from .accepting import Acceptor, new_shortage
 from .amqp import AMQPConnection
 from .amqp1 import AMQP1Connection
-from .event_log import log_event
 from .mqtt import MQTTConnection
 from .native import NativeConnection
 from .pacing import Pacer
-from .protocol import ServerConnection
+from .protocol import ServerConnection, log_event
 from .sasl import Peer
 from .settings import ServerSettings
 from .sockets import (

@@ -10,6 +10,7 @@ Connections", for publishers that have to wait.
 
 from __future__ import annotations
 
+import logging
 from abc import ABC, abstractmethod
 from enum import Enum
 from typing import TYPE_CHECKING, Protocol
@@ -37,6 +38,8 @@ EVENTS = 1000
 """What lies in the outbox before it is made into frames, though they cannot be written yet."""
 AT_HAND = 100
 """Unacked deliveries with which a consumer is busy for longer than a pause of the server."""
+logger = logging.getLogger("minibroker.server")
+_WARNINGS = {"login refused", "closing", "channel closed", "blocked", "dropped"}
 
 
 class State(Enum):
@@ -73,6 +76,16 @@ class Outlet(Protocol):
 
     def told(self, event: str, **fields: object) -> None:
         """Something that belongs into the log of the server."""
+
+
+def log_event(peer: str, event: str, fields: dict[str, object]) -> None:
+    """Write down what happened to the connection of `peer`."""
+    level = logging.WARNING if event in _WARNINGS else logging.INFO
+    if logger.isEnabledFor(level):
+        known = {name: value for name, value in fields.items() if value != ""}
+        said = " ".join(f"{name}={value!r}" for name, value in known.items())
+        extra = {"fields": {"event": event, "peer": peer, **known}}
+        logger.log(level, "%s %s %s", peer, event, said, extra=extra)
 
 
 class ServerConnection(ABC):

@@ -61,7 +61,13 @@ def server_context(
     context = ServerContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2  # some builds of Python leave it to OpenSSL
     context.sslobject_class = _Handshake
-    _load(context, certificate, key)
+    try:
+        chain = readable(certificate, "certificate")
+        key = None if key is None else readable(key, "key")
+        context.load_cert_chain(chain, key, password=_no_password)
+    except (OSError, ssl.SSLError) as error:
+        where = certificate if key is None else f"{certificate} and {key}"
+        raise ValueError(f"no certificate with its key in {where}: {error}") from None
     context.certificate = certificate
     if authority is not None:
         try:
@@ -102,16 +108,6 @@ class _Handshake(ssl.SSLObject):
             extra = {"fields": {"event": "handshake failed", "reason": reason}}
             logger.warning("TLS handshake failed reason=%r", reason, extra=extra)
             raise
-
-
-def _load(context: ssl.SSLContext, certificate: str, key: str | None) -> None:
-    try:
-        chain = readable(certificate, "certificate")
-        key = None if key is None else readable(key, "key")
-        context.load_cert_chain(chain, key, password=_no_password)
-    except (OSError, ssl.SSLError) as error:
-        where = certificate if key is None else f"{certificate} and {key}"
-        raise ValueError(f"no certificate with its key in {where}: {error}") from None
 
 
 def _no_password() -> str:

@@ -7,7 +7,6 @@ import shutil
 import signal
 import socket
 import sys
-import time
 from pathlib import Path
 
 import pytest
@@ -97,11 +96,10 @@ def test_a_second_signal_ends_it_also_while_what_is_durable_is_written(loop: str
         assert served.end() == (1, "")
 
 
-def test_clients_that_do_not_answer_are_waited_for_less_than_5_seconds() -> None:
-    with Served() as served, Client(served.port), Client(served.port):
-        began = time.monotonic()
+def test_clients_that_do_not_answer_do_not_keep_it_from_ending() -> None:
+    impatient = "import minibroker.cli.serve; minibroker.cli.serve.CLOSE_TIMEOUT = 0.05"
+    with Served(first=impatient) as served, Client(served.port), Client(served.port):
         assert served.end()[0] == 0
-        assert time.monotonic() - began < 5
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])

@@ -12,7 +12,6 @@ from typing import Any
 
 from .. import Parser, make_parser
 from .api import Api, Refused, Unreachable
-from .text import say
 
 TIMEOUT = 2.0
 """Seconds that the broker has to tell its names."""
@@ -54,7 +53,7 @@ def add_name(parser: argparse.ArgumentParser, kind: str, *flags: str, **settings
 
 def run_completion(options: argparse.Namespace) -> None:
     """Print the script for a shell."""
-    say(SHELLS[options.shell].rstrip("\n"))
+    print(SHELLS[options.shell], end="")
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -70,7 +69,8 @@ def _complete(options: argparse.Namespace) -> None:
     if options.line is not None:
         words = split_line(options.line)[1:]
         done = max(words[-1].rfind(each) for each in BREAKS) + 1 if words else 0
-    say(*(each[done:] for each in candidates(make_parser(), words) if each.isprintable()))
+    for each in filter(str.isprintable, candidates(make_parser(), words)):
+        print(each[done:])
 
 
 def split_line(line: str) -> list[str]:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, TypeAlias
 
 from .api import Api
-from .text import as_text, say, say_json, table, terminal_width
+from .text import as_text, say_json, table, terminal_width
 
 Column: TypeAlias = str | Callable[[Any], Any]
 """The name of a field, with dots for those within, or what makes a value of an object."""
@@ -106,7 +106,7 @@ def run_list(api: Api, options: Namespace) -> None:
     if len({each.get("vhost") for each in found}) > 1:
         columns = {"vhost": "vhost", **columns}
     rows = [[_value(each, field) for field in columns.values()] for each in found]
-    say(*table(list(columns), rows, terminal_width()))
+    print(*table(list(columns), rows, terminal_width()), sep="\n")
 
 
 def _value(found: Any, field: Column) -> Any:
@@ -125,7 +125,7 @@ def run_status(api: Api, options: Namespace) -> None:
         return
     rows = list(_overview(overview))
     width = max(len(name) for name, _ in rows)
-    say(*(f"{name:<{width}}  {as_text(value)}" for name, value in rows))
+    print(*(f"{name:<{width}}  {as_text(value)}" for name, value in rows), sep="\n")
 
 
 def _overview(found: Any) -> Iterator[tuple[str, object]]:

@@ -14,7 +14,7 @@ from ...wire.properties import FIELDS
 from . import rabbitmq
 from .api import Api, NotThere, Refused
 from .objects import pairs, texts
-from .text import as_text, escaped, say, say_json, table, terminal_width
+from .text import as_text, escaped, say_json, table, terminal_width
 
 PREVIEW_BYTES = 500
 """Bytes of a body that are asked for where it stands in one line."""
@@ -41,7 +41,7 @@ def run_peek(api: Api, options: Namespace) -> None:
         return
     _show(page["messages"], options.full)
     if page["next"] is not None:
-        say(f"there are more: --after {page['next']}")
+        print(f"there are more: --after {page['next']}")
 
 
 def run_get(api: Api, options: Namespace) -> None:
@@ -85,8 +85,10 @@ def _show(messages: Iterable[Any], full: bool) -> None:
     if full:
         for each in found:
             body = each.pop("body")
-            say(*(f"{name.replace('_', ' ')}: {as_text(value)}" for name, value in each.items()))
-            say("", *(escaped(line.removesuffix("\r")) for line in body.split("\n")), "")
+            for name, value in each.items():
+                print(f"{name.replace('_', ' ')}: {as_text(value)}")
+            lines = [escaped(line.removesuffix("\r")) for line in body.split("\n")]
+            print("", *lines, "", sep="\n")
         return
     kept = {
         title: name
@@ -94,7 +96,7 @@ def _show(messages: Iterable[Any], full: bool) -> None:
         if any(each.get(name, "") != "" for each in found)
     }
     rows = [[each.get(name) for name in kept.values()] for each in found]
-    say(*table(list(kept), rows, terminal_width()) if found else ["no messages"])
+    print(*table(list(kept), rows, terminal_width()) if found else ["no messages"], sep="\n")
 
 
 def _flat(message: Any) -> dict[str, Any]:
@@ -143,7 +145,7 @@ def run_publish(api: Api, options: Namespace) -> int:
 def run_purge(api: Api, options: Namespace) -> None:
     """Delete all that is ready in a queue."""
     api.ask("DELETE", "queues", options.vhost, options.name, "contents", timeout=None)
-    say(f"queue {escaped(options.name)} is empty")
+    print(f"queue {escaped(options.name)} is empty")
 
 
 def run_delete_messages(api: Api, options: Namespace) -> int:
@@ -185,7 +187,7 @@ def _change_messages(
         say_json(found)
     else:
         uncounted = "not all" if found["left"] else "all"
-        say(f"{uncounted if found['count'] is None else found['count']} {done}")
+        print(f"{uncounted if found['count'] is None else found['count']} {done}")
         for each in found["left"]:
             print(f"{each['count']} stay: {escaped(each['reason'])}", file=sys.stderr)
     return 1 if found["left"] else 0

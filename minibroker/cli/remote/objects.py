@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from .api import IN_VHOSTS, Api, NotThere
-from .text import escaped, say
+from .text import escaped
 
 
 def texts(said: list[str] | None) -> dict[str, str]:
@@ -103,19 +103,19 @@ def run_declare(api: Api, options: Namespace) -> None:
     if options.object == "binding":
         body = {"routing_key": options.key, "arguments": pairs(options.argument)}
         api.ask("POST", *_path(options), body=body)
-        say(f"{escaped(options.source)} sends to {escaped(options.name)}")
+        print(f"{escaped(options.source)} sends to {escaped(options.name)}")
         return
     # A virtual host that is put again would lose its description and its default queue type.
     if options.object != "vhost" or all(it["name"] != options.name for it in api.get("vhosts")):
         api.ask("PUT", *_path(options), body=OBJECTS[options.object].body(options))
-    say(f"{options.object} {escaped(options.name)} is there")
+    print(f"{options.object} {escaped(options.name)} is there")
 
 
 def run_delete(api: Api, options: Namespace) -> None:
     """Delete something."""
     key = [_binding_key(api, options)] if options.object == "binding" else []
     api.ask("DELETE", *_path(options), *key)
-    say(f"{options.object} {escaped(options.name)} is deleted")
+    print(f"{options.object} {escaped(options.name)} is deleted")
 
 
 def _path(options: Namespace) -> tuple[str, ...]:
@@ -148,4 +148,4 @@ def run_close(api: Api, options: Namespace) -> None:
         raise NotThere(f"no connection {escaped(wanted)}")
     for name in found:
         api.ask("DELETE", "connections", name, headers={"X-Reason": options.reason})
-        say(f"connection {escaped(name)} is closed")
+        print(f"connection {escaped(name)} is closed")

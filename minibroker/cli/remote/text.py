@@ -101,12 +101,6 @@ def terminal_width() -> int | None:
         return None
 
 
-def say(*lines: str) -> None:
-    """Print lines."""
-    for line in lines:
-        print(line)
-
-
 def say_json(found: object) -> None:
     """Print a value for scripts; all but ASCII is escaped."""
     print(json.dumps(found, indent=2))

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 from starlette.websockets import WebSocket, WebSocketDisconnect
 
 from ...errors import FrameInvalid, InternalError
-from ...server.event_log import log_event
 from ...server.mqtt import MQTTConnection
+from ...server.protocol import log_event
 from ...server.sasl import Peer
 from ...server.settings import ServerSettings
 from ..login import is_from_here

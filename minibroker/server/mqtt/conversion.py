@@ -69,17 +69,6 @@ def is_valid_filter(topic_filter: str) -> bool:
     )
 
 
-def matches(topic_filter: str, topic: str) -> bool:
-    """Whether a topic is one of those that a filter means."""
-    levels, wanted = topic.split("/"), topic_filter.split("/")
-    if wanted[-1] == "#":
-        wanted.pop()
-        levels = levels[: len(wanted)]
-    return len(levels) == len(wanted) and all(
-        each in {"+", level} for each, level in zip(wanted, levels, strict=True)
-    )
-
-
 def shape_of(topic_filter: str) -> Shape:
     """The wildcards of a filter in their places; its other levels are empty."""
     return tuple(level if level in {"+", "#"} else "" for level in topic_filter.split("/"))

@@ -21,7 +21,7 @@ from ...model.queues import Entry
 from ...model.vhost import VHost
 from ...wire.amqp import encoded_once
 from ...wire.properties import Properties
-from .conversion import DUE, TOPIC, filter_of, key_of, matches, topic_of
+from .conversion import DUE, TOPIC, filter_of, filters_for, key_of, shape_of, topic_of
 
 QUEUE = "mqtt-retained"
 PATIENT = ConsumerSettings(timeout=1 << 53)
@@ -101,7 +101,8 @@ class RetainedMessages:
         near = [*takewhile(lambda topic: topic.startswith(start), self._entries.irange(start))]
         if start[:-1] in self._entries:  # "a/#" means "a", too
             near.append(start[:-1])
-        return [topic for topic in near if matches(topic_filter, topic)]
+        shapes = [shape_of(topic_filter)]
+        return [topic for topic in near if topic_filter in filters_for(topic, shapes)]
 
     def _catch_up(self) -> None:
         """Take in what has come to the queue."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
@@ -9,7 +10,7 @@ import pytest
 
 from minibroker import Broker, Properties
 from minibroker.model.gate import BEHIND
-from minibroker.server.mqtt.conversion import matches, to_mqtt
+from minibroker.server.mqtt.conversion import to_mqtt
 from minibroker.wire import mqtt
 from minibroker.wire.fields import type_name
 from minibroker.wire.mqtt import MQTT5, Reason
@@ -348,7 +349,12 @@ def test_a_message_has_the_identifiers_of_all_subscriptions_that_mean_it(make_br
         device.subscribe(each, qos=0, subscription_id=[number])
     (said,) = device.publish(topic, qos=0)
     found = [filters[number - 1] for number in sorted(said.values["subscription_id"])]
-    assert found == [each for each in filters if matches(each, topic)]
+    patterns = [
+        each.replace("+", "[^/]*").replace("/#", "(/.*)?").replace("#", ".*") for each in filters
+    ]
+    assert found == [
+        each for each, it in zip(filters, patterns, strict=True) if re.fullmatch(it, topic)
+    ]
 
 
 @pytest.mark.parametrize("options", [0, 4])
