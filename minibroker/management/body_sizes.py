@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections import defaultdict
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from itertools import islice
 
+from ..model.channel import Channel
 from ..model.message import Message
 from ..model.queues import BaseQueue, Queue, Stream
 from ..model.queues.paged import Page, PagedFifo
 from ..model.queues.ready import Levels
+
+Held = dict[BaseQueue, list[Message]]
 
 SAMPLE = 250
 """Messages that are looked at; where there are more, the others count as these do."""
@@ -32,14 +36,19 @@ class BodySizes:
         return self.ready + self.unacked
 
 
-def body_sizes(queue: BaseQueue) -> BodySizes:
-    """What a queue holds; exact up to `SAMPLE` messages, and for streams."""
+def body_sizes(held_by: Callable[[Channel], Held], queue: BaseQueue) -> BodySizes:
+    """What a queue holds; exact up to `SAMPLE` messages, and for streams.
+
+    `held_by` is `held` with a cache: one channel may consume from thousands of queues.
+    """
     if isinstance(queue, Stream):
         return BodySizes(queue.size, 0, queue.size, queue.message_count, 0)
     assert isinstance(queue, Queue)
     in_memory = (piece for _, _, piece in queue.ready.pieces() if not isinstance(piece, Page))
     ready, persistent_ready = _estimate(map(queue.original, in_memory), queue.message_count)
-    unacked, persistent_unacked = _estimate(_unacked(queue), queue.unacked)
+    channels = dict.fromkeys(consumer.channel for consumer in queue.consumers.all if queue.unacked)
+    with_consumers = (message for each in channels for message in held_by(each)[queue])
+    unacked, persistent_unacked = _estimate(with_consumers, queue.unacked)
     count = persistent_ready + persistent_unacked
     persistent = (ready + unacked) * count // max(queue.message_count + queue.unacked, 1)
     fifos = queue.ready.levels.values() if isinstance(queue.ready, Levels) else [queue.ready]
@@ -57,8 +66,10 @@ def _estimate(messages: Iterable[Message], count: int) -> tuple[int, int]:
     return size * count // len(sample), persistent * count // len(sample)
 
 
-def _unacked(queue: BaseQueue) -> Iterator[Message]:
-    for channel in dict.fromkeys(consumer.channel for consumer in queue.consumers.all):
-        for entry in channel.unacked.values():
-            if entry.queue is queue:
-                yield queue.original(entry)
+def held(channel: Channel) -> Held:
+    """The first unacked messages of a channel, by their queues."""
+    found: Held = defaultdict(list)
+    for entry in islice(channel.unacked.values(), SAMPLE if len(channel.consumers) == 1 else None):
+        if len(found[entry.queue]) < SAMPLE:
+            found[entry.queue].append(entry.queue.original(entry))
+    return found

@@ -131,6 +131,26 @@ def test_bytes_are_those_of_this_moment(broker, ask, kind):
         assert ask.get("/queues/%2F/q")["message_bytes"] == 0
 
 
+def test_a_list_goes_once_through_what_a_channel_holds_of_many_queues(broker, ask):
+    class Counting(dict):
+        looks = 0
+
+        def values(self):
+            self.looks += 1
+            return super().values()
+
+    channel = broker.connect().channel()
+    held = channel.unacked = Counting()
+    for size in range(1, 6):
+        channel.declare_queue(f"q{size}")
+        channel.consume(f"q{size}")
+        channel.publish("", f"q{size}", bytes(size))
+    held.looks = 0
+    shown = ask.get("/queues")
+    assert [each["message_bytes_unacknowledged"] for each in shown] == [1, 2, 3, 4, 5]
+    assert held.looks == 1
+
+
 def test_a_protected_virtual_host_stays_until_it_is_not(ask):
     ask("PUT", "/vhosts/v", {})
     assert ask("POST", "/vhosts/v/deletion/protection").status == 204

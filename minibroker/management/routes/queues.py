@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
-from functools import lru_cache
+from functools import cache, lru_cache, partial
 from operator import attrgetter
 
 from ...model.alarm import ENTRY_BYTES
 from ...model.counts import queue_counts
 from ...model.queues import BaseQueue, Consumer, Queue
 from ...model.queues.paged import Page
-from ..body_sizes import body_sizes
+from ..body_sizes import body_sizes, held
 from ..lists import detailed, paged
 from ..node import Node
 from ..rates import unacked
@@ -28,7 +28,8 @@ WITHOUT_STATS = (
 
 def queue_fields(node: Node) -> Fields[BaseQueue]:
     """How a queue is shown in a list, for one request."""
-    sizes = lru_cache(maxsize=1)(body_sizes)  # several fields in turn need those of one queue
+    # Several fields in turn need those of one queue.
+    sizes = lru_cache(maxsize=1)(partial(body_sizes, cache(held)))
 
     def of_replicas(value: object) -> Callable[[BaseQueue], object]:
         return lambda queue: LEFT_OUT if queue.kind == "classic" else value
