@@ -140,7 +140,7 @@ class Configuration:
 
     def _is(self, key: str, yes: str = "true", no: str = "false") -> bool:
         """Take a key that has one of two words; the second if it is missing."""
-        value = self._values.pop(key, no)
+        value = self._values.pop(key, no).lower()
         if value not in {yes, no}:
             raise OptionError(f"{self._lines[key]}: {value!r}: {yes} or {no} is wanted")
         return value == yes

@@ -92,7 +92,7 @@ def test_keys_that_mean_nothing_here_are_named_with_their_line(tmp_path: Path) -
         ("a = 1\nheartbeat = often", "line 2: heartbeat: 'often': a number from 0 to 65535"),
         ("listeners.tcp.default = x", "line 1: listeners.tcp.default: 'x': a number from 0"),
         ("ssl_options.verify = peer", "line 1: ssl_options.verify: 'peer': verify_peer or "),
-        ("ssl_options.fail_if_no_peer_cert = True", "line 1: .*: 'True': true or false"),
+        ("ssl_options.fail_if_no_peer_cert = yes", "line 1: .*: 'yes': true or false"),
         ("loopback_users.guest = no", "line 1: .*: 'no': true or false"),
         ('default_user_tags.monitoring = "true"', "line 1: .*: true or false"),
         ("listeners.ssl.default = 0", "line 1: .*: ssl_options.certfile is missing"),
@@ -108,6 +108,11 @@ def test_a_wrong_line_is_named(tmp_path: Path, text: str, said: str) -> None:
 def test_a_file_of_rabbitmq_is_one_although_it_is_toml(tmp_path: Path) -> None:
     assert read(tmp_path, "management.tcp.port = 7")["management"] == ("*", 7)
     assert len(read(tmp_path, "heartbeat = 5\nnum_acceptors = 1")["notes"]) == 1
+
+
+def test_true_and_false_may_have_capitals(tmp_path: Path) -> None:
+    values = read(tmp_path, "loopback_users.guest = FALSE\nloopback_users.ann = True")
+    assert values["loopback-users"] == {"ann"}
 
 
 def test_tls_beside_the_plain_port_and_in_its_place(tmp_path: Path) -> None:
