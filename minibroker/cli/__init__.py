@@ -85,7 +85,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     Wrong usage, `--help` and `--version` end the process. Raises BrokenPipeError when whoever reads
     the output has seen enough.
     """
-    if isinstance(sys.stdout, TextIOWrapper) and sys.stdout.errors == "strict":
+    if isinstance(sys.stdout, TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # on Windows a pipe lacks most characters
     options = make_parser().parse_args(arguments)
     return options.run(options) or 0

@@ -97,7 +97,7 @@ def _check(files: FileSystem, options: argparse.Namespace) -> int:
 def _dump(files: FileSystem, options: argparse.Namespace) -> int:
     status = FINE
     for shown in dump(files, everything=options.all, body_bytes=options.body_bytes):
-        print(json.dumps(shown, ensure_ascii=sys.stdout.encoding.lower() != "utf-8"))
+        print(json.dumps(shown, ensure_ascii=sys.stdout.encoding not in {None, "utf-8"}))
         if "damaged" in shown:
             status = BAD
     return status

@@ -133,7 +133,8 @@ def test_any_name_can_be_printed_in_any_encoding(tmp_path, monkeypatch, encoding
         broker.connect().channel().declare_queue(name, durable=True)
     given, printed = BytesIO(json.dumps({"vhosts": [{"name": name}]}).encode()), BytesIO()
     monkeypatch.setattr(sys, "stdin", TextIOWrapper(given))
-    monkeypatch.setattr(sys, "stdout", TextIOWrapper(printed, encoding, write_through=True))
+    pipe = TextIOWrapper(printed, encoding, "surrogateescape", write_through=True)  # as on Windows
+    monkeypatch.setattr(sys, "stdout", pipe)
     assert main([*words, str(data)]) == 0
     wanted = json.dumps(name) if is_json else r"\u2713"
     assert wanted.encode() in printed.getvalue()
