@@ -34,7 +34,7 @@ from ..transport.base import Address, Fetched, Listener
 from .core import MOST_CHANNELS, ProtocolChannel, ProtocolConnection, asker_of
 from .deliveries import Route, SocketDelivery, Subscription, remember
 from .login import check_offered, client_properties, sasl_response
-from .method_fields import check_names, content
+from .method_fields import check_names, content, is_finite
 from .shell import Shell
 
 FRAME_MAX = 131_072
@@ -71,12 +71,17 @@ class AMQPChannel(ProtocolChannel):
     def encode(self, properties: Properties) -> bytes:
         """The properties as a content header has them; they keep these bytes.
 
-        `ValueError` if they fit no frame: the broker would close the connection.
+        `ValueError` for what the broker would close the connection for: they fit no frame, or
+        RabbitMQ is to read NaN or infinity, which Erlang does not have.
         """
         data = properties.encoded or encode_properties(properties)
         most = self.connection.most - 12
         if len(data) > most:
             raise ValueError(f"properties and headers have {len(data)} bytes, and {most} fit")
+        if self.connection.is_erlang and (0x7F in data or 0xFF in data):  # so these floats begin
+            for name, value in (properties.headers or {}).items():
+                if not is_finite(value):
+                    raise ValueError(f"header {name!r}: RabbitMQ takes no NaN and no infinity")
         properties.encoded = data
         return data
 
@@ -203,6 +208,8 @@ class AMQPConnection(ProtocolConnection):
     encode = staticmethod(method_frame)
     heartbeat_frame = HEARTBEAT_FRAME
     channel_type = AMQPChannel
+    is_erlang = False
+    """Whether the broker is a RabbitMQ itself: a MiniBroker gives that name, too."""
 
     def __init__(self, address: Address, shell: Shell) -> None:
         super().__init__(address, shell)
@@ -380,6 +387,7 @@ class AMQPConnection(ProtocolConnection):
 
     def _start(self, method: spec.ConnectionStart) -> None:
         self.server_properties = dict(method.server_properties)
+        self.is_erlang = "Erlang" in str(self.server_properties.get("platform"))
         mechanism, response = self._login
         check_offered(mechanism, method.mechanisms.decode(errors="replace").split())
         properties = client_properties(self.address)

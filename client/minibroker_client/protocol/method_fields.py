@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import operator
 from typing import Any
 
@@ -41,6 +42,13 @@ def check_names(exchange: str, routing_key: str) -> None:
     for name, value in (("exchange", exchange), ("routing key", routing_key)):
         if not isinstance(value, str):
             raise TypeError(f"basic.publish: {name} is {value!r}, not a str")
+
+
+def is_finite(value: Any) -> bool:
+    """Whether there is no NaN and no infinity in a value of a field table, at any depth."""
+    if isinstance(value, dict | list | tuple):
+        return all(map(is_finite, value.values() if isinstance(value, dict) else value))
+    return not isinstance(value, float) or math.isfinite(value)
 
 
 def _told(domain: str, value: Any) -> Any:

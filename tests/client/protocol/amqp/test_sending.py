@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from math import inf, nan
 from typing import Any
 
 import pytest
@@ -10,11 +11,12 @@ from minibroker import Broker
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.constants import PROTOCOL_HEADER
 from minibroker.wire.amqp.frames import method_frame
+from minibroker.wire.lettered import Float
 from minibroker_client.exceptions import NotImplementedByBroker
 from minibroker_client.protocol.amqp_client import FRAME_MAX
 from minibroker_client.protocol.deliveries import REMEMBERED
 from minibroker_client.protocol.login import client_properties, sasl_response
-from minibroker_client.transport.base import Address
+from minibroker_client.transport.base import Address, Listener
 
 from ..pair import Pair
 
@@ -72,3 +74,18 @@ def test_properties_that_fit_no_frame_are_refused_before_anything_is_sent(broker
     with pytest.raises(ValueError, match="headers"):
         pair.publish(channel, b"", properties={"headers": {"a": "x" * (most + 1)}})
     channel.call(spec.BasicQos(0, 1))
+
+
+@pytest.mark.parametrize("value", [nan, -nan, inf, -inf, Float(nan), [1, {"b": [inf]}]], ids=repr)
+def test_a_float_that_rabbitmq_cannot_read_is_refused_for_it_alone(
+    broker: Broker, value: Any
+) -> None:
+    pair = Pair(broker).open()
+    channel = pair.channel()
+    channel.properties({"headers": {"a": value}})
+    pair = Pair(broker)
+    pair.client.receive(method_frame(0, spec.ConnectionStart(0, 9, {"platform": "Erlang/OTP 27"})))
+    channel = pair.client.channel_type(pair.client, 1, Listener())
+    channel.properties({"headers": {"a": [-1, 1.7e308, b"d\x7f\xf8"]}})
+    with pytest.raises(ValueError, match="header 'a'"):
+        channel.properties({"headers": {"fine": 1.0, "a": value}})
