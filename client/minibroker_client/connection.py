@@ -885,7 +885,7 @@ class Connection:
         if self.connected:
             try:
                 buffer.flush(self.parameters.connect_timeout)
-            except (MiniBrokerClientError, OSError) as error:
+            except (MiniBrokerClientError, OSError, TypeError, ValueError) as error:
                 logger.warning("not everything that was published is confirmed: %s", error)
         buffer.close()
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import threading
 from typing import TYPE_CHECKING, Any
 
@@ -12,12 +13,14 @@ from minibroker_client import Connection, Exchange, Queue
 from minibroker_client.exceptions import BufferFull, MessageNacked, MessageReturned, NotFound
 from minibroker_client.resilience.buffering.buffer import A_WHILE
 
+from ...proxy import Proxy
+
 if TYPE_CHECKING:
     from pathlib import Path
 
     from minibroker import Broker
 
-    from ...proxy import Proxy
+    from ...interop.servers import AmqpServer
 
 SECONDS = 100.0
 QUICK = {"interval_start": 0, "interval_step": 0, "interval_max": 0}
@@ -403,6 +406,18 @@ def test_headers_that_turn_out_too_long_hold_up_no_other_message(
     assert [body for _, body in arrived(durable)] == [b"short"]
 
 
+def test_closing_raises_no_refusal_and_lets_go_of_the_outbox(
+    proxy: Proxy, durable: Broker, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    proxy.refusing = True
+    with Connection(proxy.url(), transport_options=options(directory=str(tmp_path))) as connection:
+        connection.Producer().publish(b"long", "q", headers={"a": "x" * 200_000})
+        proxy.refusing = False
+        connection.connect()
+    assert "not everything that was published is confirmed: properties" in caplog.text
+    assert not connection.connected
+
+
 def test_too_long_headers_for_an_exchange_that_was_missing_hold_up_no_other_message(
     proxy: Proxy, durable: Broker, tmp_path: Path
 ) -> None:
@@ -418,3 +433,20 @@ def test_too_long_headers_for_an_exchange_that_was_missing_hold_up_no_other_mess
         producer.publish(b"", declare=[Queue("q", Exchange("late"), "q")])
         connection.wait_for_confirms(timeout=SECONDS)
     assert len(arrived(durable)) == 3
+
+
+@pytest.mark.integration
+def test_a_header_that_would_end_the_connection_to_a_rabbitmq_holds_up_no_other_message(
+    own_rabbitmq: AmqpServer, tmp_path: Path
+) -> None:
+    kept = options(directory=str(tmp_path / "outbox"))
+    with Proxy(own_rabbitmq.port) as proxy, Connection(proxy.url(), transport_options=kept) as own:
+        proxy.refusing = True
+        for value in (math.nan, math.inf, 1.0):
+            own.SimpleQueue("q").put(value, headers={"celsius": value})
+        proxy.refusing = False
+        with pytest.raises(ValueError, match="celsius"):
+            own.wait_for_confirms(timeout=SECONDS)
+        assert own.buffer is not None
+        assert len(own.buffer.refused) == 2
+        assert own.SimpleQueue("q").get(timeout=SECONDS).payload == 1.0
