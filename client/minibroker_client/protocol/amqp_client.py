@@ -100,7 +100,7 @@ class AMQPChannel(ProtocolChannel):
             body = content(body)
         shell = connection.shell
         shell.look()
-        if self.closed or connection.blocked is not None:
+        if connection.blocked is not None:
             self.before_publish(timeout)
         begun = self._begun.get((exchange, routing_key, mandatory))
         if begun is None:
@@ -125,6 +125,8 @@ class AMQPChannel(ProtocolChannel):
         size += len(encoded) + OVERHEAD
         confirming, number = self.confirming, 0
         with connection.guard:
+            if self.closed:
+                raise self._why_closed()
             # No call between these lines: see `ProtocolConnection`.
             if confirming:
                 confirms = self.confirms
@@ -149,7 +151,7 @@ class AMQPChannel(ProtocolChannel):
 
     def ack(self, tag: int, multiple: bool = False) -> None:
         """basic.ack. An error comes later: `drain` raises it, or what is called next."""
-        if self.closed or self.base:
+        if self.base:
             self.ensure_open()
             tag = self.own(tag)
         if multiple:
@@ -157,6 +159,8 @@ class AMQPChannel(ProtocolChannel):
         connection = self.connection
         data = _pack_ack(METHOD, self.number, 13, ACK, tag, multiple, 0xCE)
         with connection.guard:
+            if self.closed:
+                raise self._why_closed()
             connection.out += (data,)
             connection.size += 21
             done = connection.shell.push()

@@ -43,7 +43,11 @@ WITHOUT_STREAM_NACKS = "3.9.", "3.10.", "3.11.", "3.12."
 
 
 class ProtocolChannel(ReleasedMethods):
-    """What both protocols share of a channel."""
+    """What both protocols share of a channel.
+
+    Who sends looks at `closed` under the guard: another thread may read and answer the broker's
+    `channel.close` at any time, and a frame behind that answer ends the connection.
+    """
 
     encode: Callable[[Properties], bytes]
     """The properties as this protocol carries them, made once."""
@@ -105,10 +109,12 @@ class ProtocolChannel(ReleasedMethods):
         self, method: MethodRecord, convert: Callable[[Any], Any] | None = None
     ) -> PendingAnswer:
         """Send a method that is answered."""
-        self.ensure_open()
         method = told(method)
         pending = PendingAnswer(name_of(method), convert, getattr(method, "consumer_tag", ""))
-        self.connection.put(self.connection.encode(self.number, method), pending, self.waiting)
+        data = self.connection.encode(self.number, method)
+        with self.connection.guard:
+            self.ensure_open()
+            self.connection.put(data, pending, self.waiting)
         return pending
 
     def ensure_open(self) -> None:
@@ -133,17 +139,14 @@ class ProtocolChannel(ReleasedMethods):
         return record
 
     def before_publish(self, timeout: float | None) -> None:
-        """What rarely is to be looked at: a closed channel, a broker that takes no messages."""
+        """Wait for a broker that takes no messages."""
         self.ensure_open()
         blocked = self.connection.blocked
-        if blocked is None:
-            return
         try:
             self.connection.wait_until_unblocked(timeout)
         except TimeoutError:
             text = f"the broker takes no messages: {blocked}"
             raise exceptions.PublisherBlocked(text) from None
-        self.ensure_open()
 
     def confirmed(self, number: int, timeout: float | None = None) -> Any:
         """Wait for the confirm of a publish; see `TransportChannel`."""
@@ -238,8 +241,9 @@ class ProtocolChannel(ReleasedMethods):
 
     def _return(self, tags: Sequence[int]) -> None:
         """basic.nack of each, with what is sent next."""
-        for tag in tags:
-            self.connection.send(self.number, spec.BasicNack(tag - self.base, False, True))
+        with self.connection.guard:
+            for tag in () if self.closed else tags:
+                self.connection.send(self.number, spec.BasicNack(tag - self.base, False, True))
 
     def subscribed(self, consumer: Subscription) -> None:
         """A consumer has started."""
@@ -315,8 +319,9 @@ class ProtocolChannel(ReleasedMethods):
 
     def tell(self, method: MethodRecord) -> None:
         """Send a method that is not answered."""
-        self.ensure_open()
-        self.connection.send(self.number, method)
+        with self.connection.guard:
+            self.ensure_open()
+            self.connection.send(self.number, method)
         self.connection.shell.written()
 
     def own(self, tag: int) -> int:

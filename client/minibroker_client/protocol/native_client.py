@@ -97,7 +97,7 @@ class NativeChannel(ProtocolChannel):
 
     # -- publishing
 
-    def publish(
+    def publish(  # noqa: C901 -- the way of each message, where a call costs
         self,
         exchange: str,
         routing_key: str,
@@ -112,7 +112,7 @@ class NativeChannel(ProtocolChannel):
             body = content(body)
         shell = connection.shell
         shell.look()
-        if self.closed or connection.blocked is not None:
+        if connection.blocked is not None:
             self.before_publish(timeout)
         route = self._place
         if not (
@@ -132,6 +132,8 @@ class NativeChannel(ProtocolChannel):
             size += len(route[5]) + len(head)
             pieces = (b"".join((_pack_size(size), route[5], head, body)),)
         with connection.guard:
+            if self.closed:
+                raise self._why_closed()
             if not pieces:
                 number = self._add_to_batch(route[4], body)
             else:
@@ -187,7 +189,7 @@ class NativeChannel(ProtocolChannel):
 
     def ack(self, tag: int, multiple: bool = False) -> None:
         """basic.ack. An error comes later: `drain` raises it, or what is called next."""
-        if self.closed or self.base:
+        if self.base:
             self.ensure_open()
             tag = self.own(tag)
         if multiple:
@@ -198,6 +200,8 @@ class NativeChannel(ProtocolChannel):
         data = self._ack + _pack_tags(0xCF, tag, 0xCF, tag)
         size = len(data)
         with connection.guard:
+            if self.closed:
+                raise self._why_closed()
             if connection.batch:
                 connection.settle()
             connection.out += (data,)

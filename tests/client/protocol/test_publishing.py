@@ -168,6 +168,36 @@ def test_who_waits_when_the_channel_ends_is_told(pair: Pair, channel: ProtocolCh
         channel.wait_for_answers(0)
 
 
+@pytest.mark.parametrize("sends", ["publish", "ack", "reject", "get", "give_back"])
+@pytest.mark.parametrize("confirming", [False, True])
+def test_nothing_follows_the_answer_to_a_close_that_another_thread_has_read(
+    pair: Pair, channel: ProtocolChannel, sends: str, confirming: bool
+) -> None:
+    class Contended:
+        """A lock that the thread which reads gets first."""
+
+        def __enter__(self) -> None:
+            pair.client.guard = pair.guard
+            pair.talk()
+
+        def __exit__(self, *_: object) -> None:
+            pass
+
+    if confirming:
+        channel.call(ConfirmSelect())
+    pair.publish(channel, b"", exchange="gone")
+    arguments = {
+        "publish": ("", "q", b"", channel.properties({})),
+        "get": ("q",),
+        "give_back": ([1],),
+    }
+    pair.client.guard = Contended()
+    with pytest.raises(NotFound):
+        getattr(channel, sends)(*arguments.get(sends, (1,)))
+    pair.talk()
+    assert not pair.client.closed
+
+
 def test_a_mandatory_message_comes_back(pair: Pair, channel: ProtocolChannel) -> None:
     record = channel.properties({"message_id": "1"})
     channel.publish("", "nowhere", bytes(200_000), record, mandatory=True)

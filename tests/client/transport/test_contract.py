@@ -219,7 +219,7 @@ def test_a_soft_error_closes_the_channel_and_leaves_the_connection(side: Side) -
     assert not side.connection.closed
     for call in (
         lambda: side.channel.call(QueueDeclare("q")),
-        lambda: side.channel.publish("", "q", b"", None),
+        lambda: side.channel.publish("", "q", b"", side.channel.properties({})),
         lambda: side.channel.ack(1),
     ):
         with pytest.raises(exceptions.RecoverableConnectionError, match="channel is closed"):
