@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from itertools import chain, count
+from itertools import chain, cycle
 from types import SimpleNamespace
 from typing import Any, Self
 from weakref import WeakSet
@@ -99,6 +99,18 @@ class Connection:
     buffer: Buffer | None = None
     """The publishes that were not confirmed, if they are kept."""
 
+    is_closed = False
+    """Whether it was closed from here, and not opened since."""
+    closings = 0
+    """How often the application has closed it: a thread that drains must not reconnect then."""
+    _link: TransportConnection | None = None
+    _default_channel: Channel | None = None
+    _described: KombuTransport | None = None
+    _restoring = False
+    """Whether a thread is bringing back what the last connection had. It has the lock."""
+    _back_since: float | None = None
+    """When the broker was reached again, until all has come back."""
+
     connection_errors = KombuTransport.connection_errors
     channel_errors = KombuTransport.channel_errors
     recoverable_connection_errors = KombuTransport.recoverable_connection_errors
@@ -142,59 +154,42 @@ class Connection:
         *,
         login_method: str | None = None,
     ) -> None:
-        if login_method is not None:
-            self.login_method = login_method
+        self.login_method = login_method or self.login_method
         urls, broker = destinations(hostname)
+        transport = (transport or "amqp") if broker is None else "memory"
         base = Parameters(
-            None, userid, password, virtual_host or "/", port, ssl, transport or "amqp",
-            connect_timeout, heartbeat, broker,
+            None, userid, password, virtual_host or "/", port, ssl, transport, connect_timeout,
+            heartbeat, broker,
         )  # fmt: skip
-        if broker is not None:
-            base.transport = "memory"
-        url = urls[0] if urls else None
         self.base = base = base.with_options(transport_options or {})
         """What a URL is completed with."""
-        self.parameters = parameters = base if url is None else base.with_url(url)
-        self.scheme = _scheme(url)
+        self.parameters = self._first = base.with_url(urls[0]) if urls else base
+        self.scheme = _scheme(urls[0]) if urls else None
         """Of the URL in use, as it is written there."""
-        self._first = parameters
-        """What a bare host name is completed with, in `switch`."""
         self.alt = [*(urls if len(urls) > 1 else ()), *(alternates or ())]
-        places = [parameters, *(base.with_url(each) for each in self.alt)]
-        self.transport_options: dict[str, Any] = checked_options(
-            transport_options, [each.transport for each in places]
-        )
+        places = [self.parameters, *(base.with_url(each) for each in self.alt)]
+        options = checked_options(transport_options, [each.transport for each in places])
+        self.transport_options: dict[str, Any] = options
         self.failover_strategy = failover_strategy or "round-robin"
-        self.declared_entities: set[int] = set()
-        """What `maybe_declare` has declared since the connection was made."""
+        self._transport: Transport = self.transport_of(self.parameters.transport)
+        self.cycle = self._failover_order(places) if self.alt else None
+        self.confirm_window = int(options.get("confirm_window") or 0)
+        """How many publishes of a channel may be unconfirmed; 0: each is waited for."""
+        self.recovers = bool(options.get("recover"))
+        """Whether `drain_events` makes a lost connection again by itself."""
         self.lock = threading.RLock()
         """Held while connecting: several threads may find at once that it is needed."""
         self._scope = _RetryScope()
         forks.on_fork(self)
-        self._transport: Transport = self.transport_of(parameters.transport)
-        self._link: TransportConnection | None = None
-        self._restoring = False
-        """Whether a thread is bringing back what the last connection had. It has the lock."""
-        self._back_since: float | None = None
-        """When the broker was reached again, until all has come back."""
         self._drain: Callable[[float | None], None] = self._connect_and_drain
-        self.cycle = self._failover_order(places) if self.alt else None
-        options = self.transport_options
+        self.declared_entities: set[int] = set()
+        """What `maybe_declare` has declared since the connection was made."""
         self.topology = Topology()
         """What comes back after a reconnect, besides the channels."""
         self.channels: WeakSet[Channel] = WeakSet()
         """Those that were opened and not closed from here."""
-        self.confirm_window = int(options.get("confirm_window") or 0)
-        """How many publishes of a channel may be unconfirmed; 0: each is waited for."""
-        self.closings = 0
-        """How often the application has closed it: a thread that drains must not reconnect then."""
-        self.is_closed = False
-        """Whether it was closed from here, and not opened since."""
-        self.recovers = bool(options.get("recover"))
-        """Whether `drain_events` makes a lost connection again by itself."""
         if options.get("buffer"):
             self.buffer = Buffer(self, options["buffer"])
-        self._default_channel: Channel | None = None
 
     # -- connecting
 
@@ -260,40 +255,41 @@ class Connection:
             timeout = min(timeout, left) if timeout else left
         hosts = max(1, len(self.alt))
         end = self.monotonic() + timeout if timeout else None
-        attempts = count()
-
-        def attempt() -> None:
-            waiting = hosts - next(attempts) % hosts  # hosts that are left in this round
-            with self.lock:  # not held during the waits: others may publish into a buffer then
-                if not self.connected:
-                    most = None if end is None else (end - self.monotonic()) / waiting
-                    self._open(None if most is None else max(SHORTEST_ATTEMPT, most))
-
-        def failed(error: BaseException, intervals: Iterator[float], retries: int) -> float:
-            interval = next(intervals) if self.completes_cycle(retries) else 0.0
-            try:
-                if errback is not None:
-                    errback(error, interval)
-            finally:
-                self.maybe_switch_next()
-            return interval
-
-        if max_retries is not None:
-            max_retries = max(max_retries, hosts - 1)
+        retries = None if max_retries is None else max(max_retries, hosts - 1)
         policy = self._scope.policy
         jitter = self.transport_options.get("jitter", 0) if policy is None else policy.jitter
-        errors = self.recoverable_connection_errors
-        times = (interval_start, interval_step, interval_max)
+        attempt = partial(self._attempt, cycle(range(hosts, 0, -1)), end)
         try:
             retry_over_time(
-                attempt, errors, (), {}, failed, max_retries, *times, callback, timeout,
+                attempt, self.recoverable_connection_errors, (), {}, partial(self._failed, errback),
+                retries, interval_start, interval_step, interval_max, callback, timeout,
                 jitter=jitter, sleep=self.sleep, monotonic=self.monotonic,
             )  # fmt: skip
-        except errors as error:
+        except self.recoverable_connection_errors as error:
             if reraise_as_library_errors:
                 raise OperationalError(str(error)) from error
             raise
         return self
+
+    def _attempt(self, hosts_left: Iterator[int], end: float | None) -> None:
+        """Try one host, in its share of the time that is left for this round."""
+        share = next(hosts_left)
+        with self.lock:  # not held during the waits: others may publish into a buffer then
+            if not self.connected:
+                self._open(end and max(SHORTEST_ATTEMPT, (end - self.monotonic()) / share))
+
+    def _failed(
+        self, errback: Callable[[BaseException, float], object] | None, error: BaseException,
+        intervals: Iterator[float], retries: int,
+    ) -> float:  # fmt: skip
+        """Tell `errback`, and turn to the next host. Returns the seconds to wait before that."""
+        interval = next(intervals) if self.completes_cycle(retries) else 0.0
+        try:
+            if errback is not None:
+                errback(error, interval)
+        finally:
+            self.maybe_switch_next()
+        return interval
 
     def retrying(
         self, call: Callable[[], Any], policy: RetryPolicy | None, timeout: float | None
@@ -555,7 +551,7 @@ class Connection:
 
     def switch(self, conn_str: str) -> None:
         """Turn to another URL or host name. Does not connect; the channels go on there."""
-        known = self.base if is_url(conn_str) else self._first
+        known = self.base if is_url(conn_str) else self._first  # completes a bare host name
         parameters = known.with_url(conn_str)
         transport = self.transport_of(parameters.transport)  # an error changes nothing
         self._drop()
@@ -719,8 +715,6 @@ class Connection:
         if described is None or type(described) is not kind:
             described = self._described = kind(client=self)
         return described
-
-    _described: KombuTransport | None = None
 
     @property
     def connection(self) -> Self | None:
