@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import warnings
+from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import pytest
@@ -10,7 +12,7 @@ import pytest
 from minibroker_client import Connection, aio
 from minibroker_client.bridge import BridgeLink
 from minibroker_client.exceptions import UsageWarning
-from minibroker_client.settings.options import resolved
+from minibroker_client.settings.options import NUMBERS, resolved
 from minibroker_client.transport import register
 
 
@@ -63,6 +65,43 @@ def test_options_of_kombu_do_what_they_mean_or_say_why_not() -> None:
         "the transport option 'queue_name_prefix' is read with envelope='kombu' only"
     ]
     assert told("sqs://", {**prefix, "envelope": "kombu"}) == []
+
+
+@pytest.mark.parametrize("name", sorted(NUMBERS))
+def test_a_number_may_be_a_text_and_what_is_none_is_refused_at_once(name: str) -> None:
+    assert Connection("memory://", transport_options={name: " 3\n"}).transport_options[name] == 3
+    for wrong in ("3s", "-1", "nan"):
+        with pytest.raises(ValueError, match=f"{name} is '{wrong}', not a number"):
+            Connection("memory://", transport_options={name: wrong})
+
+
+@pytest.mark.parametrize("name", ["heartbeat", "connect_timeout"])
+def test_seconds_of_a_connection_are_read_alike_wherever_they_stand(name: str) -> None:
+    def ways(value: Any) -> list[Callable[[], Connection]]:
+        return [
+            partial(Connection, "memory://", **{name: value}),
+            partial(Connection, "memory://", transport_options={name: value}),
+            partial(Connection, f"memory://?{name}={value}"),
+        ]
+
+    assert [getattr(make(), name) for make in ways("2.5")] == [2.5] * 3
+    for make in ways(-1):
+        with pytest.raises(ValueError, match=f"{name} is -1"):
+            make()
+
+
+@pytest.mark.parametrize(
+    ("options", "said"),
+    [
+        ({"confirm_window": -1}, "confirm_window is -1"),
+        ({"buffer": "outbox"}, "buffer is 'outbox', not True or a dictionary"),
+        ({"buffer": {"max_bytes": "64MB"}}, "max_bytes is '64MB'"),
+        ({"buffer": {"max_messages": None}}, "max_messages is None"),
+    ],
+)
+def test_what_would_fail_a_later_publish_is_refused_at_once(options: Any, said: str) -> None:
+    with pytest.raises(ValueError, match=said):
+        Connection("memory://", transport_options=options)
 
 
 def test_a_transport_of_somebody_else_reads_what_it_likes() -> None:

@@ -7,6 +7,7 @@ options stand there, too: they do what they do in Kombu, or the table says why n
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -22,6 +23,11 @@ _FAMILIES = {
     "rediss": "redis", "sentinel": "redis", "valkey": "redis", "valkeys": "redis",
 }  # fmt: skip
 _KNOWN = frozenset(f"{SOCKETS} {REMOTE} file memory mqtt".split())
+NUMBERS = frozenset({
+    "confirm_window", "connect_retries_timeout", "credit", "interval_max", "interval_start",
+    "interval_step", "jitter", "max_retries",
+})  # fmt: skip
+"""Options that are read as numbers at once: most are not needed before the broker is away."""
 
 
 def family_of(scheme: str) -> str:
@@ -202,7 +208,19 @@ def checked_options(options: Mapping[str, Any] | None, schemes: Iterable[str]) -
             text = _unread(str(name), families, "envelope" in options)
             if text:
                 warn_user(text)
-    return CheckedOptions(options)
+    checked = CheckedOptions(options)
+    for name in NUMBERS & checked.keys():
+        if checked[name] and (isinstance(checked[name], str) or name == "confirm_window"):
+            checked[name] = number_of(name, checked[name])
+    return checked
+
+
+def number_of(name: str, value: Any) -> Any:
+    """A number of 0 or more, also of a text from the environment; else `ValueError`."""
+    with suppress(TypeError, ValueError):
+        if float(value) >= 0:
+            return int(value) if str(value).strip().isdecimal() else float(value)
+    raise ValueError(f"{name} is {value!r}, not a number of 0 or more")
 
 
 def _unread(name: str, families: set[str], has_envelope: bool) -> str:

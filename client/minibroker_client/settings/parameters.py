@@ -12,7 +12,7 @@ from minibroker.common.urls import has_own_query, is_url, read_url, split_urls, 
 
 from ..transport import scheme_of
 from ..transport.base import Address, EmbeddedBroker
-from .options import resolved
+from .options import number_of, resolved
 from .paths import file_url, path_of, path_of_url
 
 Password = str | Callable[[], str] | None
@@ -78,6 +78,9 @@ class Parameters:
 
     def __post_init__(self) -> None:
         self.transport = scheme_of(self.transport)
+        for name in _QUERY:
+            if getattr(self, name) is not None:
+                setattr(self, name, number_of(name, getattr(self, name)))
 
     def with_url(self, url: str) -> Parameters:
         """These with all that a URL says, or with another host, with its port or without, when it

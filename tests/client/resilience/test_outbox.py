@@ -28,12 +28,14 @@ from minibroker_client.exceptions import (
     MessageReturned,
     NotFound,
     OperationalError,
+    PreconditionFailed,
 )
-from minibroker_client.resilience.buffering.buffer import _take_returned
+from minibroker_client.resilience.buffering.buffer import Buffer, _take_returned
 from minibroker_client.resilience.buffering.spool import DECLARATIONS, KeptMessage
 from minibroker_client.transport.base import Returned
 from minibroker_client.transport.memory import MemoryChannel
 
+from ...counting import calls
 from ...forking import FORKS, in_a_child
 from ..bridge.conftest import until
 
@@ -183,17 +185,40 @@ def test_a_declaration_is_kept_once_and_goes_with_the_messages(device: Device) -
     assert declarations() == 0
 
 
-def test_queues_that_end_with_their_connection_are_not_declared_for_the_next(
+def test_to_keep_a_declaration_costs_no_more_among_many(device: Device) -> None:
+    costs: list[int] = []
+
+    def publish(producer: Producer) -> None:
+        for number in range(30):
+            queue = Queue(f"q{number}", WORK, "a")
+            made = calls(partial(producer.publish, b"", declare=[queue]))
+            costs.append(made.count("_fields"))
+
+    device.publishes_offline(publish)
+    assert costs[-1] == costs[1] > 0
+
+
+def test_what_is_declared_for_the_next_is_what_was_declared_last(
     device: Device, real_broker: Broker
 ) -> None:
     def publish(producer: Producer) -> None:
-        Queue("own", exclusive=True, channel=producer.channel).declare()
-        producer.publish(b"1", routing_key="q", declare=[Queue("q")])
+        channel = producer.channel
+        for step in (
+            partial(channel.declare_queue, "own", exclusive=True),
+            partial(channel.bind_queue, "own", "amq.direct"),
+            *(partial(channel.declare_queue, "q", durable=each) for each in (True, False, True)),
+        ):
+            step()
+            producer.publish(b"", routing_key="q")
 
+    declare(real_broker, "own")
     device.publishes_offline(publish)
     with device.starts() as connection:
         assert waited(connection) == 0
-        assert list(real_broker.vhosts["/"].queues) == ["q"]
+        connection.Producer().publish(b"", exchange="amq.direct")
+        assert waited(connection) == 1
+    assert list(real_broker.vhosts["/"].queues) == ["own", "q"]
+    declare(real_broker)  # as a durable one
 
 
 @pytest.mark.parametrize("how", ["closed", "killed"])
@@ -322,6 +347,27 @@ def test_an_exchange_that_is_gone_keeps_its_messages_and_nothing_else(
     with device.starts() as connection:
         assert waited(connection) == 0
     assert bodies(real_broker) == [b"%d" % number for number in range(1, 20, 2)]
+
+
+@pytest.mark.parametrize("away", [False, True])
+def test_one_more_message_that_closes_the_channel_does_not_send_the_earlier_ones_again(
+    device: Device, real_broker: Broker, monkeypatch: pytest.MonkeyPatch, away: bool
+) -> None:
+    opened: list[None] = []
+    new_flight = Buffer._new_flight
+    monkeypatch.setattr(Buffer, "monotonic", staticmethod(lambda: 0.0))
+    monkeypatch.setattr(Buffer, "_new_flight", lambda own: opened.append(None) or new_flight(own))  # type: ignore[func-returns-value]  # it is None
+    declare(real_broker)
+    device.proxy.refusing = away
+    with device.starts() as connection:
+        for _ in range(30):
+            connection.Producer().publish(b"", routing_key="q", user_id="another")
+        device.proxy.refusing = False
+        with pytest.raises(PreconditionFailed):
+            waited(connection)
+        assert connection.buffer is not None
+        assert len(connection.buffer.refused) == 30
+    assert len(opened) < 5 * 30
 
 
 def test_a_refusal_is_raised_once_for_who_waits_and_the_message_stays(
@@ -534,6 +580,24 @@ def test_connections_of_one_process_share_an_outbox(device: Device, real_broker:
         pools.reset()
         assert waited(connection) == 0
     assert bodies(real_broker) == [b"pooled"]
+
+
+def test_it_is_one_outbox_however_its_directory_is_named(
+    proxy: Proxy, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("HOME", "USERPROFILE"):
+        monkeypatch.setenv(name, str(tmp_path))
+    proxy.refusing = True
+
+    def named(directory: object) -> Connection:
+        return Connection(proxy.url(), transport_options={"buffer": {"directory": directory}})
+
+    with named(tmp_path / "outbox") as first:
+        first.Producer().publish(b"1", routing_key="q")
+        with named("~/outbox") as second:
+            second.Producer().publish(b"2", routing_key="q")
+        with named(str(tmp_path / "outbox")) as third:
+            assert len(third.buffer or ()) == 1
 
 
 def test_what_a_forgotten_connection_has_kept_is_taken_over_by_the_next(

@@ -86,11 +86,22 @@ def test_what_is_deleted_is_forgotten_with_its_bindings() -> None:
     assert list(topology.queues) == ["amq.gen-1"]
 
 
-def test_forgetting_a_queue_does_not_look_at_the_bindings_of_others() -> None:
+class Name(str):
+    """One whose comparisons are calls that can be counted."""
+
+    __slots__ = ()
+    __hash__ = str.__hash__
+
+    def __eq__(self, other: object) -> bool:
+        return str(self) == other
+
+
+@pytest.mark.parametrize("method", [QueueDelete(Name("q")), ExchangeDelete(Name("a"))])
+def test_deleting_does_not_look_at_the_bindings_of_others(method: Any) -> None:
     few, many = filled(), filled()
     for number in range(100):
-        many.note(QueueBind(f"other {number}", "a"))
-    assert calls(lambda: many.forget_queue("q")) == calls(lambda: few.forget_queue("q"))
+        many.note(QueueBind(f"other {number}", "c"))
+    assert calls(lambda: many.note(method)) == calls(lambda: few.note(method))
 
 
 def test_a_queue_that_gets_another_name_keeps_its_bindings() -> None:

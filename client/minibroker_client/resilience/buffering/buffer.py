@@ -35,6 +35,7 @@ from ...exceptions import (
     PublisherRefused,
 )
 from ...message import copied
+from ...settings.options import number_of
 from ...transport.background import background
 from ...transport.base import Listener, Returned, TransportChannel
 from ..recovery import restore
@@ -84,13 +85,15 @@ class Buffer:
 
     def __init__(self, connection: Connection, options: Mapping[str, Any] | bool) -> None:
         """`ValueError` for an unknown option; errors of the spool as `file://`."""
-        given = {} if isinstance(options, bool) else dict(options)
+        given: Any = {} if options is True else options
+        if not isinstance(given, Mapping):
+            raise ValueError(f"buffer is {given!r}, not True or a dictionary of {list(OPTIONS)}")
         for name in given:
             if name not in OPTIONS:
                 raise ValueError(f"no buffer option {name!r} (there are {', '.join(OPTIONS)})")
         chosen: dict[str, Any] = {**OPTIONS, **given}
-        self.max_messages: int = chosen["max_messages"]
-        self.max_bytes: int = chosen["max_bytes"]
+        self.max_messages: int = number_of("max_messages", chosen["max_messages"])
+        self.max_bytes: int = number_of("max_bytes", chosen["max_bytes"])
         self._connection = connection
         self._window = connection.confirm_window or WINDOW
         self._directory: str | None = chosen["directory"]
@@ -114,8 +117,6 @@ class Buffer:
         """Other errors of earlier messages that are to be raised."""
         self._returns: deque[tuple[int, Returned]] = deque()
         """Mandatory messages that came back, which the application is to be told of."""
-        self._declared = -1
-        """`Topology.changes` when the topology was last saved."""
         self._prefix = os.urandom(8).hex()
 
     @property
@@ -176,20 +177,14 @@ class Buffer:
             values.setdefault("message_id", f"{self._prefix}-{next(self._ids)}")
             since = (self.time(), self.monotonic()) if "expiration" in values else (0.0, None)
             kept = KeptMessage(exchange, routing_key, bytes(body), values, mandatory, *since)
-            key = self._keep(kept)
+            self.store.save_topology(self._connection.topology)
+            key = self.store.add(kept)
             try:
                 self._send_kept(key, kept)
             except (TypeError, ValueError):  # this transport can never carry it
                 self._done(key)
                 raise
         self._report(waited=False)
-
-    def _keep(self, kept: KeptMessage) -> int:
-        topology = self._connection.topology
-        if topology.changes != self._declared:
-            self.store.save_topology(topology)
-            self._declared = topology.changes
-        return self.store.add(kept)
 
     def _send_kept(self, key: int, kept: KeptMessage) -> None:
         flight = self._in_flight
@@ -486,12 +481,9 @@ class Buffer:
         for each in refused:
             by_exchange.setdefault(each.exchange, []).append(each.key)
         for keys in by_exchange.values():
-            left = keys
-            while left:
-                error = self._send_one_by_one(left)
-                if error is None or isinstance(error, NotFound):
-                    break  # all went, or none will
-                left = [key for key in left if key in self._refusals][1:]
+            left = iter(keys)
+            while (error := self._send_one_by_one(left)) and not isinstance(error, NotFound):
+                pass  # with those behind it, until all went, or none will
 
     # -- connecting
 
@@ -524,10 +516,10 @@ class Buffer:
         """There is a new connection, with all that was declared: what is kept goes out."""
         with self._connection.lock:
             self.store.take_over()
-            self._start_again()
+            self._start_again(closing=True)
 
-    def _start_again(self) -> None:
-        """Send all that has no answer on a new channel."""
+    def _start_again(self, closing: bool = False) -> None:
+        """Send all that has no answer on a new channel; with `closing` then what has closed one."""
         flight, self._in_flight = self._in_flight, None
         if flight is not None:  # what was confirmed before it was lost does not go again
             with suppress(*self._connection.recoverable_connection_errors):
@@ -538,12 +530,14 @@ class Buffer:
         if self.store.taken_over:
             run(restore(self.store.earlier_topology(), self._connection.link))
         try:
+            earlier = [each for each in self._refusals.by_key.values() if each.closes and closing]
             self._resend()
+            self._retry_closing(earlier)
         except self._connection.recoverable_connection_errors as error:
             self._wait_for_connection(error)
 
     def _resend(self) -> None:
-        """Send all that is kept; messages that made the broker close the channel go last."""
+        """Send all that is kept, but for messages that made the broker close the channel."""
         refused = self._refusals.by_key
         while True:
             self._in_flight = self._new_flight()
@@ -556,9 +550,8 @@ class Buffer:
                 self._send_unsent(0)
             except ChannelException as error:
                 self._find_refused(error, self._unsent[0])
-                continue
-            self._retry_closing([each for each in refused.values() if each.closes])
-            return
+            else:
+                return
 
     def _new_flight(self) -> UnconfirmedPublishes:
         back: deque[Returned] = deque()

@@ -128,19 +128,20 @@ class Spool:
             free, self.free = self.free, {}
         return free
 
-    def save_topology(self, topology: Topology, own: set[str]) -> None:
+    def save_topology(self, topology: Topology, own: set[str], changes: int) -> None:
         """Write a connection's new declarations, and delete those of `own` that it has undone.
 
-        `own` has the texts of what it saved before, and is kept up to date.
+        `own` has the texts of what it saved before, at so many `changes`, and is kept up to date.
         """
-        wanted = {repr(record): record for record in _records(topology)}
+        added = topology.added_since(changes)
+        wanted = {repr(record): record for record in _records(added or topology, topology)}
         with self.lock:
             for text, record in wanted.items():
                 if text not in self._declared:
                     tag = self._write(DECLARATIONS, b"", {"declaration": record})
                     self._declared[text] = tag, record
                 own.add(text)
-            for text in own - wanted.keys():
+            for text in () if added else own - wanted.keys():
                 own.discard(text)
                 if text in self._declared:
                     self.settle(self._declared.pop(text)[0])
@@ -188,26 +189,27 @@ class Spool:
         self._connection.close()
 
 
-def _records(topology: Topology) -> Iterator[Record]:
-    """All that is declared and stays, in the order in which it has to be declared again.
+def _records(topology: Topology, whole: Topology) -> Iterator[Record]:
+    """What stays of a part of the `whole`, in the order in which it has to be declared again.
 
     Left out is what ends with the connection: exclusive queues, and those that the broker named.
     """
     for name, exchange in topology.exchanges.items():
         fields = _fields(exchange, "type", "durable", "auto_delete", "internal")
         yield {"kind": "exchange", "name": name, "arguments": fields}
-    passing = set()
     for name, queue in topology.queues.items():
-        if queue.exclusive or not queue.queue:
-            passing.add(name)
-        else:
+        if _stays(queue):
             fields = _fields(queue, "durable", "exclusive", "auto_delete")
             yield {"kind": "queue", "name": name, "arguments": {"name": queue.queue, **fields}}
     for binding in topology.bindings:
         of_queue = isinstance(binding, QueueBind)
-        if not (of_queue and binding[0] in passing):
+        if not of_queue or _stays(whole.queues.get(binding[0])):
             ends = {"of_queue": of_queue, "destination": binding[0], "source": binding[1]}
             yield {"kind": "binding", **ends, **_fields(binding, "routing_key")}
+
+
+def _stays(queue: QueueDeclare | None) -> bool:
+    return queue is None or bool(queue.queue and not queue.exclusive)
 
 
 def _fields(method: Any, *names: str) -> dict[str, Any]:

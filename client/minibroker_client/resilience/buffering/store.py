@@ -7,6 +7,7 @@ import weakref
 from functools import partial
 from itertools import count
 
+from ...settings.paths import path_of
 from ...transport.shared_brokers import NamedBrokers, Release
 from ..topology import Topology
 from .spool import KeptMessage, Spool
@@ -34,8 +35,11 @@ class MessageStore:
         self._keys = count(1)
         self._declared: set[str] = set()
         """What this connection has declared, as the spool calls it."""
+        self._changes = -1
+        """`Topology.changes` when that was saved."""
         self._spool: Spool | None = None
         if directory is not None:
+            directory = path_of(os.fspath(directory))
             opened = partial(Spool, directory, fsync)
             self._spool, release = spools.acquire(os.path.realpath(directory), opened)
             # Also when the connection is forgotten instead of closed.
@@ -83,8 +87,10 @@ class MessageStore:
 
     def save_topology(self, topology: Topology) -> None:
         """Write to the outbox what is declared at present, for the messages that come now."""
-        if self._spool is not None:
-            self._spool.save_topology(topology, self._declared)
+        changes = topology.changes
+        if self._spool is not None and changes != self._changes:
+            self._spool.save_topology(topology, self._declared, self._changes)
+            self._changes = changes
 
     def earlier_topology(self) -> Topology:
         """What has to be declared for the messages that were taken over."""
