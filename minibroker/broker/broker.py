@@ -664,11 +664,7 @@ class Broker:
             replaced = host.policies.delete(name, operator)
             host.policies.set(policy, operator)
             self._keep(fact)  # first: what follows from it may fail, and the policy is there
-        self._apply_policies(host, policy, replaced or policy)
-
-    def _apply_policies(self, host: VHost, *changed: Policy) -> None:
-        """Tell the queues what applies now, in turns with others."""
-        in_turns(self._lock, partial(next, host.apply_policies(*changed), False))
+        in_turns(self._lock, partial(next, host.apply_policies(policy, replaced or policy), False))
 
     def delete_policy(self, name: str, *, vhost: str = "/", operator: bool = False) -> bool:
         """Remove a policy; False if there is none of that name."""
@@ -679,7 +675,7 @@ class Broker:
             if policy is None:
                 return False
             self._keep(facts.fact(kinds.POLICY_REMOVED, vhost, name, operator))
-        self._apply_policies(host, policy)
+        in_turns(self._lock, partial(next, host.apply_policies(policy), False))
         return True
 
     # -- parameters

@@ -870,12 +870,7 @@ class Channel:
 
         No transaction has a part in that. Tags that are not outstanding are passed over.
         """
-        with self.guard:
-            unacked = self.unacked
-            entries = [unacked.pop(tag) for tag in tags if tag in unacked]
-            if entries:
-                self.settle(Settlement(entries, "unseen", requeue=True))
-        self.finish()
+        credit.settle(self, tags, "unseen", requeue=True)
 
     def _settle(self, tag: int, multiple: bool, cause: str, requeue: bool = False) -> None:
         self.ensure_open()

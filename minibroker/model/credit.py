@@ -58,9 +58,9 @@ def annotate(channel: Channel, tags: Iterable[int], added: Callable[[Message], M
 
 
 def settle(channel: Channel, tags: Iterable[int], cause: str, requeue: bool = False) -> None:
-    """Settle deliveries of such consumers. Tags that are not outstanding are passed over.
+    """Settle deliveries, past any transaction. Tags that are not outstanding are passed over.
 
-    `cause` is `ack`, or `nack` or `reject`, of which quorum queues may count only the latter.
+    `cause` is that of a `Settlement`: of `nack` and `reject` quorum queues may count only one.
     """
     with channel.guard:
         unacked = channel.unacked

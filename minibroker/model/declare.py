@@ -92,12 +92,13 @@ class Declarations:
 
     def queue(self, name: str, connection: Connection) -> BaseQueue:
         """The queue of that name, or NotFound; ResourceLocked if it is another connection's."""
-        queue = self._any_queue(name)
+        queue = self.any_queue(name)
         if queue.owner is not None and queue.owner is not connection:
             raise self._locked(name)
         return queue
 
-    def _any_queue(self, name: str) -> BaseQueue:
+    def any_queue(self, name: str) -> BaseQueue:
+        """The queue of that name, whoever it belongs to, or NotFound."""
         try:
             return self.vhost.queues[name]
         except KeyError:
@@ -252,7 +253,7 @@ class Declarations:
             )
         destination, source = self._ends(what, destination, source, routing_key, connection)
         origin = self.exchange(source)
-        end = self.exchange(destination) if what == "exchange" else self._any_queue(destination)
+        end = self.exchange(destination) if what == "exchange" else self.any_queue(destination)
         encode_table(arguments)
         binding = Binding(origin, end, routing_key, copy_table(arguments))
         origin.validate(binding)

@@ -104,18 +104,10 @@ class Timers:
         for `now` or earlier. A timer counts as not set while its callback runs, which may set it
         again. Returns the next deadline or None.
 
-        A callback that raises holds up no other, and is called again after `RETRY`: what it missed
-        may be there by then. Without `on_error` the first error is raised when all have run.
+        A callback that raises is called again after `RETRY`: what it missed may be there by then.
         """
-        first: Exception | None = None
-        while True:
-            try:
-                if not self.run_next(now):
-                    break
-            except Exception as error:  # noqa: BLE001 -- it is raised below
-                first = first or error
-        if first is not None:
-            raise first
+        while self.run_next(now):
+            pass
         return self.next
 
     def run_next(self, now: int) -> bool:

@@ -133,18 +133,18 @@ def failing(times: int, ran: list[int]) -> Callable[[int], None]:
     return fail
 
 
-def test_a_callback_that_raises_holds_up_no_other_and_is_called_again() -> None:
-    timers, ran = Timers(), list[int]()
+def test_a_callback_that_raises_holds_up_no_other_and_is_called_again(broker) -> None:
+    timers, ran = broker.timers, list[int]()
     timers.new(failing(2, ran)).set(10)
     timers.new(failing(1, ran)).set(10)
     timers.new(ran.append).set(11)
     with pytest.raises(LookupError, match="20"):
-        timers.run_due(20)
+        broker.run_due(20)
     timers._check()
     assert ran == [20]
     with pytest.raises(LookupError, match="1020"):
-        timers.run_due(20 + RETRY)
-    assert timers.run_due(20 + 2 * RETRY) is None
+        broker.run_due(20 + RETRY)
+    broker.run_due(20 + 2 * RETRY)
     assert ran == [20, 20 + RETRY, 20 + 2 * RETRY]
 
 

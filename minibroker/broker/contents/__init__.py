@@ -9,12 +9,12 @@ from collections.abc import Callable, Iterable
 from functools import partial
 
 from ...common.turns import in_turns
-from ...errors import NotFound, NotImplementedByBroker
+from ...errors import NotImplementedByBroker
 from ...model.broker_model import BrokerModel
 from ...model.declare import check_name
 from ...model.exchanges import DelayedExchange
 from ...model.gate import DISK
-from ...model.queues import BaseQueue, Stream
+from ...model.queues import Stream
 from ...model.vhost import VHost
 from .move import Move, Moved
 from .peek import PageReader, Peek, PeekedMessage, in_exchange, in_queue, parse_mark
@@ -72,7 +72,7 @@ class Contents:
         host = self._vhost(vhost)
         _check_page(count, truncate)
         with host.guard:
-            since = parse_mark(after, _queue(host, queue))
+            since = parse_mark(after, host.declarations.any_queue(queue))
         reader = PageReader(partial(in_queue, host, queue, unacked, truncate), since, count)
         in_turns(host.guard, reader.step)
         return reader.page
@@ -191,7 +191,7 @@ class Contents:
                 raise ValueError("a routing key is for an exchange, not for a queue")
             if to == source:
                 raise ValueError(f"the messages of queue '{source}' are there already")
-            _queue(host, to)
+            host.declarations.any_queue(to)
             return partial(to_queue, host, to)
 
     def _move(
@@ -207,7 +207,7 @@ class Contents:
         if limit is not None and limit < 1:
             raise ValueError(f"the limit is at least one message, not {limit}")
         with host.guard:
-            queue = _queue(host, name)
+            queue = host.declarations.any_queue(name)
             if isinstance(queue, Stream) and not stays:
                 raise NotImplementedByBroker(
                     f"{queue.declaration} keeps its messages: copy them instead"
@@ -232,14 +232,6 @@ class Contents:
     def _vhost(self, name: str) -> VHost:
         self._ensure_open()
         return self._model.vhost(name)
-
-
-def _queue(host: VHost, name: str) -> BaseQueue:
-    """A queue, whoever it belongs to."""
-    try:
-        return host.queues[name]
-    except KeyError:
-        raise NotFound(f"no queue '{name}' in vhost '{host.name}'") from None
 
 
 def _check_page(count: int, truncate: int | None) -> None:
