@@ -49,10 +49,12 @@ def read_key(key: str) -> tuple[str, str] | BindingFact:
     raise ValueError(f"{key!r} is no fact of this version")
 
 
-def names_in(key: str) -> set[str]:
-    """The names of the exchanges and queues that a key is about."""
+def names_in(key: str) -> set[Hashable]:
+    """The names that a key is about; of a binding also its two ends with its routing key."""
     what = read_key(key)
-    return {what.source, what.destination} if isinstance(what, BindingFact) else {what[1]}
+    if isinstance(what, BindingFact):
+        return {what.source, what.destination, (what.source, what.destination, what.routing_key)}
+    return {what[1]}
 
 
 def describe_exchange(exchange: Exchange | ExchangeDeclaration) -> str:

@@ -7,7 +7,7 @@ fact, and the facts of others are read. Source of what is refused: `docs/transpo
 from __future__ import annotations
 
 import secrets
-from collections.abc import Iterable
+from collections.abc import Hashable, Iterable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -80,7 +80,7 @@ class RemoteVHost(VHost):
         """What exclusive queues of this connection are marked with."""
         self.facts: dict[str, str] = {}
         """What the system says is declared, as far as it was read."""
-        self._about: dict[str, set[str]] = {}
+        self._about: dict[Hashable, set[str]] = {}
         """The keys of the facts in which a name stands."""
         self._dropped: list[str] = []
         """The exchanges that are gone here, and whose facts are still to be looked at."""
@@ -126,7 +126,7 @@ class RemoteVHost(VHost):
             if not keys:
                 self._about.pop(name, None)
 
-    def _keys_about(self, names: Iterable[str]) -> set[str]:
+    def _keys_about(self, names: Iterable[Hashable]) -> set[str]:
         """The keys in which one of these names stands, or an exchange that was dropped since."""
         dropped, self._dropped = self._dropped, []
         return {key for name in (*names, *dropped) for key in self._about.get(name, ())}
@@ -182,13 +182,11 @@ class RemoteVHost(VHost):
         self.facts[key] = there
         return there
 
-    def _withdraw(self, *names: str) -> None:
-        """Remove the facts of what is gone: among those with all these names, and of exchanges."""
+    def _withdraw(self, name: Hashable) -> None:
+        """Remove the facts of what is gone: among those with this name, and of exchanges."""
         if self.reading:
             return
-        rarest = min(names, key=lambda name: len(self._about.get(name, ())))
-        keys = self._keys_about([rarest])
-        gone = [key for key in sorted(keys) if not self._stands(key)]
+        gone = [key for key in sorted(self._keys_about([name])) if not self._stands(key)]
         if gone:
             self.connection.ask(self.driver.facts.remove, gone)
             self.connection.count_change()
@@ -257,7 +255,7 @@ class RemoteVHost(VHost):
     ) -> None:
         """Unbind, also in the system."""
         super().unbind(source, destination, routing_key, arguments)
-        self._withdraw(source.name, destination.name)
+        self._withdraw((source.name, destination.name, routing_key))
 
     def add_queue(
         self,

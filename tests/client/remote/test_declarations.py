@@ -430,6 +430,16 @@ def test_deleting_costs_the_same_however_much_else_is_declared(side: FakeSide) -
     assert beside(50) >= beside(100)
 
 
+def test_unbinding_costs_the_same_however_many_bindings_the_two_have(side: FakeSide) -> None:
+    def beside(count: int) -> int:
+        for number in range(count):
+            side.channel.call(QueueBind("q", "amq.direct", f"{count}.{number}"))
+        return len(calls(lambda: side.channel.call(QueueUnbind("q", "amq.direct", f"{count}.0"))))
+
+    side.channel.call(QueueDeclare("q"))
+    assert beside(50) >= beside(100)
+
+
 def test_reading_a_deletion_costs_the_same_however_much_else_is_declared(
     side: FakeSide, opened: Opened
 ) -> None:
