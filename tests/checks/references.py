@@ -231,7 +231,7 @@ INTERNAL = {
     "minibroker_client.aio.async_message.IncomingMessage": "left",
     "minibroker_client.aio.async_queue.QueueIterator": "abandon lost",
     "minibroker_client.bridge.health.Health": "copy now_in went_wrong",
-    "minibroker_client.bridge.link.BridgeLink": "goes_back retry_policy source_connection "
+    "minibroker_client.bridge.link.BridgeLink": "retry_policy source_connection "
     "target_connection tokens",
     "minibroker_client.channel.Channel": "adapt attach busy cancel_callbacks confirming consumers "
     "current ended go_on hears_returns leave leave_all missed pool "

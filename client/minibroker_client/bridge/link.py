@@ -26,7 +26,7 @@ from ..settings.spelling import spelled
 from ..transport import get_end, is_end
 from ..transport.base import EmbeddedBroker
 from ..transport.dialling import TLS_OPTIONS
-from .places import EndConnection, parameters_of, places_of
+from .places import EndConnection, parameters_of
 
 SIDES = "from", "to"
 END = "bridge_end"
@@ -241,23 +241,6 @@ class BridgeLink:
     def tokens(self) -> float:
         """How many messages may go at once."""
         return self.burst if self.burst is not None else max(1.0, self.rate / 10)
-
-    def goes_back(self, other: BridgeLink) -> bool:
-        """Whether another link leads from this one's target to its source, which is another place.
-
-        Within one broker a link passes messages on to the next.
-        """
-        if places_of(self.source_connection()) & places_of(self.target_connection()):
-            return False
-        ways = (
-            (self.source_connection(), other.target_connection()),
-            (self.target_connection(), other.source_connection()),
-        )
-        return all(
-            not places_of(one).isdisjoint(places_of(two))
-            and one.parameters.query == two.parameters.query  # MQTT: the protocol, or a prefix
-            for one, two in ways
-        )
 
 
 def sides(link: BridgeLink) -> tuple[str, ...]:

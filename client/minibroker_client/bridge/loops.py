@@ -6,7 +6,7 @@ What goes round is lost in the end: a link deletes a message that has passed it 
 from __future__ import annotations
 
 import secrets
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from graphlib import CycleError, TopologicalSorter
 
@@ -27,21 +27,32 @@ _BROKERS = frozenset({"amqp", "file", "memory", "minibroker"})
 
 
 def with_opposites(links: Sequence[BridgeLink]) -> list[BridgeLink]:
-    """The links, each with the names of those that go the other way."""
-    return [
-        replace(link, opposite=[*link.opposite, *(o.name for o in links if link.goes_back(o))])
-        for link in links
-    ]
+    """The links, each with the names of those that lead from its target to its source.
+
+    Not within one broker: there a link passes messages on to the next.
+    """
+    ways = [(one, _end(one.source_connection()), _end(one.target_connection())) for one in links]
+    made: list[BridgeLink] = []
+    for link, source, target in ways:
+        back = [other.name for other, begin, end in ways if begin & target and end & source]
+        is_within = {place for place, _ in source} & {place for place, _ in target}
+        made.append(replace(link, opposite=[*link.opposite, *(() if is_within else back)]))
+    return made
+
+
+def _end(connection: Connection) -> set[tuple[object, str]]:
+    """Its places, each with the query: in MQTT that has the protocol, or a prefix."""
+    return {(place, connection.parameters.query) for place in places_of(connection)}
 
 
 def refuse_circles(links: Sequence[BridgeLink]) -> None:
     """`LinkError` when a message comes back into a queue that a link has taken it from."""
-    sources = [places_of(link.source_connection()) for link in links]
-    targets = [places_of(link.target_connection()) for link in links]
+    targets = [(places_of(link.target_connection()), _feeds(link)) for link in links]
     ways: TopologicalSorter[int] = TopologicalSorter()
-    for number, (link, source) in enumerate(zip(links, sources, strict=True)):
-        here = [other for other, target in enumerate(targets) if source & target]
-        ways.add(number, *(other for other in here if _feeds(links[other], link)))
+    for number, link in enumerate(links):
+        source = places_of(link.source_connection())
+        before = [other for other, (to, feeds) in enumerate(targets) if source & to and feeds(link)]
+        ways.add(number, *before)
     try:
         ways.prepare()
     except CycleError as error:
@@ -55,16 +66,14 @@ def refuse_circles(links: Sequence[BridgeLink]) -> None:
         raise LinkError(f"{text} from {place} into the same queue") from None
 
 
-def _feeds(link: BridgeLink, other: BridgeLink) -> bool:
+def _feeds(link: BridgeLink) -> Callable[[BridgeLink], bool]:
     """Whether what a link publishes comes into another one's queue, if the place is the same."""
     if _family(link.target_connection()) == "mqtt":
         keeps_keys = link.routing_key is None and not link.routing_keys
-        return keeps_keys and _family(link.source_connection()) == "mqtt"
-    if link.exchange:
-        return False
+        return lambda _: keeps_keys and _family(link.source_connection()) == "mqtt"
     keys: Iterable[str] = link.routing_keys.values() if link.routing_key is None else ()
-    mapped = key_map(link.routing_key, link.routing_keys)
-    return other.queue in {mapped(link.queue), *keys}
+    queues = {key_map(link.routing_key, link.routing_keys)(link.queue), *keys}
+    return lambda other: not link.exchange and other.queue in queues
 
 
 def _family(connection: Connection) -> str:
@@ -77,7 +86,7 @@ def refuse_own_queue(connection: TransportConnection, link: BridgeLink, side: st
     The source is marked with an exclusive queue, and the target is asked for that mark.
     """
     families = {_family(link.source_connection()), _family(link.target_connection())}
-    if not (families <= _BROKERS and _feeds(link, link)):
+    if not (families <= _BROKERS and _feeds(link)(link)):
         return
     mark = f"minibroker-bridge-{_THIS_PROCESS}-{id(link):x}"
     channel = connection.channel(Listener())

@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from minibroker import Broker
 from minibroker_client.bridge import BridgeLink, LinkError
 from minibroker_client.transport import register
 from minibroker_client.transport.base import Capabilities
@@ -98,19 +97,6 @@ def test_the_waits_are_those_of_the_settings() -> None:
     )  # fmt: skip
     waits = link.retry_policy().intervals()
     assert [next(waits) for _ in range(4)] == [1, 3, 4, 4]
-
-
-def test_a_link_goes_back_when_it_leads_between_the_same_brokers() -> None:
-    up, down = (
-        BridgeLink(**USUAL),
-        BridgeLink(**{**USUAL, "source": "memory://b", "target": "memory://a"}),
-    )
-    assert up.goes_back(down)
-    assert not up.goes_back(up)
-    with Broker() as one, Broker() as two:
-        up = BridgeLink(**{**USUAL, "source": one, "target": two})
-        assert up.goes_back(BridgeLink(**{**USUAL, "source": two, "target": one}))
-        assert not up.goes_back(down)
 
 
 @pytest.mark.parametrize(

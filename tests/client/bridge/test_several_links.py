@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
+from minibroker import Broker
 from minibroker.wire.amqp.spec import ExchangeDeclare, QueueBind, QueueDeclare
-from minibroker_client.bridge import Bridge, LinkError
+from minibroker_client.bridge import Bridge, BridgeLink, LinkError
 from minibroker_client.bridge.loops import with_opposites
 
+from ...counting import calls
 from .conftest import MakeLink, Side, until
 
 
@@ -15,6 +19,13 @@ def test_links_that_go_back_are_each_others_opposite(near: Side, far: Side, link
     up, down = link(), link(name="down", source=far.where, target=near.where, opposite=["other"])
     made = with_opposites((up, down, link(name="also")))
     assert [each.opposite for each in made] == [["down"], ["other", "up", "also"], ["down"]]
+
+
+def test_brokers_that_are_given_as_objects_are_places_too(link: MakeLink) -> None:
+    with Broker() as one, Broker() as two:
+        up, down = link(source=one, target=two), link(name="down", source=two, target=one)
+        made = with_opposites((up, down, link(name="other", source="memory://b", target=one)))
+    assert [each.opposite for each in made] == [["down"], ["up"], []]
 
 
 def test_two_links_of_one_name_are_refused(link: MakeLink) -> None:
@@ -61,3 +72,15 @@ def test_links_within_one_broker_pass_messages_on_to_each_other(near: Side, link
     with Bridge(first, second) as bridge:
         until(lambda: bridge.health()["on"].forwarded or bridge.health()["on"].looped)
     assert near.bodies("last") == [b"1"]
+
+
+def test_to_compare_links_their_urls_are_not_read_for_each_pair() -> None:
+    def read(count: int) -> int:
+        ways = [("memory://a", "memory://b"), ("memory://b", "memory://a")] * count
+        links = [
+            BridgeLink(source=source, target=target, queue=f"q{number}", exchange="e")
+            for number, (source, target) in enumerate(ways)
+        ]
+        return calls(partial(Bridge, *links)).count("read_url")  # type: ignore[arg-type]  # a result
+
+    assert read(6) == 2 * read(3) > 0
