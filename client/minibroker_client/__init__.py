@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from .message import Message
     from .messaging import Consumer, Producer
     from .pools import connections, producers
-    from .resilience.failover import register_failover_strategy
+    from .resilience.retry import register_failover_strategy
     from .serialization import disable_insecure_serializers, enable_insecure_serializers
     from .settings.parameters import parse_url
 
@@ -76,7 +76,7 @@ __getattr__ = lazy_getattr(
         "maybe_declare": "common",
         "parse_url": "settings.parameters",
         "producers": "pools",
-        "register_failover_strategy": "resilience.failover",
+        "register_failover_strategy": "resilience.retry",
         "uuid": "common",
         "version_info": "kombu_version:VERSION",
         "version_info_t": "kombu_version",

@@ -31,9 +31,8 @@ from .queue import Queue
 from .resilience.buffering.buffer import Buffer
 from .resilience.buffering.offline import OFFLINE
 from .resilience.ensuring import call_again
-from .resilience.failover import FAILOVER_STRATEGIES
 from .resilience.recovery import restore
-from .resilience.retry import RetryPolicy, retry_over_time
+from .resilience.retry import FAILOVER_STRATEGIES, RetryPolicy, retry_over_time
 from .resilience.steps import run
 from .resilience.topology import Topology
 from .settings.attributes import Parameter, default_port, default_user

@@ -49,7 +49,7 @@ def test_an_unknown_parameter_is_refused() -> None:
         ValueError, match="'ssl_ca_cert' in broker URL; did you mean 'ssl_ca_certs'"
     ):
         parse_url("amqps://h/?ssl_ca_cert=ca.pem")
-    with pytest.raises(ValueError, match="heartbeat of broker URL is not a number: 'often'"):
+    with pytest.raises(ValueError, match="heartbeat is 'often', not a number"):
         parse_url("memory://?heartbeat=often")
 
 

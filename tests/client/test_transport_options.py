@@ -86,7 +86,7 @@ def test_seconds_of_a_connection_are_read_alike_wherever_they_stand(name: str) -
 
     assert [getattr(make(), name) for make in ways("2.5")] == [2.5] * 3
     for make in ways(-1):
-        with pytest.raises(ValueError, match=f"{name} is -1"):
+        with pytest.raises(ValueError, match=f"{name} is '?-1"):
             make()
 
 

@@ -1,7 +1,4 @@
-"""Trying again: how often, how long in between, and what counts.
-
-Times are seconds. The functions hold no state and are thread-safe.
-"""
+"""Trying again: how often, how many seconds in between, and at which URL. Thread-safe."""
 
 from __future__ import annotations
 
@@ -9,7 +6,7 @@ import random
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import count
+from itertools import count, cycle
 from math import inf
 from typing import Any, TypeVar
 
@@ -138,3 +135,25 @@ def _wait(
         sleep(1.0)
     if seconds > whole:
         sleep(seconds - whole)
+
+
+def shuffled(urls: list[str]) -> Iterator[str]:
+    """The URLs in a new random order on each round, for ever."""
+    urls = list(urls)
+    while True:
+        random.shuffle(urls)
+        yield from urls
+
+
+FAILOVER_STRATEGIES: dict[str, Callable[[list[str]], Iterator[str]]] = {
+    "round-robin": cycle,
+    "shuffle": shuffled,
+}
+
+
+def register_failover_strategy(name: str, strategy: Callable[[list[str]], Iterator[str]]) -> None:
+    """Let connections use a strategy by its name, in place of any that has that name.
+
+    A strategy takes the list of URLs and returns an endless iterator of those to be tried.
+    """
+    FAILOVER_STRATEGIES[name] = strategy

@@ -19,8 +19,8 @@ Password = str | Callable[[], str] | None
 """A password, or a function that gives the current one each time a connection is made."""
 
 MASK = "**"
-_QUERY: dict[str, Callable[[str], Any]] = {"connect_timeout": float, "heartbeat": float}
-"""What may follow the `?` of a URL, and how to read it."""
+_QUERY = "connect_timeout", "heartbeat"
+"""The numbers that may follow the `?` of a URL."""
 _VERIFY = {"none": 0, "optional": 1, "required": 2}
 """How `ssl` numbers what `ssl_cert_reqs` says, with `CERT_` in front or without."""
 
@@ -202,18 +202,14 @@ def _read_query(scheme: str, query: list[tuple[str, str]]) -> dict[str, Any]:
             except KeyError:
                 raise ValueError(f"{name} is required, optional or none, not {value!r}") from None
             found.setdefault("ssl", {})[name.removeprefix("ssl_")] = read
-            continue
-        if name not in _QUERY:
-            if not has_own_query(scheme):
-                known = sorted({*_QUERY, *_TLS_QUERY})
-                like = meant(name, known) or f"; there is: {', '.join(known)}"
-                raise ValueError(f"unknown parameter {name!r} in broker URL{like}")
+        elif name in _QUERY:
+            found[name] = number_of(name, value)
+        elif has_own_query(scheme):
             rest.append((name, value))
-            continue
-        try:
-            found[name] = _QUERY[name](value)
-        except ValueError:
-            raise ValueError(f"parameter {name} of broker URL is not a number: {value!r}") from None
+        else:
+            known = sorted({*_QUERY, *_TLS_QUERY})
+            like = meant(name, known) or f"; there is: {', '.join(known)}"
+            raise ValueError(f"unknown parameter {name!r} in broker URL{like}")
     if rest:
         found["query"] = urlencode(rest)
     return found

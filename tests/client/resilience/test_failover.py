@@ -9,7 +9,7 @@ import pytest
 
 from minibroker_client import Connection
 from minibroker_client.exceptions import NotAllowed, OperationalError, RecoverableConnectionError
-from minibroker_client.resilience.failover import FAILOVER_STRATEGIES
+from minibroker_client.resilience.retry import FAILOVER_STRATEGIES
 
 if TYPE_CHECKING:
     from minibroker import Broker

@@ -50,6 +50,8 @@ SECONDS = 100.0
 QUICK = {"interval_start": 0, "interval_step": 0, "interval_max": 0}
 RELEASED = Path(__file__).parent / "outboxes"
 """What version a57696d had left of three messages: closed, and killed."""
+ANY_PROTOCOL = pytest.mark.parametrize("scheme", ["amqp"])
+"""For what happens before anything is sent."""
 
 
 class Device:
@@ -185,6 +187,7 @@ def test_a_declaration_is_kept_once_and_goes_with_the_messages(device: Device) -
     assert declarations() == 0
 
 
+@ANY_PROTOCOL
 def test_to_keep_a_declaration_costs_no_more_among_many(device: Device) -> None:
     costs: list[int] = []
 
@@ -198,6 +201,7 @@ def test_to_keep_a_declaration_costs_no_more_among_many(device: Device) -> None:
     assert costs[-1] == costs[1] > 0
 
 
+@ANY_PROTOCOL
 def test_what_is_declared_for_the_next_is_what_was_declared_last(
     device: Device, real_broker: Broker
 ) -> None:
@@ -458,6 +462,7 @@ except BufferFull as error:
 """
 
 
+@ANY_PROTOCOL
 def test_a_full_disk_is_raised_and_nothing_is_lost(device: Device, real_broker: Broker) -> None:
     declare(real_broker)
     device.proxy.refusing = True
@@ -527,6 +532,7 @@ Connection(sys.argv[1], transport_options=options).Producer().publish("x", routi
 """
 
 
+@ANY_PROTOCOL
 def test_another_process_is_told_plainly_that_the_outbox_is_in_use(device: Device) -> None:
     with device.starts() as connection:
         connection.connect()
