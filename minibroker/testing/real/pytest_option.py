@@ -14,7 +14,7 @@ from minibroker_client.exceptions import MiniBrokerClientError
 
 from ..fixtures import marked
 from .real_broker import RealBroker
-from .real_proxy import RealServer
+from .server import RealServer
 from .skips import OPTION, RealClock, skip
 
 WORKER = "{worker}"

@@ -8,13 +8,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 from typing import Any, NoReturn, Self
 
 from minibroker_client.exceptions import ChannelException, NotFound, ResourceLocked
 
-from ...model.profile import get_profile
 from ...wire.amqp.spec import QueuePurge
 from ..assertions import Assertions, QueueState, no_queue
 from ..consumers import Consumers
@@ -25,11 +23,11 @@ from ..waiting.deadline import Deadline
 from ..waiting.pika_connections import close_loops, track_connections
 from ..waiting.settling import blocked_loop_hint, not_settled
 from ..watching.messages import DeadMessage, PublishedMessage, QueuedMessage
-from .control_connection import ControlConnection
 from .dead_letters import given_up
-from .real_proxy import RealProxy, RealServer
+from .looks import Looks
+from .real_proxy import RealProxy
+from .server import RealServer
 from .skips import RealClock, skip
-from .traffic import Traffic
 
 FIELDS = frozenset({
     "clock", "closed", "contents", "data", "directory", "excuses", "faults", "hosted", "model",
@@ -43,70 +41,6 @@ QUIET = 0.05
 """Seconds without an event after which clients and broker count as settled."""
 LOOK = 0.01
 """Seconds between two looks."""
-BY_ITSELF = {"x-message-ttl", "x-max-length", "x-max-length-bytes"}
-"""The arguments by which a queue lets messages go that no client has taken."""
-
-
-@dataclass(slots=True)
-class _Look:
-    there: list[QueuedMessage]
-    changes: int
-    touched: int
-    """Both as of `Traffic`, before it."""
-
-
-class Looks:
-    """The looks of one test into queues, as seldom as will do. Thread-safe.
-
-    A look fetches the messages and gives them back: in a quorum queue that counts as a delivery.
-    """
-
-    def __init__(self, control: ControlConnection, traffic: Traffic) -> None:
-        self._control = control
-        self._traffic = traffic
-        self._last: dict[str, _Look] = {}
-
-    def into(self, queue: str) -> list[QueuedMessage]:
-        """What is ready. Raises as `ControlConnection.look`; skips if that has cost messages."""
-        __tracebackhide__ = True
-        traffic, control = self._traffic, self._control
-        if traffic.kind(queue) == "stream":
-            skip(f"messages of stream {queue!r}", "nothing is fetched from a stream")
-        is_quorum = traffic.kind(queue) == "quorum"
-        if is_quorum and (last := self._last.get(queue)) and self._still_holds(queue, last):
-            return list(last.there)
-        before = traffic.changes, traffic.touched[queue]
-        there = control.look(queue, partial(traffic.looked, queue), is_quorum)
-        self._last[queue] = _Look(there, *before)
-        usual = get_profile().quorum_delivery_limit
-        limit = traffic.arguments(queue).get("x-delivery-limit", usual)
-        counts = (each.requeued or 0 for each in there)
-        is_used_up = is_quorum and isinstance(limit, int) and 0 <= limit <= max(counts, default=-1)
-        if is_used_up and control.state(queue).message_count < len(there):
-            skip(f"queue {queue!r}", "to look at its messages has used up their delivery limit")
-        return list(there)
-
-    def _still_holds(self, queue: str, last: _Look) -> bool:
-        """Whether nothing can have left a queue since a look, and nothing has come."""
-        return (
-            last.touched == self._traffic.touched[queue]
-            and BY_ITSELF.isdisjoint(self._traffic.arguments(queue))
-            and all(each.properties.expiration is None for each in last.there)
-            and len(last.there) == self._control.state(queue).message_count
-        )
-
-    def into_all(self) -> None:
-        """Look into the queues in which something may have changed since the last time."""
-        __tracebackhide__ = True
-        for name, state in self._control.states(self._traffic.without_streams()).items():
-            last, now = self._last.get(name), (state.message_count, self._traffic.changes)
-            if state.message_count and (last is None or (len(last.there), last.changes) != now):
-                with suppress(ChannelException):  # it is gone by now
-                    self.into(name)
-
-    def forget(self) -> None:
-        """The queues were purged."""
-        self._last.clear()
 
 
 class RealBroker(Assertions):

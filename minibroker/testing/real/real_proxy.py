@@ -1,6 +1,6 @@
-"""A real broker, reached once in a run, and the proxy in front of it for each test.
+"""The proxy between the clients of one test and a real broker.
 
-The proxy is that of `recording`. It lets clients log in as guest, whoever the broker knows, so
+It is that of `recording`. It lets clients log in as guest, whoever it is that the broker knows, so
 that the URL that a test has, and may print, is without a secret. And it asks the broker about what
 clients declare before the broker gets the declaration, whose answer would not tell whether it made
 anything: what was not there is to be deleted behind the test.
@@ -9,83 +9,30 @@ anything: what was not there is to be deleted behind the test.
 from __future__ import annotations
 
 import asyncio
-import threading
 import time
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Hashable
+from collections.abc import Awaitable, Callable, Collection, Hashable
 from contextlib import ExitStack
-from typing import Any, TypeVar
 from urllib.parse import quote
 
-from ...common.failures import Failures
-from ...common.real_time import new_event_loop
-from ...common.urls import read_url
 from ...errors import AMQPError
 from ...model.access import Kind
 from ...model.users import GUEST
 from ...recording import ProxySettings, RecordingProxy
 from ...recording.connection import Stream, Unreadable
 from ...recording.events import Event, ExchangeDeleted, QueueDeclared, QueueDeleted
-from ...recording.proxy import Upstream
-from ...server.hosting import run_to_end
 from ...wire.amqp import decode_method, spec
 from ...wire.amqp.constants import METHOD, PROTOCOL_HEADER
 from ...wire.amqp.frames import method_frame
 from ..waiting.pika_connections import wait_until_sent
-from .control_connection import ControlConnection
+from .server import RealServer
 from .traffic import Traffic
 
 PATIENCE = 1.0
 """Seconds for a client to write what it was told to send."""
 TURNS = 5
 """Of the loop, after which all is told of what lay in a socket before the first one."""
-MOST = 1 << 20
+LONGEST = 1 << 20
 """Bytes of a frame that may be a login."""
-T = TypeVar("T")
-LONGEST = 60.0
-"""Seconds after which a proxy whose broker does not answer is given up."""
-
-
-class RealServer:
-    """A real broker, and the event loop of the proxies in front of it. Thread-safe."""
-
-    def __init__(self, url: str) -> None:
-        """Raises ValueError for another URL than `amqp://` and `amqps://`, and OSError when the
-        broker cannot be reached or does not take the login. Neither text has the password.
-        """
-        self.url = Upstream.parse(url).url
-        """Without user and password."""
-        parts = read_url(url)
-        self.vhost = parts.vhost or "/"
-        self.login = parts.user or GUEST, parts.password or GUEST
-        self.url_with_login = url
-        self.control = ControlConnection(url)
-        self.product = self.control.product()
-        """Such as "RabbitMQ 3.13.7"."""
-        self._loop = new_event_loop()
-        self._stop = asyncio.Event()
-        self._thread = threading.Thread(target=self._run, name="minibroker-real", daemon=True)
-        self._thread.start()
-
-    def _run(self) -> None:
-        run_to_end(self._loop, self._until_closed(), Failures().tell)
-
-    async def _until_closed(self) -> None:
-        await self._stop.wait()
-
-    def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        """Run a coroutine in the loop of the proxies, and wait for it. Raises TimeoutError."""
-        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(LONGEST)
-
-    def close(self) -> None:
-        """End the loop and the connection. Twice does nothing."""
-        if self._thread.is_alive():
-            self.run(self._loop.shutdown_default_executor())
-            self._loop.call_soon_threadsafe(self._stop.set)
-            self._thread.join()
-            self.control.close()
-
-    def __repr__(self) -> str:
-        return f"<RealServer {self.product} at {self.url}>"
 
 
 class RealProxy(RecordingProxy):
@@ -231,7 +178,7 @@ class ClientReader(asyncio.StreamReader):
         self._next = self._reader.read
         head = await self._reader.readexactly(7)  # of a frame: its type, channel and size
         size = int.from_bytes(head[3:], "big")
-        if head[0] != METHOD or not 4 <= size <= MOST:
+        if head[0] != METHOD or not 4 <= size <= LONGEST:
             return head
         rest = await self._reader.readexactly(size + 1)
         try:

@@ -1,0 +1,81 @@
+"""Looking into the queues of a real broker, as seldom as will do.
+
+A look fetches the messages and gives them back. In a quorum queue that counts towards the delivery
+limit, which is 20 since RabbitMQ 4.0 where nothing says otherwise.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+
+from minibroker_client.exceptions import ChannelException
+
+from ...model.profile import get_profile
+from ..watching.messages import QueuedMessage
+from .control_connection import ControlConnection
+from .skips import skip
+from .traffic import Traffic
+
+BY_ITSELF = {"x-message-ttl", "x-max-length", "x-max-length-bytes"}
+"""The arguments by which a queue lets messages go that no client has taken."""
+
+
+@dataclass(slots=True)
+class _Look:
+    there: list[QueuedMessage]
+    changes: int
+    touched: int
+    """Both as of `Traffic`, before it."""
+
+
+class Looks:
+    """The looks of one test. Thread-safe."""
+
+    def __init__(self, control: ControlConnection, traffic: Traffic) -> None:
+        self._control = control
+        self._traffic = traffic
+        self._last: dict[str, _Look] = {}
+
+    def into(self, queue: str) -> list[QueuedMessage]:
+        """What is ready. Raises as `ControlConnection.look`; skips if that has cost messages."""
+        __tracebackhide__ = True
+        traffic, control = self._traffic, self._control
+        if traffic.kind(queue) == "stream":
+            skip(f"messages of stream {queue!r}", "nothing is fetched from a stream")
+        is_quorum = traffic.kind(queue) == "quorum"
+        if is_quorum and (last := self._last.get(queue)) and self._still_holds(queue, last):
+            return list(last.there)
+        before = traffic.changes, traffic.touched[queue]
+        there = control.look(queue, partial(traffic.looked, queue), is_quorum)
+        self._last[queue] = _Look(there, *before)
+        usual = get_profile().quorum_delivery_limit
+        limit = traffic.arguments(queue).get("x-delivery-limit", usual)
+        counts = (each.requeued or 0 for each in there)
+        is_used_up = is_quorum and isinstance(limit, int) and 0 <= limit <= max(counts, default=-1)
+        if is_used_up and control.state(queue).message_count < len(there):
+            skip(f"queue {queue!r}", "to look at its messages has used up their delivery limit")
+        return list(there)
+
+    def _still_holds(self, queue: str, last: _Look) -> bool:
+        """Whether nothing can have left a queue since a look, and nothing has come."""
+        return (
+            last.touched == self._traffic.touched[queue]
+            and BY_ITSELF.isdisjoint(self._traffic.arguments(queue))
+            and all(each.properties.expiration is None for each in last.there)
+            and len(last.there) == self._control.state(queue).message_count
+        )
+
+    def into_all(self) -> None:
+        """Look into the queues in which something may have changed since the last time."""
+        __tracebackhide__ = True
+        for name, state in self._control.states(self._traffic.without_streams()).items():
+            last, now = self._last.get(name), (state.message_count, self._traffic.changes)
+            if state.message_count and (last is None or (len(last.there), last.changes) != now):
+                with suppress(ChannelException):  # it is gone by now
+                    self.into(name)
+
+    def forget(self) -> None:
+        """The queues were purged."""
+        self._last.clear()
