@@ -6,10 +6,13 @@ Whatever reads a settings file reads it here.
 from __future__ import annotations
 
 import os
-from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
+from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE, BOM_UTF32_BE, BOM_UTF32_LE
 from pathlib import Path
 
-_MARKED = ((BOM_UTF8, "utf-8-sig"), (BOM_UTF16_LE, "utf-16"), (BOM_UTF16_BE, "utf-16"))
+_MARKED = (
+    (BOM_UTF8, "utf-8-sig"), (BOM_UTF32_LE, "utf-32"), (BOM_UTF32_BE, "utf-32"),
+    (BOM_UTF16_LE, "utf-16"), (BOM_UTF16_BE, "utf-16"),
+)  # fmt: skip
 
 
 def expanded(path: str) -> str:
@@ -44,7 +47,7 @@ def read_text(path: str | os.PathLike[str]) -> str:
 
 
 def decoded(data: bytes) -> str:
-    """UTF-8, or UTF-16 as Windows saves it, with a byte-order mark or without; lines end with LF.
+    """UTF-8 or UTF-16, with a byte-order mark or without, or UTF-32 with one; lines end with LF.
 
     `ValueError` says what to do with any other encoding.
     """
@@ -56,7 +59,6 @@ def decoded(data: bytes) -> str:
         text = data.decode(encoding or "utf-8")
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
-        raise ValueError(
-            f"line {line} is not in {'UTF-16' if encoding else 'UTF-8'}: save the file as UTF-8"
-        ) from None
+        wanted = (encoding or "utf-8").removesuffix("-sig").upper()
+        raise ValueError(f"line {line} is not in {wanted}: save the file as UTF-8") from None
     return text.replace("\r\n", "\n").replace("\r", "\n")

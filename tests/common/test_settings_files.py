@@ -12,7 +12,9 @@ from minibroker.common.userfiles import decoded, expanded, read_text
 TEXT = 'name = "größe"\n'
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"])
+@pytest.mark.parametrize(
+    "encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"]
+)
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
 def test_a_text_is_read_in_what_editors_save(encoding: str, end: str) -> None:
     assert decoded(TEXT.replace("\n", end).encode(encoding)) == TEXT
