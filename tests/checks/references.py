@@ -42,6 +42,7 @@ TRANSPORTS = """
 `target_options` of a [bridge](bridges.md) take these. One program may have the options of several
 systems: each transport reads its own. An option that no transport reads is told by a
 `UsageWarning`. A [transport of your own](howto-transport.md) reads what it likes.
+Numbers, `true` and `false` may be texts, as they come from the environment.
 """
 KOMBUS_OPTIONS = """
 ## Kombu's options that are not read

@@ -5,6 +5,7 @@ from __future__ import annotations
 import warnings
 from collections.abc import Callable
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -12,7 +13,7 @@ import pytest
 from minibroker_client import Connection, aio
 from minibroker_client.bridge import BridgeLink
 from minibroker_client.exceptions import UsageWarning
-from minibroker_client.settings.options import NUMBERS, resolved
+from minibroker_client.settings.options import NUMBERS, checked_options, resolved
 from minibroker_client.transport import register
 
 
@@ -73,6 +74,29 @@ def test_a_number_may_be_a_text_and_what_is_none_is_refused_at_once(name: str) -
     for wrong in ("3s", "-1", "nan"):
         with pytest.raises(ValueError, match=f"{name} is '{wrong}', not a number"):
             Connection("memory://", transport_options={name: wrong})
+
+
+@pytest.mark.parametrize("name", ["confirm_publish", "create", "deduplicate", "recover", "ssl"])
+def test_yes_and_no_may_be_texts_and_another_word_is_refused(name: str) -> None:
+    def read(value: str) -> object:
+        connection = Connection("sqs://", transport_options={name: value})
+        return connection.ssl if name == "ssl" else connection.transport_options[name]
+
+    assert [read(each) for each in ("True", " yes\n", "1")] == [True] * 3
+    assert [read(each) for each in ("FALSE", "no", "0", "")] == [False] * 4
+    with pytest.raises(ValueError, match=f"{name} is 'ture', not true or false"):
+        read("ture")
+
+
+def test_the_values_of_another_transports_options_are_its_own() -> None:
+    options = {"create": "lazily", "credit": "auto", "recover": "no"}
+    assert checked_options(options, ["carrier-pigeon"]) == {**options, "recover": False}
+
+
+@pytest.mark.parametrize("where", [Path("shop"), b"amqp://localhost"])
+def test_a_url_that_is_no_text_is_named(where: Any) -> None:
+    with pytest.raises(TypeError, match="a broker URL is a str, such as"):
+        Connection(where)
 
 
 @pytest.mark.parametrize("name", ["heartbeat", "connect_timeout"])

@@ -28,6 +28,8 @@ NUMBERS = frozenset({
     "interval_step", "jitter", "max_retries",
 })  # fmt: skip
 """Options that are read as numbers at once: most are not needed before the broker is away."""
+FLAGS = frozenset({"confirm_publish", "create", "deduplicate", "recover"})
+"""Options for which the text "false" would else count as true."""
 
 
 def family_of(scheme: str) -> str:
@@ -194,6 +196,9 @@ class CheckedOptions(dict[str, Any]):
     """Options that somebody was told about: copies of a connection do not tell again."""
 
 
+_OF_ALL = frozenset(each.name for each in OPTIONS if each.where == ALL)
+
+
 def checked_options(options: Mapping[str, Any] | None, schemes: Iterable[str]) -> dict[str, Any]:
     """A copy of the transport options of a connection to such URLs.
 
@@ -203,16 +208,26 @@ def checked_options(options: Mapping[str, Any] | None, schemes: Iterable[str]) -
     if options is None or isinstance(options, CheckedOptions):
         return CheckedOptions(options or {})
     families = {family_of(scheme) for scheme in schemes}
-    if families <= _KNOWN:
-        for name in options:
-            text = _unread(str(name), families, "envelope" in options)
-            if text:
-                warn_user(text)
     checked = CheckedOptions(options)
-    for name in NUMBERS & checked.keys():
-        if checked[name] and (isinstance(checked[name], str) or name == "confirm_window"):
-            checked[name] = number_of(name, checked[name])
+    for name, value in options.items():
+        if families <= _KNOWN:
+            if text := _unread(str(name), families, "envelope" in options):
+                warn_user(text)
+        elif name not in _OF_ALL:
+            continue
+        if name in FLAGS and isinstance(value, str):
+            checked[name] = flag_of(name, value)
+        elif name in NUMBERS and value and (isinstance(value, str) or name == "confirm_window"):
+            checked[name] = number_of(name, value)
     return checked
+
+
+def flag_of(name: str, value: object) -> bool:
+    """True or false, also of a text from the environment; else `ValueError`."""
+    word = str(value).strip().lower()
+    if word not in {"true", "yes", "on", "1", "false", "no", "off", "0", ""}:
+        raise ValueError(f"{name} is {value!r}, not true or false")
+    return word in {"true", "yes", "on", "1"}
 
 
 def number_of(name: str, value: Any) -> Any:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from typing import Any, cast
@@ -12,7 +13,7 @@ from minibroker.common.urls import has_own_query, is_url, read_url, split_urls, 
 
 from ..transport import scheme_of
 from ..transport.base import Address, EmbeddedBroker
-from .options import number_of, resolved
+from .options import flag_of, number_of, resolved
 from .paths import file_url, path_of, path_of_url
 
 Password = str | Callable[[], str] | None
@@ -78,6 +79,9 @@ class Parameters:
 
     def __post_init__(self) -> None:
         self.transport = scheme_of(self.transport)
+        said: object = self.ssl
+        if isinstance(said, str):
+            self.ssl = flag_of("ssl", said)
         for name in _QUERY:
             if getattr(self, name) is not None:
                 setattr(self, name, number_of(name, getattr(self, name)))
@@ -154,6 +158,8 @@ def destinations(
         return [], cast("EmbeddedBroker", hostname)
     if isinstance(hostname, str):
         return split_urls(hostname), None
+    if isinstance(hostname, bytes | os.PathLike):
+        raise TypeError(f'a broker URL is a str, such as "file:directory", not {hostname!r}')
     return list(cast("Iterable[str]", hostname or ())), None
 
 

@@ -17,6 +17,7 @@ from urllib.parse import parse_qsl
 from minibroker.common.advice import meant
 from minibroker.wire.mqtt import PropertyValues
 
+from ...settings.options import flag_of
 from ...transport.base import Address
 from ...transport.dialling import TLS_OPTIONS
 from ..link import END, NOTES, BridgeLink
@@ -144,13 +145,6 @@ def _protocol(name: str, value: object) -> str:
     return str(value)
 
 
-def _flag(name: str, value: object) -> bool:
-    known = {"1": True, "true": True, "0": False, "false": False}
-    if str(value).lower() not in known:
-        raise ValueError(f"option {name} is {value!r}, not true or false")
-    return known[str(value).lower()]
-
-
 def _seconds(name: str, value: object) -> int:
     text = str(value)
     if not (text.isascii() and text.isdecimal() and int(text) <= FOREVER):
@@ -165,7 +159,7 @@ def _tls(name: str, value: object) -> bool | Mapping[str, Any]:
 
 
 _READERS = {
-    "client_id": _text, "prefix": _prefix, "protocol": _protocol, "retain": _flag,
+    "client_id": _text, "prefix": _prefix, "protocol": _protocol, "retain": flag_of,
     "ssl": _tls, "state_expiry": _seconds,
 }  # fmt: skip
 

@@ -221,5 +221,5 @@ def test_each_url_of_several_is_looked_at() -> None:
     urls = ["mqtt://127.0.0.1:1/", "mqtt://127.0.0.1:2/?retain=perhaps"]
     with pytest.raises(LinkError, match="to: .*perhaps"):
         BridgeLink(source="memory://a", queue="q", target=urls, exchange="")
-    with pytest.raises(LinkError, match="from: option retain"):
+    with pytest.raises(LinkError, match="from: retain is"):
         BridgeLink(source=urls, queue="q", target="memory://b", exchange="")
