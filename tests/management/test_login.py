@@ -106,11 +106,14 @@ def test_requests_of_other_web_pages_are_refused(ask):
     assert ask("GET", "/overview", **link).status == 200
 
 
-@pytest.mark.parametrize("origins", [["https://a.com"], ["HTTPS://A.com/"], "https://a.com"])
+@pytest.mark.parametrize(
+    "origins",
+    [["https://example.com:8080"], ["HTTPS://Example.com:8080/"], "https://example.com:8080"],
+)
 def test_a_browser_hears_that_the_pages_of_origins_may_ask_and_no_others(broker, hosted, origins):
     switch, server = hosted
     switch.now = app(broker, origins=origins)
-    ask, page = ApiClient(server.url), "https://a.com"
+    ask, page = ApiClient(server.url), "https://example.com:8080"
     asked = {"access_control_request_headers": "authorization"}
     for answer in (
         ask("OPTIONS", "/vhosts/v", origin=page, access_control_request_method="PUT", **asked),
@@ -118,7 +121,7 @@ def test_a_browser_hears_that_the_pages_of_origins_may_ask_and_no_others(broker,
     ):
         assert answer.status < 300
         assert answer.headers["access-control-allow-origin"] == page
-    other = ask("GET", "/overview", origin="https://a.co")
+    other = ask("GET", "/overview", origin="https://example.com")
     assert (other.status, other.headers.get("access-control-allow-origin")) == (403, None)
 
 
