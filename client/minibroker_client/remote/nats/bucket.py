@@ -12,6 +12,7 @@ import hashlib
 import json
 import threading
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any
 
 from ..driver import DriverError
@@ -45,6 +46,8 @@ class Bucket:
         self._seen = 0
         """The last revision that the watch has brought."""
         self._came = asyncio.Event()
+        self._read = asyncio.Event()
+        """Set when the watch has brought all that was there at the beginning."""
         self._task: asyncio.Task[None] | None = None
         self.changes = 0
         """Another one after each change."""
@@ -65,25 +68,32 @@ class Bucket:
                     raise
                 text = "NATS: each stream of this account needs a limit: say one by "
                 raise DriverError(text + "transport_options={'max_bytes': ...}") from error
-        self._seen = await self._last()
+        self._seen = (await self._state())["last_seq"]
         watcher = await within(self._store.watchall())
-        read = asyncio.Event()
         self._wire.watchers.add(self._came.set)
-        self._task = asyncio.ensure_future(self._follow(watcher, read))
-        await within(read.wait())
+        self._task = asyncio.ensure_future(self._follow(watcher))
+        await within(self._until_read())
 
-    async def _last(self) -> int:
-        info = await self._wire.api(f"STREAM.INFO.KV_{self._bucket}")
-        last: int = info["state"]["last_seq"]
-        return last
+    async def _state(self) -> Any:
+        return (await self._wire.api(f"STREAM.INFO.KV_{self._bucket}"))["state"]
 
-    async def _follow(self, watcher: Any, read: asyncio.Event) -> None:
+    async def _until_read(self) -> None:
+        """Not by the library's sign, None: that may come while entries are on their way.
+
+        The server is asked again each second, as the only entries may be marks that expire.
+        """
+        while not self._read.is_set() and (await self._state())["messages"]:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(1):
+                    await self._read.wait()
+
+    async def _follow(self, watcher: Any) -> None:
         while True:  # not `async for`: in nats-py 2.13 that ends with the first None
-            entry = await watcher.updates(None)
-            if entry is None:  # all that was there at the beginning
-                read.set()
+            if (entry := await watcher.updates(None)) is None:
                 continue
             self._apply(entry.key, entry.revision, None if entry.operation else entry.value)
+            if not entry.delta or entry.revision >= self._seen:
+                self._read.set()
             self._seen = max(self._seen, entry.revision)
             self._came.set()
 
@@ -107,7 +117,7 @@ class Bucket:
         return self._call(self._catch_up())
 
     async def _catch_up(self) -> int:
-        last = await self._last()
+        last = (await self._state())["last_seq"]
         try:
             async with asyncio.timeout(PATIENCE):
                 while self._seen < last:

@@ -3,6 +3,8 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Any
 
+import pytest
+
 from minibroker_client.remote.nats.streams import bucket_name
 
 if TYPE_CHECKING:
@@ -20,6 +22,29 @@ def test_what_was_declared_before_is_there_in_a_new_connection(opened: Opened) -
     long = "é" * 3000
     opened().facts.add(long, "x" * 100_000)
     assert opened().facts.load() == {long: "x" * 100_000}
+
+
+def test_a_new_connection_waits_for_facts_that_the_servers_count_has_overtaken(
+    opened: Opened, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """nats-py then says "that is all" before the first of them."""
+    watcher = pytest.importorskip("nats.js.kv").KeyValue.KeyWatcher
+    updates, told = watcher.updates, set()
+
+    async def overtaken(self: Any, patience: float | None) -> Any:
+        if self not in told:
+            told.add(self)
+            return None
+        for _ in range(50):
+            await self._sub._conn.flush()
+        while (entry := await updates(self, patience)) is None:
+            pass
+        return entry
+
+    first = opened().facts
+    facts = {key: first.add(key, "v") for key in "abc"}
+    monkeypatch.setattr(watcher, "updates", overtaken)
+    assert opened().facts.load() == facts
 
 
 def test_the_version_changes_with_each_change_of_another_and_not_without(opened: Opened) -> None:
