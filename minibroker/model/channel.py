@@ -774,7 +774,7 @@ class Channel:
         behind = source.count_behind(entry)
         if source.expiring:
             source.expire_head()
-            if source.kind == "classic":  # a quorum queue counts before it looks
+            if no_ack or source.kind == "classic":  # else a quorum queue counts before it looks
                 behind = source.count_behind(entry)
         return GetOk(entry, behind)
 

@@ -129,10 +129,13 @@ def test_from_4_0_on_what_a_lost_channel_held_comes_back_by_the_age_of_its_consu
 
 
 @pytest.mark.semantics(79, 89)
-def test_get_counts_what_expires_behind_its_message(declared: Callable[..., Channel]) -> None:
+@pytest.mark.parametrize(("no_ack", "count"), [(False, 1), (True, 0)])
+def test_only_a_get_with_ack_counts_what_expires_behind_its_message(
+    declared: Callable[..., Channel], no_ack: bool, count: int
+) -> None:
     channel = declared("rabbitmq-4.2")
     channel.publish("", "q", b"", Properties(expiration="0"))
-    assert got(channel).message_count == 1
+    assert channel.get("q", no_ack=no_ack).message_count == count
     assert channel.get("q") is None
 
 
