@@ -377,7 +377,7 @@ class DeliveringModel(RoutingModel):
         self._expire(queue)
         return (
             tag,
-            before if queue.kind == "quorum" else len(queue.ready),
+            before if queue.kind == "quorum" and not no_ack else len(queue.ready),
             *self._shown(place, True),
         )
 
