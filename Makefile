@@ -1,17 +1,17 @@
-# Every target does its own set-up: a virtual environment in .venv, made again whenever
-# pyproject.toml changes. Another interpreter: make test PYTHON=python3.12
+# Every target installs its own dependencies into .venv, which is recreated whenever
+# pyproject.toml changes. To choose the interpreter: make test PYTHON=python3.12
 
 VENV := .venv
 PY := $(VENV)/bin/python
 PYTHON ?=
-# Runs a part of the tests on the built wheel: make wheel-test WHEEL_PYTHON="python3.12 python3.13"
+# Interpreters that test the built wheel: make wheel-test WHEEL_PYTHON="python3.12 python3.13"
 WHEEL_PYTHON ?= $(PY)
 PIP := $(PY) -m pip --disable-pip-version-check --quiet
 PYTEST := $(PY) -m pytest -q
 CODE := minibroker client examples tests bench .ci
 FORMATTED := $(CODE) docs/examples
 
-# Many containers set this. Each process that a test starts would then compile the broker anew.
+# Many containers set this. Every process that a test starts would then recompile the broker.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
@@ -20,22 +20,22 @@ unexport PYTHONDONTWRITEBYTECODE
 help:  ## List the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 14
 
-run: $(VENV)/run.stamp  ## Serve AMQP on port 5672 until Ctrl-C
+run: $(VENV)/run.stamp  ## Start a broker on port 5672, with the web UI on port 15672
 	@$(PY) -m minibroker serve
 
-test: $(VENV)/test.stamp  ## Run the tests for after each change: all that need only Python packages
+test: $(VENV)/test.stamp  ## Run the quick tests, which need only Python packages
 	$(PYTEST) -n $$($(PY) -c "import os; print(os.cpu_count() + 3)") -m "not integration"
 
-integration: $(VENV)/bench.stamp  ## Run those with real clients, other servers and killed processes, and try the benchmarks
+integration: $(VENV)/bench.stamp  ## Run the tests that use real clients, real servers or killed processes, and smoke-test the benchmarks
 	$(PYTEST) -n $$($(PY) -c "import os; print(2 * os.cpu_count())") --dist worksteal \
 		-m integration --benchmark-disable tests bench
 
-test-all: test integration  ## Run both
+test-all: test integration  ## Run the quick tests and the integration tests
 
-differential: $(VENV)/interop.stamp  ## Run 5,000 random programs here and on three versions of RabbitMQ, and compare
+differential: $(VENV)/interop.stamp  ## Compare MiniBroker with three RabbitMQ versions on 5,000 random programs
 	MINIBROKER_DIFFERENTIAL=5000 MINIBROKER_REQUIRE_SERVERS=1 $(PY) -m pytest -q tests/interop/differential
 
-check: lint types imports rules wheel-test  ## Run every check, and the tests against a built wheel
+check: lint types imports rules wheel-test  ## Run the linters, type checkers and project checks, and test a built wheel
 
 lint: $(VENV)/dev.stamp
 	$(PY) -m ruff format --check $(FORMATTED)
@@ -54,33 +54,33 @@ rules: $(VENV)/dev.stamp
 wheel-test: $(VENV)/dev.stamp
 	$(PY) .ci/wheel_test.py $(WHEEL_PYTHON)
 
-oldest-test: $(VENV)/dev.stamp  ## Run tests with the oldest versions of the libraries that pyproject.toml allows
+oldest-test: $(VENV)/dev.stamp  ## Test with the oldest library versions that pyproject.toml allows
 	$(PY) .ci/oldest_test.py
 
 bench: $(VENV)/bench.stamp  ## Run the benchmarks and print their tables
 	$(PY) -m pytest bench --benchmark-only -q -o faulthandler_timeout=300
 
-bench-smoke: $(VENV)/bench.stamp  ## Run each benchmark once, to see that it runs
+bench-smoke: $(VENV)/bench.stamp  ## Run each benchmark once, without measuring it
 	$(PY) -m pytest bench --benchmark-disable -q
 
 coverage: $(VENV)/dev.stamp $(VENV)/interop.stamp  ## Run all tests and report line and branch coverage
 	$(PY) -m coverage run -m pytest -q
 	$(PY) -m coverage report
 
-references: $(VENV)/dev.stamp  ## Write docs/api, settings, arguments and transport options again
+references: $(VENV)/dev.stamp  ## Regenerate the API reference and the settings, arguments and options pages
 	$(PY) tests/checks/references.py --write
 
-semantics: $(VENV)/run.stamp  ## Write docs/semantics.md and the lists beside it again
+semantics: $(VENV)/run.stamp  ## Regenerate docs/semantics.md and its coverage page
 	$(PY) tests/checks/semantics_coverage.py --write
 
-names: $(VENV)/test.stamp  ## Write docs/kombu-names.md again
+names: $(VENV)/test.stamp  ## Regenerate docs/kombu-names.md
 	$(PY) tests/checks/kombu_names.py --write
 
-format: $(VENV)/dev.stamp  ## Format the code and apply the linter's safe corrections
+format: $(VENV)/dev.stamp  ## Format the code and apply the linter's safe fixes
 	$(PY) -m ruff format $(FORMATTED)
 	$(PY) -m ruff check --fix $(FORMATTED)
 
-clean:  ## Remove everything that make made
+clean:  ## Remove .venv, build output and caches
 	rm -rf $(VENV) dist build htmlcov .coverage .benchmarks .hypothesis .mypy_cache .pytest_cache \
 		.ruff_cache .import_linter_cache
 	find $(wildcard $(CODE)) -name __pycache__ -type d -prune -exec rm -rf {} +
@@ -102,7 +102,7 @@ $(VENV)/bench.stamp: $(VENV)/test.stamp
 	$(PIP) install --editable '.[bench]'
 	@touch $@
 
-# What all targets need, found and installed at once.
+# Resolves and installs the dependencies of all targets in one step.
 $(VENV)/all.stamp: $(VENV)/run.stamp
 	$(PIP) install --editable '.[bench,dev]'
 	@touch $(VENV)/test.stamp

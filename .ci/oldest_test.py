@@ -1,6 +1,6 @@
-"""Runs the tests of what uses a library with the oldest version that pyproject.toml allows.
+"""Test the code that uses third-party libraries with the oldest versions that we support.
 
-These are installed into a directory that comes before the virtual environment on Python's path.
+The old versions are installed into a directory that precedes the virtual environment on `sys.path`.
 """
 
 from __future__ import annotations
@@ -15,30 +15,30 @@ from tempfile import TemporaryDirectory
 
 ROOT = Path(__file__).resolve().parents[1]
 EXTRAS = "management", "mongodb", "nats", "redis", "speed", "sqs", "yaml"
-"""Those whose old versions go with the other packages of the tests."""
+"""The extras whose oldest versions are compatible with the other test dependencies."""
 TESTS = [
-    *(f"tests/client/remote/{system}" for system in ("mongodb", "nats", "redis", "sqs")),
+    *(f"tests/client/remote/{backend}" for backend in ("mongodb", "nats", "redis", "sqs")),
     "tests/client/serialization",
     "tests/management",
     "tests/server/native",
     "tests/storage/journal",
     "tests/wire/native",
     "--ignore=tests/management/page",
-    "--ignore-glob=*kombu*",  # Kombu wants newer ones
-    # What an old library leaves to the garbage collector is shown, and fails no other test.
+    "--ignore-glob=*kombu*",  # Kombu requires newer versions
+    # Resources that an old library leaks are reported without failing an unrelated test.
     "-Wdefault::pytest.PytestUnraisableExceptionWarning",
 ]
 
 
 def oldest() -> list[str]:
-    """The requirements, with `==4.3.*` for `>=4.3`."""
+    """Return the requirements pinned to their lower bounds: `>=4.3` becomes `==4.3.*`."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     extras = [each for extra in EXTRAS for each in project["optional-dependencies"][extra]]
     return [re.sub(r">=([\d.]+)", r"==\1.*", each) for each in project["dependencies"] + extras]
 
 
 def main() -> int:
-    """Install, and test."""
+    """Install the oldest versions, run the tests and return pytest's exit status."""
     with TemporaryDirectory() as libraries:
         install = "pip", "install", "--quiet", "--no-warn-conflicts", "--target", libraries
         subprocess.run([sys.executable, "-m", *install, *oldest()], check=True)

@@ -1,12 +1,14 @@
-"""Builds the wheel, installs it into fresh environments and runs tests against it.
+"""Build the wheel, install it into fresh environments and run tests against it.
 
-Usage: .ci/wheel_test.py [PYTHON...] makes an environment with each PYTHON (default: the one that
-runs this) and needs `build` and `hatchling` where it runs. The tests run from a copy that holds no
-source of the packages, so only what is in the wheel can be imported. What the wheel cannot show
-(tests/checks and tests/bench read the source tree) stays out of the copy, and so do tests/interop,
-whose clients are not installed with the wheel, but for what starts servers. Each environment runs
-another part of the tests, and tries each property with a few examples: `make test` has run all.
-The first one is without the extra `speed`, as most users have it.
+Usage: .ci/wheel_test.py [PYTHON...]
+
+The script requires `build` and `hatchling`. It creates one environment per PYTHON (default: the
+current interpreter). The tests run from a copy without the package sources, so they can import only
+the wheel. The copy omits tests/checks and tests/bench, which read the source tree, and most of
+tests/interop, whose clients are not installed with the wheel.
+
+Each environment runs a different part of the tests with fewer Hypothesis examples, because
+`make test` has already run them all. The first one lacks the `speed` extra, like most users.
 """
 
 from __future__ import annotations
@@ -42,14 +44,14 @@ print("testing", Path(minibroker.__file__).parent, "on Python", sys.version.spli
 """
 
 PARTS = 3
-"""Each interpreter runs one of so many parts of the tests."""
+"""The number of parts that the tests are split into. Each interpreter runs one part."""
 SPEED = ("msgspec", "uvloop")
 STARTS_SERVERS = ("needed.py", "processes.py", "servers.py")
-"""What other tests use of tests/interop."""
+"""The modules of tests/interop that other tests import."""
 
 
 def run(*command: str | Path, cwd: Path = ROOT) -> None:
-    """Run a command without the caller's PYTHONPATH; end with its exit code if it fails."""
+    """Run a command without the caller's PYTHONPATH; exit with its status if it fails."""
     environment = {key: value for key, value in os.environ.items() if key != "PYTHONPATH"}
     done = subprocess.run([str(part) for part in command], cwd=cwd, env=environment, check=False)
     if done.returncode:
@@ -57,14 +59,14 @@ def run(*command: str | Path, cwd: Path = ROOT) -> None:
 
 
 def build(into: Path) -> Path:
-    """The wheel, built from a copy of the sources so that the checkout gets no new files."""
+    """Build the wheel into a directory outside the checkout and return its path."""
     run(sys.executable, "-m", "build", "--wheel", "--no-isolation", "--outdir", into, ROOT)
     (wheel,) = into.glob("*.whl")
     return wheel
 
 
 def copy_tests(into: Path) -> None:
-    """The tests and the pages whose code they run, and nothing that can be imported instead."""
+    """Copy the tests and the documentation that they run, but not the package sources."""
     skipped = shutil.ignore_patterns("__pycache__", "checks", "bench", "interop")
     shutil.copytree(ROOT / "tests", into / "tests", ignore=skipped)
     (into / "tests" / "interop").mkdir()
@@ -77,7 +79,7 @@ def copy_tests(into: Path) -> None:
 
 
 def missing_from(wheel: Path) -> list[str]:
-    """The files of both packages that are not in the wheel."""
+    """Return the files of both packages that are missing from the wheel."""
     packed = set(zipfile.ZipFile(wheel).namelist())
     return [
         name
@@ -86,12 +88,12 @@ def missing_from(wheel: Path) -> list[str]:
         if path.is_file()
         and "__pycache__" not in path.parts
         and (name := path.relative_to(home).as_posix()) not in packed
-        and path.name not in packed  # at its root, where Python reads it
+        and path.name not in packed  # the .pth file is packed at the wheel's root
     ]
 
 
 def install(wheel: Path, python: str, into: Path) -> Path:
-    """A fresh environment with the wheel and what its tests need; its interpreter."""
+    """Install the wheel and its test dependencies into a new environment; return its Python."""
     run(python, "-m", "venv", into)
     installed = into / "bin" / "python"
     run(installed, "-m", "pip", "-q", "--disable-pip-version-check", "install", f"{wheel}[test]")
@@ -99,7 +101,7 @@ def install(wheel: Path, python: str, into: Path) -> Path:
 
 
 def main(pythons: Sequence[str]) -> None:
-    """Build, install, prove, test."""
+    """Build the wheel, then install, verify and test it with each interpreter."""
     with tempfile.TemporaryDirectory(prefix="minibroker-wheel-") as name:
         work = Path(name)
         wheel = build(work / "dist")
