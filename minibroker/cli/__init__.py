@@ -1,7 +1,7 @@
-"""The command `minibroker`: which commands there are, and what its exit status means.
+"""The `minibroker` command: its subcommands and exit statuses.
 
-Each is a module with `add_arguments`, which is imported when the command is wanted: a server has to
-start fast, and `--help`, too.
+Each subcommand is a module with an `add_arguments` function. The module is imported only when that
+subcommand is used, so that the server and `--help` start quickly.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ COMMANDS = {
     "replay": "publish again what was recorded, time scaled",
     "definitions": "what is declared in a broker, as the file that RabbitMQ has for it",
 }
-"""By the names of their modules."""
+"""The help line of each local command, by the name of the module that implements it."""
 STATUS = """exit status:
   0  it went well: served until a signal came, as told by the tour, a log that is whole, or repaired
   1  it did not: ended by a second signal, not as told, a log that is damaged, or could not be
@@ -42,13 +42,13 @@ STATUS = """exit status:
 
 
 class Parser(argparse.ArgumentParser):
-    """One that says which of its options or commands a misspelled one was meant to be."""
+    """An argument parser that loads its arguments lazily and suggests corrections for typos."""
 
     module: str | None = None
-    """Of a command whose arguments are not known yet: who adds them."""
+    """The module that adds this command's arguments; `None` once they are loaded."""
 
     def complete(self) -> None:
-        """Have the arguments added, if they are not there."""
+        """Import the command's module and add its arguments, unless that was already done."""
         module, self.module = self.module, None
         if module is not None:
             import_module(f".{module}", __name__).add_arguments(self)
@@ -56,12 +56,16 @@ class Parser(argparse.ArgumentParser):
     def parse_known_args(  # pyright: ignore[reportIncompatibleMethodOverride]  # overloads
         self, args: Any = None, namespace: Any = None
     ) -> Any:
-        """The same, but an unknown option ends the process here, where the others are known."""
+        """Parse the arguments, and exit with a usage error on an unknown long option.
+
+        The error is reported here, in the subcommand's parser, because only this parser knows the
+        valid options to suggest.
+        """
         self.complete()
         options, unknown = super().parse_known_args(args, namespace)
         for name in unknown:
             if name.startswith("--"):
-                name = name.partition("=")[0]  # noqa: PLW2901 -- without its value
+                name = name.partition("=")[0]  # noqa: PLW2901 -- strips the value
                 known = re.findall(r"--[\w-]+", self.format_usage())
                 self.error(f"there is no option {name}{meant(name, known)}")
         return options, unknown
@@ -73,26 +77,32 @@ class Parser(argparse.ArgumentParser):
 
 
 def count(text: str) -> int:
-    """The type of an argument that is a number from 0 on."""
+    """Parse a non-negative integer, for use as an argparse `type`."""
     if int(text) < 0:
         raise ValueError(text)
     return int(text)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Do what the arguments say, those of the command line by default; give the exit status.
+    """Run the command and return its exit status.
 
-    Wrong usage, `--help` and `--version` end the process. Raises BrokenPipeError when whoever reads
-    the output has seen enough.
+    A usage error, `--help` and `--version` exit the process.
+
+    Args:
+        arguments: The command-line arguments. Defaults to `sys.argv[1:]`.
+
+    Raises:
+        BrokenPipeError: The process reading standard output closed the pipe.
     """
     if isinstance(sys.stdout, TextIOWrapper):
-        sys.stdout.reconfigure(errors="backslashreplace")  # on Windows a pipe lacks most characters
+        # On Windows, a pipe's encoding cannot represent most characters.
+        sys.stdout.reconfigure(errors="backslashreplace")
     options = make_parser().parse_args(arguments)
     return options.run(options) or 0
 
 
 def make_parser() -> Parser:
-    """What reads the command line."""
+    """Build the parser for the whole command line."""
     parser = Parser(
         prog="minibroker",
         description="A message broker with RabbitMQ's behaviour, in one process.",
@@ -107,5 +117,6 @@ def make_parser() -> Parser:
     for name, about in remote.COMMANDS.items():
         description = f"{about[0].upper()}{about[1:]}."
         commands.add_parser(name, help=about, description=description).module = "remote.arguments"
-    commands.add_parser("complete").module = "remote.completion"  # for shells, so without help
+    # Only completion scripts call this command, so it is hidden from the help.
+    commands.add_parser("complete").module = "remote.completion"
     return parser

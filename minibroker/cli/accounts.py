@@ -1,4 +1,4 @@
-"""The users that options and the file name, brought into a broker, and again after a change."""
+"""Applies the users from the options and the configuration file, at startup and on reload."""
 
 from __future__ import annotations
 
@@ -17,19 +17,20 @@ logger = logging.getLogger("minibroker.serve")
 
 @dataclass(slots=True)
 class Account:
-    """A user as it is written down."""
+    """A user as specified by `--user` or a `[[users]]` table."""
 
     name: str
     password: str | None
     tags: list[str] = field(default_factory=list)
     permissions: dict[str, dict[str, str]] | None = None
-    """By virtual host; None: everything in all of them."""
+    """Permission patterns by virtual host; `None` grants full access to every virtual host."""
 
 
 def accounts_of(values: Mapping[str, Any]) -> list[Account]:
-    """The users of collected options, each once: one of `--user` wins over the file's.
+    """Return the users in the collected options. `--user` overrides a table of the same name.
 
-    Raises OptionError for a table that is no user, or a second one of the same name.
+    Raises:
+        OptionError: A `[[users]]` table is invalid, or two tables have the same name.
     """
     found: dict[str, Account] = {}
     for table in values.get("users", ()):
@@ -73,16 +74,16 @@ def _check_permissions(name: str, permissions: object) -> None:
 
 
 def apply_accounts(broker: Broker, accounts: Iterable[Account], before: Iterable[str] = ()) -> None:
-    """Make the users of a broker those; of `before` the ones that are not among them go.
+    """Create or update the given users, and delete the previously configured ones that are gone.
 
-    Raises OptionError for an unknown virtual host or a pattern that is none, and then all users are
-    as they were.
+    Raises:
+        OptionError: A virtual host is unknown or a pattern is invalid. No user has been changed.
     """
     wanted = [(account, _permissions(broker, account)) for account in accounts]
     for account, permissions in wanted:
         broker.add_user(account.name, account.tags, password=account.password)
         if account.password is None:
-            broker.change_password(account.name, None)  # add_user leaves the one that it had
+            broker.change_password(account.name, None)  # add_user keeps the existing password
         for vhost, each in permissions.items():
             broker.set_permissions(
                 account.name, vhost, configure=each.configure, write=each.write, read=each.read
@@ -112,7 +113,7 @@ def _permissions(broker: Broker, account: Account) -> dict[str, Permissions]:
 def log_earlier_users(
     broker: Broker, accounts: Collection[Account], earlier: set[str], data: str | None
 ) -> None:
-    """Name the users that an earlier run has left in the log `data`, and no account names now."""
+    """Log the users that were loaded from the data directory but are no longer configured."""
     kept = sorted(earlier - {account.name for account in accounts})
     locked = [name for name in kept if broker.users.get(name).password is None]
     able = [name for name in kept if name not in locked]

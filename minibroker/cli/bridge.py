@@ -1,4 +1,4 @@
-"""`minibroker bridge`: its arguments, and what it tells. The rest is in the client's `bridge`."""
+"""`minibroker bridge`: arguments and progress output for `minibroker_client.bridge`."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from . import logging_setup
 from .processes import stopped_by_signals
 
 REFRESH_EVERY = 0.5
-"""Seconds between two looks, and so between two states of the line on a terminal."""
+"""Seconds between health checks, and so between updates of the terminal's status line."""
 REPORT_EVERY = 10.0
-"""Seconds between two lines of the log about each link, where no terminal shows them."""
+"""Seconds between progress log lines for each link when the output is not a terminal."""
 logger = logging.getLogger("minibroker.bridge")
 _DESCRIPTION = (
     "Store and forward: takes messages from a queue on one broker, publishes them to an exchange "
@@ -40,7 +40,7 @@ _EPILOG = (
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """The arguments of the command."""
+    """Add the arguments of `minibroker bridge`."""
     parser.description, parser.epilog = _DESCRIPTION, _EPILOG
     add = parser.add_argument
     add("--from", metavar="URL", help="the broker that messages are taken from")
@@ -126,19 +126,21 @@ def _bindings(given: list[str]) -> dict[str, list[str]]:
 
 
 class Progress:
-    """Tells how the links are doing: one live line on a terminal, now and then a line elsewhere."""
+    """Reports the links' progress: a status line on a terminal, periodic log lines otherwise."""
 
     def __init__(self, stream: TextIO, now: float) -> None:
-        """`now` is the monotonic time, here and in `show`."""
+        """Report to `stream`. `now` is the monotonic time, as in `show`."""
         self._stream = stream
         self._live = stream.isatty()
         self._at = now
         self._before: dict[str, int] = {}
         self._width = 0
-        self._lock = threading.RLock()  # links log in threads of their own
+        self._lock = threading.RLock()  # links log from their own threads
 
     def show(self, healths: Iterable[Health], now: float) -> None:
-        """Bring the line up to date, or log it if it is time to."""
+        """Redraw the status line or, without a terminal, log the busy links when a
+        report is due.
+        """
         if self._live:
             line = " | ".join(self._texts(healths, now))
             line = line[: shutil.get_terminal_size().columns - 1]
@@ -165,7 +167,9 @@ class Progress:
         return texts
 
     def make_way(self, _: object) -> bool:
-        """Take the live line away, for a line of the log: a filter that lets all pass."""
+        """Erase the status line before a record is logged. A logging filter that passes all
+        records.
+        """
         with self._lock:
             if self._width:
                 self._stream.write(f"\r{' ' * self._width}\r")
@@ -174,7 +178,7 @@ class Progress:
         return True
 
     def close(self, healths: Iterable[Health]) -> None:
-        """The last word: a line of its own for each link."""
+        """Print the final state of each link on its own line."""
         self.make_way(None)
         for health in healths:
             self._stream.write(f"{health}\n")

@@ -1,6 +1,7 @@
-"""`minibroker definitions export` and `import`, and the file that `serve --definitions` names.
+"""`minibroker definitions export` and `import`, and the loader for `serve --definitions`.
 
-A broker that runs, ours or a RabbitMQ, is asked over its HTTP API; one that does not by `--data`.
+A running broker (MiniBroker or RabbitMQ) is accessed through its HTTP API, a stopped one through
+its data directory (`--data`).
 """
 
 from __future__ import annotations
@@ -35,9 +36,13 @@ logger = logging.getLogger("minibroker.serve")
 
 
 def import_files(broker: Broker, path: str) -> set[str]:
-    """Import a file, or all `*.json` of a directory in the order of their names, for `serve`.
+    """Import a definitions file, or every `*.json` file of a directory in name order, for `serve`.
 
-    Returns the names of their users. Raises OptionError.
+    Returns:
+        The names of the users that the files define.
+
+    Raises:
+        OptionError: A file cannot be read or imported.
     """
     place = Path(path)
     users: set[str] = set()
@@ -57,7 +62,7 @@ def import_files(broker: Broker, path: str) -> set[str]:
 
 
 def _read(path: str) -> dict[str, Any]:
-    """The definitions in a file; `-` is standard input. Raises OptionError."""
+    """Read a definitions file; `-` is standard input. Raises `OptionError`."""
     try:
         data = sys.stdin.buffer.read() if path == "-" else Path(expanded(path)).read_bytes()
         return read_definitions(data)
@@ -68,7 +73,7 @@ def _read(path: str) -> dict[str, Any]:
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """The arguments of the command, which has two commands of its own."""
+    """Add the `export` and `import` subcommands and their arguments."""
     parser.description = (
         "Users, virtual hosts, permissions, policies, queues, exchanges and bindings of a broker, "
         "ours or a RabbitMQ, as a file that both read."
@@ -94,7 +99,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _run(run: Callable[[argparse.Namespace], None], options: argparse.Namespace) -> int:
-    """Do it, and tell in one line what went wrong."""
+    """Run a subcommand and return its exit status, printing any error as one line."""
     try:
         run(options)
     except (DefinitionsError, Refused) as error:
@@ -133,11 +138,11 @@ def _import(options: argparse.Namespace) -> None:
             )
     for line in () if changes is None else changes.lines():
         print(line)
-    print("imported" if changes is None else changes)  # a RabbitMQ says no more
+    print("imported" if changes is None else changes)  # RabbitMQ does not report the changes.
 
 
 def _send(options: argparse.Namespace, definitions: dict[str, Any]) -> Changes | None:
-    """Have a broker that runs import them; None where it does not say what has changed."""
+    """Import definitions over the HTTP API; return `None` if the broker does not report changes."""
     kind = "definitions-preview" if options.dry_run else "definitions"
     try:
         answer = Api(options.url).ask(
@@ -155,7 +160,11 @@ def _vhost(options: argparse.Namespace) -> tuple[str, ...]:
 
 
 def _open(path: str) -> Broker:
-    """The broker of a log that is there: nobody means to make one here. Raises OptionError."""
+    """Open the broker stored in an existing data directory.
+
+    Raises `OptionError` if the directory does not exist, because creating a new broker is never
+    intended here.
+    """
     place = Path(expanded(path))
     if not place.is_dir():
         raise OptionError(f"--data {path}: there is no such directory")

@@ -1,4 +1,4 @@
-"""`minibroker differential`: its arguments, and what it prints. The rest is in `differential`."""
+"""`minibroker differential`: arguments and output for `minibroker.testing.differential`."""
 
 from __future__ import annotations
 
@@ -30,13 +30,13 @@ from ..testing.differential.raw_connection import Address, CannotConnect
 
 SAME, DIFFERS, WRONG = 0, 1, 2
 MOST_DIFFERENCES = 20
-"""After so many it is clear that something is wrong."""
+"""The run stops after this many differences, since something is clearly wrong by then."""
 REPORT_EVERY = 500
-"""Programs between two lines of progress where no terminal shows them."""
+"""Number of programs between progress lines when the output is not a terminal."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """The arguments of the command."""
+    """Add the arguments of `minibroker differential`."""
     parser.description = (
         "Random programs of everything that a client can do run on two brokers: what their "
         "clients see must be equal. A difference is shrunk to what is needed for it. The queues "
@@ -104,14 +104,14 @@ def _programs(options: argparse.Namespace) -> Iterator[Program]:
 
 @contextmanager
 def _target(url: str | None, version: str) -> Iterator[str]:
-    """Where the broker that is measured is; one is started unless there is one."""
+    """Yield the URL of the broker under test, starting a MiniBroker if no URL is given."""
     if url is not None:
         yield url
         return
 
     profile = nearest_profile(version)
     print(f"the measure announces version {version!r}: compared with the profile {profile}")
-    # It is told of refusals by the thousand: they are what is looked for.
+    # The programs provoke thousands of errors on purpose, so suppress the broker's log.
     logging.getLogger("minibroker").addHandler(logging.NullHandler())
     with Broker(profile=profile) as broker, broker.listen("127.0.0.1", 0) as server:
         yield server.url

@@ -1,6 +1,6 @@
-"""`minibroker serve --test`: a broker of the test kit, its directory, its clock, and its endpoint.
+"""`minibroker serve --test`: a test kit broker, its data directory, clock and control endpoint.
 
-A broker that is not for tests imports nothing of this.
+This module is imported only with `--test`.
 """
 
 from __future__ import annotations
@@ -23,16 +23,16 @@ MARK = "minibroker-test.json"
 
 
 class KitData:
-    """The file that marks a data directory as one for tests, and keeps the time of its clock.
+    """The file that marks a data directory as disposable and stores the test clock's time.
 
-    A test deletes everything, and has a time of its own: a directory that has something in it, and
-    no mark, is somebody's real one. Raises OptionError for such a one.
+    A test may delete everything in the broker and runs on its own clock. A non-empty directory
+    without the marker is therefore treated as real data, and the constructor raises `OptionError`.
     """
 
     def __init__(self, directory: str) -> None:
         self._mark = Path(directory) / MARK
         self.time: int | None = None
-        """Where the clock stopped in the run before, milliseconds since the epoch."""
+        """The clock's time at the end of the previous run, in milliseconds since the epoch."""
         try:
             self.time = _time(self._mark.read_text(encoding="utf-8"))
         except FileNotFoundError:
@@ -47,7 +47,7 @@ class KitData:
             ) from None
 
     def keep(self, time: int) -> None:
-        """The clock stands here now. Raises OSError."""
+        """Write the clock's current time to the marker file atomically. Raises `OSError`."""
         early = self._mark.with_name(f"{MARK}.{os.getpid()}")
         early.write_text(json.dumps({"now": time}) + "\n", encoding="utf-8")
         early.replace(self._mark)
@@ -62,13 +62,14 @@ def _time(said: str) -> int | None:
 
 
 class BrokerUnderTest:
-    """A broker for tests, as the options want it.
+    """A `TestBroker` configured from the `serve` options.
 
-    Raises OptionError for a directory that no test made; otherwise as `TestBroker`.
+    The constructor raises `OptionError` if the data directory was not created with `--test`, and
+    any error that `TestBroker` raises.
     """
 
     patience = 0.1
-    """Seconds that clients have to answer at the end: those of a test are often gone, or stuck."""
+    """Seconds that clients get to respond at shutdown; a test's clients are often gone or stuck."""
 
     def __init__(self, values: Mapping[str, Any]) -> None:
         self._values = values
@@ -90,14 +91,14 @@ class BrokerUnderTest:
         return ManualClock() if stopped is None else ManualClock(stopped)
 
     def control(self, method: str, path: str, fields: dict[str, object]) -> object:
-        """Do what a route of the endpoint says, for the page."""
+        """Forward a request from the web UI to the control endpoint and return its response."""
         try:
             return self._endpoint.answer(method, path, fields)
         except HttpError as error:
             raise Refused(error.status, "bad_request", str(error)) from None
 
     def open_control(self, server: Server) -> Endpoint:
-        """Open the endpoint. Called in the loop of the server. Raises OptionError."""
+        """Open the control endpoint. Call in the server's event loop. Raises `OptionError`."""
         borrowed = BorrowedServer(server)
         self.broker.hosted.append(borrowed)
         keep_beating(server)

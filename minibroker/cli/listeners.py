@@ -1,4 +1,4 @@
-"""Where `minibroker serve` listens, as its options and file say: with TLS, and for HTTP."""
+"""Opens the listeners that `minibroker serve` is configured with: AMQP, MQTT, TLS and HTTP."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ from ..server.settings import LISTEN, OPTIONS, OptionError
 from ..server.tls import ServerContext, reload_context, server_context
 
 if TYPE_CHECKING:
-    from ..management.application import Control  # it needs an optional dependency
+    from ..management.application import Control  # needs an optional dependency
 
 DEFAULTS = {option.name: option.default for option in OPTIONS if option.name in LISTEN}
 HTTP_PORTS = {"management": 10_000, "metrics": 10_020}
-"""How far they are above that of AMQP, as in RabbitMQ: 15672 and 15692 for 5672."""
+"""Offset of each HTTP port from the AMQP port, as in RabbitMQ: 15672 and 15692 for 5672."""
 LAST_PORT = 65_535
 logger = logging.getLogger("minibroker.serve")
 
 
 class Listeners:
-    """The places that collected options name. Raises OptionError for one that is none."""
+    """The listeners in the collected options. Raises `OptionError` if one is invalid."""
 
     def __init__(self, values: Mapping[str, Any]) -> None:
         self.places = _places(values)
@@ -35,7 +35,9 @@ class Listeners:
         self._contexts: list[tuple[ServerContext, Mapping[str, Any]]] = []
 
     async def open(self, server: Server) -> None:
-        """Listen everywhere. Raises OptionError that names a place where it cannot, and why."""
+        """Open every listener. Raises `OptionError` with the address and the reason
+        if one fails.
+        """
         for place in self.places:
             tls, host, port = self._context(place), place["host"], place["port"]
             if place["unix"] is not None:
@@ -67,13 +69,13 @@ class Listeners:
         return context
 
     def reload(self) -> None:
-        """Read the certificates again; what is wrong is logged, and stays as it was."""
+        """Reload the TLS certificates. On an error, log it and keep the previous certificate."""
         for context, place in self._contexts:
             try:
                 reload_context(context, *_files(place))
                 logger.info("certificate of %s loaded again", place["tls-cert"])
             except ValueError as error:
-                logger.error("%s; the certificate from before is used", error)  # noqa: TRY400 -- it says all
+                logger.error("%s; the certificate from before is used", error)  # noqa: TRY400 -- no traceback needed
 
 
 def _files(place: Mapping[str, Any]) -> tuple[str, str | None, str | None, bool]:
@@ -96,7 +98,10 @@ def _places(values: Mapping[str, Any]) -> list[dict[str, Any]]:
 
 
 async def _listen(listening: Awaitable[None], where: str, other: str) -> None:
-    """Raises OptionError; `other` is what to take another of, if the place is in use."""
+    """Await `listening`, converting a failure to `OptionError`.
+
+    `alternative` names the setting that the error suggests changing if the address is in use.
+    """
     try:
         await listening
     except OSError as error:
@@ -110,12 +115,21 @@ async def _listen(listening: Awaitable[None], where: str, other: str) -> None:
 def open_http(
     broker: Broker, values: Mapping[str, Any], control: Control | None
 ) -> dict[str, str | None]:
-    """Serve the API and the metrics; their URLs by option, None for what is not served.
+    """Start the HTTP API and the metrics endpoint.
 
-    `control` is what the page tells a broker under test.
+    If a default address cannot be used, the reason is logged and the broker runs without that
+    endpoint.
 
-    Raises OptionError for a place that was asked for and cannot be used. Where nobody asked, the
-    log says why there is none, and the broker does without.
+    Args:
+        broker: The broker to serve.
+        values: The collected options.
+        control: Handles the web UI's clock and fault requests for a test broker.
+
+    Returns:
+        The URL for "management" and for "metrics"; `None` for an endpoint that is not running.
+
+    Raises:
+        OptionError: An explicitly configured endpoint cannot be started.
     """
     urls: dict[str, str | None] = dict.fromkeys(HTTP_PORTS)
     if values["no-management"]:

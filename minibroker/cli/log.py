@@ -1,6 +1,6 @@
-"""`minibroker log check`, `dump` and `repair`: their arguments, and what they print.
+"""`minibroker log check`, `dump` and `repair`: arguments and output.
 
-What they do is in `inspection`.
+The operations themselves are in `minibroker.storage.inspection`.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ FINE, BAD, UNREADABLE = 0, 1, 2
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """The commands of the command `log`."""
+    """Add the subcommands of `minibroker log`."""
     parser.description = "The log of a broker that is not running: Broker(data=DIR)."
     commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
 

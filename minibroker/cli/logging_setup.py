@@ -1,4 +1,4 @@
-"""How the command logs: lines of text or of JSON on standard error."""
+"""Logging setup for the commands: text or JSON lines on standard error."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ TEXT = "%(asctime)s %(levelname)-7s %(message)s"
 
 
 class _JsonFormatter(logging.Formatter):
-    """One object in a line: time, level, logger, message, and the fields of the event."""
+    """Formats a record as one line of JSON: time, level, logger, message and the event's fields."""
 
     def format(self, record: logging.LogRecord) -> str:
         shown: dict[str, object] = {
@@ -27,7 +27,7 @@ class _JsonFormatter(logging.Formatter):
 
 
 def set_up(level: str, form: str) -> None:
-    """Log what is at least as important as `level` to standard error, as "text" or "json"."""
+    """Send log records of at least `level` to standard error, formatted as "text" or "json"."""
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(_JsonFormatter() if form == "json" else logging.Formatter(TEXT))
     root = logging.getLogger()

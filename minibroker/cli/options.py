@@ -1,6 +1,6 @@
-"""Where the settings of `minibroker serve` come from: the command line, the environment, a file.
+"""Collects the settings of `minibroker serve` from the command line, environment and file.
 
-The command line wins over the environment, that over the file, that over the default.
+The precedence is: command line, then environment, then configuration file, then default.
 """
 
 from __future__ import annotations
@@ -18,22 +18,30 @@ from .rabbitmq_conf import SAME, Configuration, read_configuration
 
 PREFIX = "MINIBROKER_"
 TABLES = {"listen": LISTEN, "users": USER}
-"""Keys of the file that are no options: lists of tables, with their keys."""
+"""The arrays of tables that the configuration file may contain, with their valid keys."""
 KNOWN = {option.name: option for option in OPTIONS}
 IN_BOTH = (*SAME, "handshake_timeout", "loopback_users", "max_connections")
 OURS_ALONE = {*KNOWN, *TABLES} - {key.replace("_", "-") for key in IN_BOTH}
-"""The keys that no `rabbitmq.conf` has."""
+"""Keys that never appear in a `rabbitmq.conf`, and so identify a file as MiniBroker's TOML."""
 _OTHERS = re.compile(r"(SERVICE_(HOST|PORT)|PORT_\d+_|TEST_|URL$)")
-"""Variables that Kubernetes makes for a service of our name, and those of this project's tests."""
+"""Variables that Kubernetes sets for a service named `minibroker`, and our own non-option ones."""
 
 
 def collect(given: Mapping[str, Any], environment: Mapping[str, str]) -> dict[str, Any]:
-    """The value of each option, by name, and the lists of tables of the file.
+    """Merge all sources of settings into one dict.
 
-    What is not said has its default, with --test that for tests. "notes" are texts to be logged.
+    Args:
+        given: The command-line values: strings or lists of strings, `None` for an option that was
+            not given. "config" is the path of the configuration file.
+        environment: The environment variables.
 
-    `given` has texts, or lists of them, of the command line, None where it has none; "config" is
-    the file. Raises OptionError.
+    Returns:
+        The value of every option by name, the file's "listen" and "users" tables, and "notes", a
+        list of warnings to log. An option that is not set has its default, or its test default with
+        `--test`.
+
+    Raises:
+        OptionError: A key or value is invalid, or the file cannot be read.
     """
     config = given.get("config") or environment.get(f"{PREFIX}CONFIG")
     of_rabbitmq, content = _read(config, environment)
@@ -49,7 +57,7 @@ def collect(given: Mapping[str, Any], environment: Mapping[str, str]) -> dict[st
         if key not in KNOWN:
             hint = meant(key, KNOWN) or "; see `minibroker serve --help`"
             raise OptionError(f"{config}: {key!r} is no option{hint}")
-    # What is said of each option and where: the later source wins.
+    # The raw value of each option and its origin. Later sources override earlier ones.
     said = {name: (value, f"{config}: {name}") for name, value in content.items()}
     said |= {name: (of_rabbitmq.settings[name], at) for name, at in of_rabbitmq.places.items()}
     for option in OPTIONS:
@@ -68,7 +76,7 @@ def collect(given: Mapping[str, Any], environment: Mapping[str, str]) -> dict[st
 def _read(
     config: str | None, environment: Mapping[str, str]
 ) -> tuple[Configuration, dict[str, Any]]:
-    """What is said in RabbitMQ's words, in files and the environment, and in our TOML."""
+    """Return the RabbitMQ-style settings (from files and the environment) and the TOML content."""
     try:
         if config and _is_of_rabbitmq(expanded(config)):
             return read_configuration(expanded(config), environment), {}
@@ -78,7 +86,10 @@ def _read(
 
 
 def _is_of_rabbitmq(path: str) -> bool:
-    """A directory or a `.conf` is, unless that is TOML with a key that only we have."""
+    """Return whether `path` is a RabbitMQ configuration.
+
+    A directory always is. A `.conf` file is, unless it is TOML with a key that only MiniBroker has.
+    """
     if not path.endswith(".conf") or Path(path).is_dir():
         return Path(path).is_dir()
     try:
@@ -89,10 +100,11 @@ def _is_of_rabbitmq(path: str) -> bool:
 
 
 def _split(option: Option, text: str) -> str | list[str]:
-    """A variable as the command line would have it: several values have commas between them."""
+    """Split the comma-separated environment value of an option that can be repeated."""
     if not option.several:
         return text
-    if option.name == "user":  # what has no colon is the rest of a password with a comma
+    # A part without a colon is the rest of a password that contains a comma.
+    if option.name == "user":
         return re.split(r",\s*(?=[^,]*:)", text)
     return [each.strip() for each in text.split(",") if each.strip()]
 
@@ -118,13 +130,13 @@ def _parsed(option: Option, value: object, where: str) -> Any:
 def _toml(path: str) -> dict[str, Any]:
     try:
         content = tomllib.loads(read_text(path))
-    except ValueError as error:  # what is no TOML, and no text
+    except ValueError as error:  # invalid TOML or invalid encoding
         raise OptionError(f"{path} is no TOML: {error}") from None
     return _with_dashes(content, path)
 
 
 def _with_dashes(table: dict[str, Any], where: str) -> dict[str, Any]:
-    """A table with keys as options are named: a file may have `_` for `-`."""
+    """Return the table with `_` in its keys replaced by `-`; the file may use either."""
     made: dict[str, Any] = {}
     for key, value in table.items():
         name = key.replace("_", "-")
@@ -154,7 +166,7 @@ def _table(table: dict[str, Any], name: str, config: str) -> dict[str, Any]:
 
 
 def unread(environment: Mapping[str, str]) -> list[str]:
-    """What to say of variables that look like options and are none."""
+    """Return a warning for each `MINIBROKER_*` environment variable that is not an option."""
     known = ["CONFIG", *(option.key.upper() for option in OPTIONS)]
     found = [name.removeprefix(PREFIX) for name in sorted(environment) if name.startswith(PREFIX)]
     told = []

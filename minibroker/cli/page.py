@@ -1,4 +1,4 @@
-"""`minibroker page`: the page for a broker that runs elsewhere, such as a RabbitMQ."""
+"""`minibroker page`: serves the web UI for a remote broker, such as RabbitMQ."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """The arguments of the command."""
+    """Add the arguments of `minibroker page`."""
     parser.description = (
         "The page of MiniBroker for a broker that runs elsewhere, such as a RabbitMQ with its "
         "management plugin. Only this machine can open it."

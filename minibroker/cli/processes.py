@@ -1,4 +1,4 @@
-"""A command among other processes: signals, its parent, and the file that says it is ready."""
+"""Process integration for the commands: signals, the parent process and the ready file."""
 
 from __future__ import annotations
 
@@ -17,31 +17,31 @@ from ..server.settings import OptionError
 
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 SIGHUP: signal.Signals | None = getattr(signal, "SIGHUP", None)
-"""Asks to read files again; None: Windows does not have it."""
+"""The signal that requests a reload; `None` on Windows, which does not have it."""
 SLEEP = 0.1
-"""Seconds of one sleep: a signal does not end one, and may come just before it."""
+"""Seconds per sleep: a signal does not interrupt a sleep, and may arrive just before one starts."""
 
 
 class StopFlag:
-    """As `threading.Event`, and may be set in a signal handler.
+    """A flag like `threading.Event` that can safely be set from a signal handler.
 
-    An event may not: its lock may be held by the very thread that the handler has interrupted,
-    which then waits for itself, for ever.
+    Setting an `Event` there can deadlock, because the interrupted thread may be holding the event's
+    lock.
     """
 
     def __init__(self) -> None:
         self._is_set = False
 
     def is_set(self) -> bool:
-        """Whether it was set."""
+        """Return whether the flag is set."""
         return self._is_set
 
     def set(self) -> None:
-        """End all waiting, within `SLEEP`."""
+        """Set the flag. Waiting threads notice within `SLEEP_INTERVAL`."""
         self._is_set = True
 
     def wait(self, timeout: float) -> bool:
-        """Wait for up to `timeout` seconds; whether it was set."""
+        """Wait at most `timeout` seconds for the flag, and return whether it is set."""
         end = time.monotonic() + timeout
         while not self._is_set and (left := end - time.monotonic()) > 0:
             time.sleep(min(left, SLEEP))
@@ -50,7 +50,7 @@ class StopFlag:
 
 @contextmanager
 def stopped_by_signals(status: int) -> Iterator[StopFlag]:
-    """What the first SIGTERM or SIGINT sets; a second one ends the process with this status."""
+    """Yield a flag that the first SIGTERM or SIGINT sets. A second signal exits with `status`."""
     stopping = StopFlag()
 
     def stop(*_: object) -> None:
@@ -69,7 +69,7 @@ def stopped_by_signals(status: int) -> Iterator[StopFlag]:
 def on_signal(
     loop: asyncio.AbstractEventLoop, number: signal.Signals, callback: Callable[[], object]
 ) -> None:
-    """Call back in a turn of the loop when a signal comes."""
+    """Run `callback` in the event loop whenever the signal arrives."""
     try:
         loop.add_signal_handler(number, callback)
     except NotImplementedError:
@@ -77,13 +77,13 @@ def on_signal(
 
 
 def forget_signal(loop: asyncio.AbstractEventLoop, number: signal.Signals) -> None:
-    """The loop has nothing to do with it any more; who calls says what it does."""
+    """Remove the event loop's handler for a signal. The caller installs the replacement."""
     with suppress(NotImplementedError):
         loop.remove_signal_handler(number)
 
 
 _kernel: Any = None
-"""The functions of Windows, where it is that."""
+"""`kernel32` on Windows, `None` elsewhere."""
 if sys.platform == "win32":  # pragma: no cover -- Windows
     import ctypes
 
@@ -93,28 +93,31 @@ if sys.platform == "win32":  # pragma: no cover -- Windows
 SYNCHRONIZE = 0x100000
 WAIT_TIMEOUT = 0x102
 POLL_INTERVAL = 0.2
-"""Seconds between two looks where the system does not tell."""
+"""Seconds between checks of the parent process on systems that cannot report its exit."""
 
 
 class Parent:
-    """A process whose end matters: from its construction on, so make it early.
+    """Watches the process given by `--parent-pid`.
 
-    If the process ended before, and another one got its number meanwhile, that one is watched: only
-    the parent itself, in the sense of `os.getppid`, is known for sure.
+    Watching starts at construction, so create this early. If the process has already exited and its
+    PID has been reused, the new process is watched instead. Only the real parent (`os.getppid`) is
+    identified reliably.
 
-    Raises OptionError if there is no such process, or it is this one.
+    Raises:
+        OptionError: The process does not exist, or is the current process.
     """
 
     def __init__(self, pid: int) -> None:
         self.pid = pid
         if pid == os.getpid():
             raise OptionError(f"--parent-pid {pid}: that is the broker itself")
-        # Windows goes on naming a parent that has ended.
+        # On Windows, getppid keeps returning the PID of a parent that has exited.
         self._is_parent = _kernel is None and os.getppid() == pid
         self._process = None if _kernel is None else _kernel.OpenProcess(SYNCHRONIZE, False, pid)
         self._handle: int | None = None
         if hasattr(os, "pidfd_open"):
-            with suppress(OSError):  # gone, or the system does not allow it: `alive` tells which
+            # The process is gone or pidfd is not permitted; `alive` determines which.
+            with suppress(OSError):
                 self._handle = os.pidfd_open(pid)
         if not self.alive():
             if self._handle is not None:
@@ -122,12 +125,14 @@ class Parent:
             raise OptionError(f"--parent-pid {pid}: there is no such process, or it has ended")
 
     def alive(self) -> bool:
-        """Whether it is there. Where one has to look, the end of a process that nobody has waited
-        for is seen only if it is the parent.
+        """Return whether the process is still running.
+
+        With polling, a zombie (exited but not yet reaped) counts as running unless it is the real
+        parent.
         """
         if self._is_parent:
             return os.getppid() == self.pid
-        if _kernel is not None:  # where `os.kill` would end it
+        if _kernel is not None:  # on Windows, `os.kill` would terminate the process
             waiting = self._process and _kernel.WaitForSingleObject(self._process, 0)
             return bool(waiting == WAIT_TIMEOUT)
         try:
@@ -135,11 +140,11 @@ class Parent:
         except ProcessLookupError:
             return False
         except PermissionError:
-            return True  # another user's
+            return True  # it belongs to another user
         return True
 
     def watch(self, loop: asyncio.AbstractEventLoop, ended: Callable[[], object]) -> None:
-        """Call back once in this loop when it has ended."""
+        """Call `ended` once, in `loop`, when the process exits."""
 
         def readable(handle: int) -> None:
             loop.remove_reader(handle)
@@ -155,9 +160,10 @@ class Parent:
 
 
 class ReadyFile:
-    """One file. It belongs to this process from the start: one of an earlier run is removed.
+    """The `--ready-file`. The constructor removes a file left by an earlier run.
 
-    Raises OptionError that names what is wrong with its path.
+    Raises:
+        OptionError: The path cannot be used.
     """
 
     def __init__(self, path: str) -> None:
@@ -173,9 +179,10 @@ class ReadyFile:
             raise self._cannot(error) from None
 
     def write(self, content: Mapping[str, object]) -> None:
-        """Say this from now on. Raises OptionError where nothing can be written."""
+        """Replace the file's content atomically. Raises `OptionError` if it cannot be written."""
         said = json.dumps(content) + "\n"
-        # Not `tempfile`: its files are for their owner alone, who may be root in a container.
+        # `tempfile` would create a file that only its owner (possibly root in a container) can
+        # read.
         early = self.path.with_name(f".{self.path.name}.{os.getpid()}")
         try:
             with early.open("x", encoding="utf-8") as file:
@@ -188,7 +195,7 @@ class ReadyFile:
         self._said = said
 
     def remove(self) -> None:
-        """Take it away, unless another process says something else in it by now."""
+        """Delete the file, unless another process has overwritten it in the meantime."""
         with suppress(OSError, UnicodeDecodeError):
             if self._said is not None and self.path.read_text(encoding="utf-8") == self._said:
                 self.path.unlink()

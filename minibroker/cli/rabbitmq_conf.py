@@ -1,8 +1,8 @@
-"""A RabbitMQ's configuration as settings of `minibroker serve`: `rabbitmq.conf`, `conf.d`, and the
-environment of its container image.
+"""Translates a RabbitMQ configuration into settings for `minibroker serve`.
 
-What means something here is translated, and the rest is named. Source: RabbitMQ documentation,
-"Configuration", "Networking" and "TLS Support".
+Reads `rabbitmq.conf`, `conf.d` and the environment variables of RabbitMQ's container image.
+Supported keys become settings; the remaining keys are reported as warnings. Source: RabbitMQ
+documentation, "Configuration", "Networking" and "TLS Support".
 """
 
 from __future__ import annotations
@@ -32,29 +32,35 @@ SAME = {
     "max_message_size": "max-message-size",
     "vm_memory_high_watermark.absolute": "memory-limit",
 }
-"""Keys of RabbitMQ that are settings of ours by another name."""
+"""RabbitMQ keys that map directly to a MiniBroker setting."""
 VARIABLES = {
     "RABBITMQ_DEFAULT_PASS": "default_pass",
     "RABBITMQ_DEFAULT_USER": "default_user",
     "RABBITMQ_DEFAULT_VHOST": "default_vhost",
 }
-"""What may be said in the environment instead, and counts more."""
+"""Environment variables, and the keys that they override."""
 AS_IT_IS = re.compile(r"definitions\.(import_backend|skip_if_unchanged)|log\.console")
-"""Keys for what is so here anyway."""
+"""Keys that are ignored without a warning, because MiniBroker always behaves that way."""
 LEVELS = {"notice": "info", "critical": "error", "none": "error"}
 LINE = re.compile(r"""\s*([\w.$-]+)\s*=\s*(?:'([^']*)'|([^#]*?))\s*(?:#.*)?""")
 NAMED = re.compile(r"\$\(\s*([^()]+?)\s*\)")
-"""What stands in a value for that of another key, or of a variable of the environment."""
+"""`$(NAME)` in a value: a reference to another key or to an environment variable."""
 
 Line: TypeAlias = tuple[str, str, str]
-"""A key, its value, and where they stand."""
+"""A key, its value and its location."""
 
 
 def read_configuration(path: str | None, environment: Mapping[str, str]) -> Configuration:
-    """Read a file, or `rabbitmq.conf` and all of `conf.d` in a directory: the last line counts.
-    Then the environment; without a path only that.
+    """Read a RabbitMQ configuration, then apply the environment variables on top.
 
-    Raises OSError, and OptionError that names a line that is none.
+    Args:
+        path: A file, or a directory with `rabbitmq.conf` and `conf.d`. If a key is repeated, the
+            last value wins. With `None`, only the environment is read.
+        environment: The environment variables.
+
+    Raises:
+        OSError: A file cannot be read.
+        OptionError: A line is invalid.
     """
     lines: list[Line] = []
     advanced = None
@@ -95,10 +101,11 @@ def _lines(file: Path) -> Iterator[Line]:
 
 
 def _filled(key: str, values: dict[str, str], environment: Mapping[str, str], place: str) -> str:
-    """The value of a key with what `$(NAME)` stands for. Raises OptionError."""
+    """Return a key's value with each `$(NAME)` substituted. Raises `OptionError`."""
 
     def meant(match: re.Match[str]) -> str:
-        others = {name: value for name, value in values.items() if name != key}  # no circle
+        # Exclude the key itself to prevent cycles.
+        others = {name: value for name, value in values.items() if name != key}
         if match[1] in others:
             return _filled(match[1], others, environment, place)
         if match[1] not in environment:
@@ -109,15 +116,18 @@ def _filled(key: str, values: dict[str, str], environment: Mapping[str, str], pl
 
 
 class Configuration:
-    """What lines of a RabbitMQ say to us. Each key is taken away when it has become a setting."""
+    """The settings translated from RabbitMQ configuration lines.
+
+    Each key is removed as it is translated, so the keys that remain are the unsupported ones.
+    """
 
     def __init__(self, lines: list[Line]) -> None:
         self._values = {key: value for key, value, _ in lines}
         self._lines = {key: place for key, _, place in lines}
         self.settings: dict[str, Any] = {}
-        """In the form of our TOML."""
+        """The settings, in the structure of MiniBroker's TOML file."""
         self.places: dict[str, str] = {}
-        """File, line and key of a setting, for who has to correct it."""
+        """The file, line and key that each setting came from, for error messages."""
         for key, name in SAME.items():
             self._move(key, name)
         for key in ("vm_memory_high_watermark", "vm_memory_high_watermark.relative"):
@@ -133,13 +143,13 @@ class Configuration:
         self._listeners()
         unknown = [key for key in self._values if not AS_IT_IS.fullmatch(key)]
         self.notes = [f"{self._lines[key]} means nothing here" for key in unknown]
-        """What to tell of the rest."""
+        """Warnings about the unsupported keys."""
 
     def _take(self, key: str) -> str | None:
         return self._values.pop(key, None)
 
     def _is(self, key: str, yes: str = "true", no: str = "false") -> bool:
-        """Take a key that has one of two words; the second if it is missing."""
+        """Consume a key whose value must be `yes` or `no`, and return whether it is `yes`."""
         value = self._values.pop(key, no).lower()
         if value not in {yes, no}:
             raise OptionError(f"{self._lines[key]}: {value!r}: {yes} or {no} is wanted")
@@ -161,7 +171,7 @@ class Configuration:
                 raise OptionError(f"{self._lines[key]}: {value!r}: {error}") from None
 
     def _address(self, plugin: str, name: str, default_port: str) -> None:
-        """Where a plugin listens, in one setting. Without an address RabbitMQ does everywhere."""
+        """Combine a plugin's IP and port into one setting. RabbitMQ defaults to all interfaces."""
         port_key, host_key = f"{plugin}.tcp.port", f"{plugin}.tcp.ip"
         key = port_key if port_key in self._values else host_key
         if key in self._values:
@@ -169,7 +179,7 @@ class Configuration:
             self._set(key, name, f"{_bracketed(host)}:{port}")
 
     def _loopback_users(self) -> None:
-        """Those who are named, and `guest` unless the opposite is said."""
+        """Collect the `loopback_users.*` names, which include `guest` unless it is set to false."""
         keys = self._keys("loopback_users.")
         said = {key.partition(".")[2]: self._is(key) for key in keys}
         names = [name for name, is_one in ({"guest": True} | said).items() if is_one]
@@ -177,7 +187,7 @@ class Configuration:
             self._set(keys[0], "loopback-users", ",".join(names) or "none")
 
     def _mqtt(self) -> None:
-        """Where the plugin listens, which is one place here: of several the others are noted."""
+        """Use the first MQTT listener. Only one is supported, so any further ones get a warning."""
         if self._values.get("mqtt.listeners.tcp") == "none":
             del self._values["mqtt.listeners.tcp"]
         if first := next(self._places("mqtt.listeners.tcp."), None):
@@ -198,7 +208,7 @@ class Configuration:
             self.settings["users"] = [user]
 
     def _listeners(self) -> None:
-        """The first one is that of the options; the others are tables."""
+        """Map the first listener to the host and port options, and the rest to `[[listen]]`."""
         tls = self._tls()
         if "tls-cert" not in tls and (keys := self._keys("listeners.ssl.")):
             raise OptionError(f"{self._lines[keys[0]]}: ssl_options.certfile is missing")
@@ -212,7 +222,7 @@ class Configuration:
             self.settings["listen"] = [place for _, place in places]
 
     def _places(self, prefix: str) -> Iterator[tuple[str, dict[str, str]]]:
-        """Take the keys that begin so, one by one, each with its host and port."""
+        """Consume the keys with this prefix lazily, yielding each with its host and port."""
         for key in self._keys(prefix):
             host, _, port = self._values.pop(key).rpartition(":")
             yield key, {"host": host.strip("[]") or "*", "port": port}
@@ -236,7 +246,7 @@ def _bracketed(host: str) -> str:
 
 
 def _share_of_memory(text: str) -> str:
-    """A part of this machine's memory, in bytes."""
+    """Convert a fraction of this machine's memory to bytes."""
     whole = machine_memory()
     if not whole:
         raise ValueError("the size of memory is not known: use vm_memory_high_watermark.absolute")

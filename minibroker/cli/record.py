@@ -1,6 +1,7 @@
-"""`minibroker record`: a proxy of `minibroker.recording`, and its trace.
+"""`minibroker record`: runs a `minibroker.recording` proxy and writes its trace.
 
-Standard output gets one line, when it accepts connections; logs and errors go to standard error.
+One line is printed to standard output once the proxy accepts connections. Logs and errors go to
+standard error.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from . import logging_setup
 from .processes import on_signal
 
 LOOPBACK = "127.0.0.1:0"
-"""Where it listens unless it is told: any free port."""
+"""The default address: any free port on loopback."""
 STOPPED, FAILED, WRONG = 0, 1, 2
 logger = logging.getLogger("minibroker.record")
 _DESCRIPTION = (
@@ -39,7 +40,7 @@ _EPILOG = (
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """The arguments of the command."""
+    """Add the arguments of `minibroker record`."""
     parser.description, parser.epilog = _DESCRIPTION, _EPILOG
     add = parser.add_argument
     add("--upstream", required=True, metavar="URL", help="the broker: amqp://host or amqps://host")
@@ -65,7 +66,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run_record(options: argparse.Namespace) -> int:
-    """Record until a signal comes, and give the exit status."""
+    """Record until a signal arrives, and return the exit status."""
     try:
         return asyncio.run(_record(options))
     except (OSError, ValueError) as error:
@@ -89,7 +90,7 @@ async def _record(options: argparse.Namespace) -> int:
         why = error.strerror or error
         raise ValueError(f"--listen: cannot listen on {options.listen}: {why}") from None
     try:
-        # Before anybody can have connected: the loop did not turn.
+        # No client has been accepted yet, because the event loop has not run since `start`.
         recording.writer = _writer(options, proxy.upstream.url)
         logging_setup.set_up("info", "text")
         print(f"ready {proxy.url}", flush=True)
@@ -117,7 +118,7 @@ def _writer(options: argparse.Namespace, upstream: str) -> TraceWriter:
 
 
 def _stopped_by_signals() -> asyncio.Event:
-    """What the first signal sets; the second one ends the process."""
+    """Return an event that the first signal sets. A second signal exits the process."""
     stopping = asyncio.Event()
     loop = asyncio.get_running_loop()
 
@@ -148,22 +149,24 @@ def _tls(file: str | None) -> ssl.SSLContext | None:
 
 
 class Recording:
-    """Writes a trace until that is not possible any more; the proxy goes on."""
+    """Writes events to a trace. After a write error, recording stops but the proxy
+    keeps running.
+    """
 
     def __init__(self) -> None:
         self.writer: TraceWriter | None = None
         self.events = 0
-        """How many were written."""
+        """The number of events written."""
         self.failed = False
 
     def write(self, event: Event) -> None:
-        """Take an event of the proxy."""
+        """Add a proxy event to the trace."""
         if self.writer is not None:
             self.writer.write(event)
             self.events += 1
 
     def flush(self) -> None:
-        """Hand what was taken to the operating system."""
+        """Flush the buffered events to the operating system."""
         writer = self.writer
         if writer is None:
             return
@@ -172,13 +175,13 @@ class Recording:
         except OSError as error:
             self.writer = None
             self.failed = True
-            logger.error(  # noqa: TRY400 -- it says all
+            logger.error(  # noqa: TRY400 -- no traceback needed
                 "%s cannot be written: %s: nothing more is recorded, the proxy goes on",
                 writer.path, error.strerror or error,
             )  # fmt: skip
 
     def close(self) -> None:
-        """Write the rest."""
+        """Flush and close the trace."""
         self.flush()
         if self.writer is not None:
             self.writer.close()

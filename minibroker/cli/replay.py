@@ -1,6 +1,7 @@
-"""`minibroker replay`: a trace is published again by the project's own client.
+"""`minibroker replay`: republishes a recorded trace through `minibroker_client`.
 
-Standard output gets what is told at the end, or what would be done, standard error everything else.
+The final summary or the dry-run plan goes to standard output, and everything else to standard
+error.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ _EPILOG = (
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """The arguments of the command."""
+    """Add the arguments of `minibroker replay`."""
     parser.description, parser.epilog = _DESCRIPTION, _EPILOG
     add = parser.add_argument
     add("trace", type=expanded, metavar="TRACE", help="a file that `minibroker record` has written")
@@ -61,7 +62,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _speed(text: str) -> float | None:
-    """How many times as fast; None for without waiting."""
+    """Parse `--speed`: a positive factor, or `None` for "max" (no delays)."""
     if text == "max":
         return None
     speed = float(text)
@@ -72,21 +73,21 @@ def _speed(text: str) -> float | None:
 
 @dataclass(slots=True)
 class Survey:
-    """What is in a trace, read once before anything is done."""
+    """A summary of a trace, collected in a first pass before anything is published."""
 
     topology: Topology = field(default_factory=lambda: Topology(forget=False))
     messages: int = 0
-    """How many messages are selected."""
+    """The number of selected messages."""
     vhosts: set[str] = field(default_factory=set)
-    """Where they go."""
+    """The virtual hosts of the selected messages."""
     without_body: int = 0
-    """How many of them have a body that was not recorded."""
+    """The number of selected messages whose body was not recorded."""
     gaps: list[NotRecorded] = field(default_factory=list)
-    """Connections that were not recorded to their end."""
+    """Connections whose recording ended early."""
 
     @classmethod
     def of(cls, events: Iterable[Event], selection: Selection) -> Survey:
-        """Read all of it. Raises what `events` raises."""
+        """Summarize all events. Errors raised by `events` propagate."""
         survey = cls()
         left = survey._noting(events)
         for message in publishes(left, selection):
@@ -94,7 +95,7 @@ class Survey:
             survey.vhosts.add(message.vhost)
             survey.without_body += message.body is None
         for _ in left:
-            pass  # behind the last message, too, something may be declared
+            pass  # declarations may follow the last message
         return survey
 
     def _noting(self, events: Iterable[Event]) -> Iterator[Event]:
@@ -106,7 +107,7 @@ class Survey:
 
 
 def run_replay(options: argparse.Namespace) -> int:
-    """Publish a trace again, and give the exit status."""
+    """Replay a trace and return the exit status."""
     selection = Selection(options.exchange, options.routing_key, options.count)
     try:
         trace = read_trace(options.trace)
@@ -127,7 +128,7 @@ def run_replay(options: argparse.Namespace) -> int:
 
 
 def _oddities(trace: Trace, survey: Survey) -> Iterator[str]:
-    """What is not as one would expect."""
+    """Yield warnings about a truncated trace, recording gaps and conflicting declarations."""
     if trace.torn is not None:
         yield (
             f"line {trace.torn} was not written whole: the recording was cut off there, and is "
@@ -180,9 +181,9 @@ def replay(
     now: Callable[[], float],
     wait: Callable[[float], bool],
 ) -> Counts:
-    """Publish each message when it is due, and wait for all confirms. See `paced` for the time.
+    """Publish each message when it is due (see `paced`), then wait for all confirms.
 
-    A lost connection ends it, with what is confirmed by then.
+    If the connection is lost, the replay stops and the counts up to that point are returned.
     """
     try:
         for message in paced(messages, speed, now, wait):
@@ -194,7 +195,7 @@ def replay(
     return targets.counts
 
 
-# -- what would be done
+# -- Dry run
 
 
 def _show_topology(topology: Topology) -> None:

@@ -1,8 +1,8 @@
-"""The brokers that `minibroker replay` publishes to: one connection for each virtual host.
+"""The publishing side of `minibroker replay`, with one connection per virtual host.
 
-Messages are published one after the other on one channel, so that they keep their order, with many
-confirms outstanding; but one that the broker may refuse waits for its confirm alone, for a refusal
-closes the channel, and what else was on it would be lost.
+Messages are published in sequence on one channel to preserve their order, with many confirms
+outstanding. A message that the broker might reject is published in isolation and waits for its own
+confirm, because a rejection closes the channel and all other unconfirmed messages would be lost.
 """
 
 from __future__ import annotations
@@ -23,34 +23,34 @@ from ..wire.amqp import spec
 from ..wire.properties import PSEUDO_QUEUE
 
 OUTSTANDING = 1000
-"""Publishes that may wait for their confirm."""
+"""The maximum number of unconfirmed messages."""
 PATIENCE = 60.0
-"""Seconds after which a confirm will not come any more."""
+"""Seconds to wait for confirms."""
 MOST_REASONS = 10
-"""Different refusals that are told."""
+"""The maximum number of distinct rejection reasons that are printed."""
 
 
 class DeclarationFailed(Exception):
-    """Something could not be declared or bound. The text says what, and why."""
+    """A declaration or binding failed. The message names the object and the reason."""
 
 
 class UnfitMessage(Exception):
-    """The client cannot carry a message."""
+    """The client cannot encode a message's properties."""
 
 
 @dataclass(slots=True)
 class Counts:
-    """What became of the messages."""
+    """Counts of the replayed messages by outcome."""
 
     published: int = 0
     returned: int = 0
     refused: int = 0
     lost: int = 0
-    """Of those that were published: without an answer, for the connection was lost."""
+    """Published messages that were still unconfirmed when the connection was lost."""
 
     @property
     def confirmed(self) -> int:
-        """How many the broker has taken."""
+        """The number of messages that the broker confirmed."""
         return self.published - self.refused - self.lost
 
     def __str__(self) -> str:
@@ -62,22 +62,22 @@ class Counts:
 
 
 def is_built_in(event: ExchangeDeclared) -> bool:
-    """Whether a broker has an exchange by itself, or keeps its name for itself."""
+    """Return whether an exchange is predeclared or has a name that the broker reserves."""
     return not event.exchange or event.exchange.startswith("amq.")
 
 
 class Target:
-    """One virtual host of the broker."""
+    """A connection to one virtual host of the target broker."""
 
     def __init__(self, connection: Connection, counts: Counts) -> None:
-        """Connects. Raises MiniBrokerClientError and OSError."""
+        """Connect to the broker. Raises `MiniBrokerClientError` or `OSError`."""
         self.connection = connection.connect()
         self._counts = counts
         self._reasons: set[str] = set()
         self._proven: set[str] = set()
-        """Exchanges that took a message."""
+        """Exchanges that have accepted a message."""
         self.names: dict[str, str] = {}
-        """What the broker calls queues that it named itself, by their names in the trace."""
+        """Maps each server-named queue in the trace to its new name on the target broker."""
         self._capable = connection.capabilities
         self._channel = self._open_channel()
 
@@ -91,9 +91,9 @@ class Target:
         self._counts.returned += 1
 
     def publish(self, event: Published) -> None:
-        """Publish a message; its confirm is waited for later, or at once if it may be refused.
+        """Publish a message. Wait for its confirm immediately only if the broker might reject it.
 
-        Raises MiniBrokerClientError when the connection is lost.
+        Raises `MiniBrokerClientError` if the connection is lost.
         """
         alone = event.exchange not in self._proven or _may_be_refused(event)
         if alone:
@@ -101,7 +101,7 @@ class Target:
         try:
             self._send(event)
         except (ChannelException, UnfitMessage) as error:
-            # What closes the channel takes with it all that was not confirmed.
+            # A channel error also loses every unconfirmed message.
             with_it = self._channel.unconfirmed if isinstance(error, ChannelException) else 0
             self._counts.published += 1
             self._refused(1 + with_it, event, error)
@@ -123,7 +123,8 @@ class Target:
         mandatory = event.mandatory and self._capable.returns
         try:
             properties = channel.properties(values)
-        except (TypeError, ValueError, OSError) as error:  # such as a time that no datetime can say
+        # for example, a timestamp outside the range of datetime
+        except (TypeError, ValueError, OSError) as error:
             raise UnfitMessage(f"the properties: {error}") from error
         channel.publish(event.exchange, key, body, properties, mandatory)
 
@@ -131,10 +132,18 @@ class Target:
         return self.names.get(queue, queue)
 
     def settle(self, outstanding: int, event: Published | None = None) -> bool:
-        """Wait until at most so many confirms are missing; whether all is well with the channel.
+        """Wait until at most `outstanding` messages are unconfirmed.
 
-        `event` is what a refusal is about. Raises MiniBrokerClientError when the connection is
-        lost, TimeoutError when the confirms do not come.
+        Args:
+            outstanding: The number of unconfirmed messages to allow.
+            event: The message to name if a rejection is reported.
+
+        Returns:
+            `False` if the broker nacked a message or closed the channel.
+
+        Raises:
+            MiniBrokerClientError: The connection was lost.
+            TimeoutError: The confirms did not arrive in time.
         """
         if not self._capable.confirms:
             return True
@@ -159,13 +168,13 @@ class Target:
             print(f"refused: {about}: {why}", file=sys.stderr)
 
     def lost(self) -> None:
-        """There will be no answers any more."""
+        """Count all unconfirmed messages as lost."""
         self._counts.lost += self._channel.unconfirmed
 
-    # -- declaring
+    # -- Declarations
 
     def declare(self, declared: VHostTopology) -> None:
-        """Declare and bind what was declared and bound. Raises DeclarationFailed."""
+        """Declare the recorded exchanges, queues and bindings. Raises `DeclarationFailed`."""
         for exchange in declared.exchanges.values():
             if not is_built_in(exchange):
                 self._declare_exchange(exchange)
@@ -207,10 +216,11 @@ class Target:
 
 
 def _may_be_refused(event: Published) -> bool:
-    """Whether a broker looks at more than the exchange before it takes a message.
+    """Return whether a broker might reject the message because of its properties.
 
-    RabbitMQ closes the channel for a user id that is not the connection's, an expiration that is no
-    number, a direct reply without a consumer for it, and copies that are no list of routing keys.
+    RabbitMQ closes the channel for a user ID that differs from the connection's, a non-numeric
+    expiration, a direct reply-to without a consumer, and a `CC` or `BCC` header that is not a list
+    of routing keys.
     """
     properties = event.properties
     return (
@@ -222,20 +232,22 @@ def _may_be_refused(event: Published) -> bool:
 
 
 class Targets:
-    """A broker, with a connection for each virtual host that messages go to. `with` closes them."""
+    """The connections to the target broker, one per virtual host. A context manager closes them."""
 
     def __init__(self, url: str) -> None:
         self.counts = Counts()
         self._url = url
         self._by_vhost: dict[str, Target] = {}
-        """By the virtual hosts of the trace; one that the URL names stands for all of them."""
+        """Targets by recorded virtual host. If the URL names a virtual host, all map
+        to that one.
+        """
         self._by_place: dict[str, Target] = {}
-        """By the virtual hosts of the broker."""
+        """Targets by virtual host on the target broker."""
 
     def target(self, vhost: str) -> Target:
-        """Where messages of a virtual host go; connects if need be.
+        """Return the target for a recorded virtual host, connecting if necessary.
 
-        Raises MiniBrokerClientError, OSError and ValueError.
+        Raises `MiniBrokerClientError`, `OSError` or `ValueError`.
         """
         if vhost not in self._by_vhost:
             connection = Connection(self._url, virtual_host=vhost)
@@ -246,21 +258,21 @@ class Targets:
         return self._by_vhost[vhost]
 
     def declare(self, topology: Topology) -> None:
-        """Declare and bind everything. Raises DeclarationFailed."""
+        """Declare the recorded topology of every virtual host. Raises `DeclarationFailed`."""
         for vhost, declared in topology.vhosts.items():
             self.target(vhost).declare(declared)
 
     def publish(self, message: Published) -> None:
-        """Publish a message in its virtual host. Raises as `Target.publish`, and `target`."""
+        """Publish a message in its virtual host. See `target` and `Target.publish` for errors."""
         self.target(message.vhost).publish(message)
 
     def settle(self) -> None:
-        """Wait for all confirms. Raises as `Target.settle`."""
+        """Wait for all confirms on every connection. See `Target.wait_for_confirms` for errors."""
         for target in self._by_place.values():
             target.settle(0)
 
     def lost(self) -> None:
-        """A connection is lost: there will be no answers any more."""
+        """Count all unconfirmed messages as lost after a connection failure."""
         for target in self._by_place.values():
             target.lost()
 

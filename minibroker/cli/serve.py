@@ -1,7 +1,7 @@
-"""`minibroker serve`: a broker on sockets, until a signal ends it.
+"""`minibroker serve`: runs a broker as a server until it receives a signal.
 
-Standard output gets a line when it accepts connections, and one each for `--mqtt` and
-`--management`; logs and errors go to standard error.
+Once it accepts connections, it prints a `ready` line to standard output, plus one line each for
+`--mqtt` and `--management`. Logs and errors go to standard error.
 """
 
 from __future__ import annotations
@@ -33,18 +33,19 @@ if TYPE_CHECKING:
     from .kit import BrokerUnderTest
 
 CLOSE_TIMEOUT = 2.5
-"""Seconds that clients have to answer when the broker stops: all of it takes less than five."""
+"""Seconds that clients get to respond at shutdown, so that shutdown takes less than five in all."""
 READY_INTERVAL = 0.5
-"""Seconds between two looks whether messages are taken, for the ready file."""
+"""Seconds between checks of the broker's blocked state, for the ready file."""
 SWITCH_INTERVAL = 0.001
-"""Seconds that the loop waits for the interpreter after each call of the system, while the log's
-thread or the clock's computes. Python's own are 5 ms."""
+"""Seconds that the event loop waits for the GIL after each system call while the storage or clock
+thread is computing. Python's default is 5 ms.
+"""
 LOOPS = {"auto": None, "asyncio": False, "uvloop": True}
 logger = logging.getLogger("minibroker.serve")
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """The options of the command, which are those of `OPTIONS`."""
+    """Add the options of `minibroker serve`, which are defined in `OPTIONS`."""
     parser.description = (
         "A broker on a socket. When it accepts connections it says so in one line on standard "
         "output: ready amqp://127.0.0.1:5672. Logs go to standard error."
@@ -93,18 +94,18 @@ def _run(options: argparse.Namespace) -> int:
 
 
 def _prepare(broker: Broker, values: Mapping[str, Any]) -> None:
-    """Virtual hosts, definitions, limits and users. Raises OptionError."""
+    """Apply the configured virtual hosts, definitions, limits and users. Raises `OptionError`."""
     earlier_users = set(broker.users.by_name)
     broker.users.loopback = values["loopback-users"]
     broker.model.default_queue_type = values["default-queue-type"]
     for name in values["vhost"]:
         broker.add_vhost(name)
     if values["definitions"] is not None:
-        # They cost some milliseconds of the start, and are imported only where there are any.
+        # This import adds a few milliseconds to startup, so it is done only when needed.
         from .definitions import import_files  # noqa: PLC0415 -- see above
 
         earlier_users -= import_files(broker, values["definitions"])
-    # Also when there are none: a log has those of the run before.
+    # Apply the limits even if none are set: the data directory holds those of the previous run.
     limits = broker.model.limits
     queues, connections = values["max-queues"], values["max-connections"]
     if (queues, connections) != (limits.queues, limits.connections):
@@ -115,10 +116,11 @@ def _prepare(broker: Broker, values: Mapping[str, Any]) -> None:
 
 
 def _spare_the_collector() -> None:
-    """Messages make no cycles: looking for some in a million of them takes 0.1 s, and finds none.
+    """Make full garbage collections rare.
 
-    What connections leave behind is still found, only later. The young generations stay small, as
-    every client waits while they are walked.
+    Messages create no reference cycles, yet scanning a million of them takes 0.1 s. Cycles left by
+    connections are still collected, only later. The young generations stay small, because every
+    client waits while they are scanned.
     """
     gc.collect()
     gc.freeze()
@@ -126,10 +128,10 @@ def _spare_the_collector() -> None:
 
 
 class BrokerProcess:
-    """One run of the command. What keeps it from starting raises OptionError."""
+    """One run of `minibroker serve`. Any startup failure raises `OptionError`."""
 
     def __init__(self, given: Mapping[str, Any], values: dict[str, Any]) -> None:
-        """`given` is the command line, `values` what `collect` has made of it."""
+        """Prepare the run. `given` is the raw command line, `values` the result of `collect`."""
         for name in ("clock", "control"):
             if not values["test"] and values[name] not in {None, "system"}:
                 raise OptionError(
@@ -142,14 +144,14 @@ class BrokerProcess:
         self._parent = Parent(values["parent-pid"]) if values["parent-pid"] else None
         self._ready = ReadyFile(values["ready-file"]) if values["ready-file"] else None
         self._kit: BrokerUnderTest | None = None
-        """The broker, if it is one for tests."""
+        """The test broker, with `--test`."""
         self._stopping = asyncio.Event()
         self._reload_asked = False
-        """Whether SIGHUP came before there was anything to reload."""
+        """Whether SIGHUP arrived during startup, before a reload was possible."""
 
     def run(self, loop: asyncio.AbstractEventLoop) -> int:
-        """Serve until a signal comes, and give the exit status."""
-        # Until it is ready a signal ends it at once: it has promised nothing yet.
+        """Serve until a signal arrives, and return the exit status."""
+        # Until the broker is ready, a signal exits immediately: nothing has been confirmed yet.
         for number in STOP_SIGNALS:
             signal.signal(number, lambda *_: os._exit(0))
         if SIGHUP is not None:
@@ -164,16 +166,16 @@ class BrokerProcess:
                 try:
                     broker.close()
                 except LogError as error:
-                    logger.error("what is durable could not be written: %s", error)  # noqa: TRY400 -- it says all
+                    logger.error("what is durable could not be written: %s", error)  # noqa: TRY400 -- no traceback
                     status = 1
         return status
 
     def _open_broker(self) -> Broker:
-        """What keeps it from opening is an OptionError that says what to do."""
+        """Open the broker, converting a failure to an `OptionError` that suggests a remedy."""
         values, data = self._values, self._values["data"]
         try:
             if values["test"]:
-                # The test kit costs 50 ms, and is imported only where it is wanted.
+                # Importing the test kit takes 50 ms, so it is done only when needed.
                 from .kit import BrokerUnderTest  # noqa: PLC0415 -- see above
 
                 self._kit = BrokerUnderTest(values)
@@ -191,7 +193,7 @@ class BrokerProcess:
             raise OptionError(f"{data} cannot be used: {error.strerror or error}") from None
 
     async def _serve(self, broker: Broker) -> None:
-        """Listen, say so, and wait for the signal that ends it."""
+        """Open the listeners, announce readiness and wait for a stop signal."""
         loop, kit = asyncio.get_running_loop(), self._kit
         tell_failures(loop, broker.model.failed)
         server = Server(broker, server_settings_of(self._values), own_loop=True)
@@ -243,30 +245,30 @@ class BrokerProcess:
             print(f"mqtt {url}", flush=True)
         if management is not None and self._values["management"] is not None:
             print(f"management {management}", flush=True)
-        elif management is not None:  # a script that asked for none expects one line
+        elif management is not None:  # a script that did not pass --management expects one line
             logger.info("management %s", management)
-        logger.info("Server startup complete")  # for who waits for a RabbitMQ's log to say so
+        logger.info("Server startup complete")  # RabbitMQ's log line, which some tools wait for.
         logger.info("ready on %s", ", ".join(server.urls), extra={"fields": {"urls": server.urls}})
 
     def _keep_ready(self, ready: ReadyFile, broker: Broker, said: dict[str, object]) -> None:
-        """Say in the file, now and later, whether messages are taken."""
+        """Keep the `blocked` field of the ready file up to date. Reschedules itself."""
         if self._stopping.is_set():
             return
         blocked = broker.blocked
         if blocked != said["blocked"]:
-            with suppress(OptionError):  # the disk may be full: the next look tries again
+            with suppress(OptionError):  # the disk may be full; the next check retries
                 ready.write({**said, "blocked": blocked})
                 said["blocked"] = blocked
         asyncio.get_running_loop().call_later(READY_INTERVAL, self._keep_ready, ready, broker, said)
 
-    # -- signals
+    # -- Signals
 
     def _ask_reload(self, *_: object) -> None:
         self._reload_asked = True
 
     def _signalled(self, number: signal.Signals) -> None:
         if self._stopping.is_set():
-            os._exit(1)  # both came in one turn of the loop
+            os._exit(1)  # both signals arrived in the same event-loop iteration
         self._stop(number.name, {"signal": number.name})
 
     def _parent_ended(self) -> None:
@@ -277,21 +279,21 @@ class BrokerProcess:
     def _stop(self, why: str, fields: Mapping[str, object]) -> None:
         loop = asyncio.get_running_loop()
         for each in STOP_SIGNALS:
-            # The loop would not hear a second one while what is durable is written.
+            # The event loop cannot handle a second signal while durable data is being flushed.
             forget_signal(loop, each)
             signal.signal(each, lambda *_: os._exit(1))
         logger.info("%s: stopping", why, extra={"fields": fields})
         self._stopping.set()
 
     def _reload(self, broker: Broker) -> None:
-        """Read certificates and users again; what is wrong is logged, and stays as it was."""
+        """Reload the certificates and users. On an error, log it and keep the previous ones."""
         self._listeners.reload()
         before = [account.name for account in accounts_of(self._values)]
         try:
             values = collect(self._given, os.environ)
             apply_accounts(broker, accounts_of(values), before)
         except OptionError as error:
-            logger.error("users stay as they were: %s", error)  # noqa: TRY400 -- it says all
+            logger.error("users stay as they were: %s", error)  # noqa: TRY400 -- no traceback
             return
         self._values = values
         logger.info("users loaded again")

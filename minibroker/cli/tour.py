@@ -1,7 +1,7 @@
-"""The narrated tour: real messages in one process, and what became of them.
+"""`minibroker tour`: a narrated demonstration with real messages on an in-process broker.
 
-Each scene does something, shows what was received, and compares that with what was to be expected,
-so a tour that ends well is also a proof.
+Each scene performs some operations, prints the result and compares it with the expected one, so the
+tour also serves as a self-test.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from ..wire.properties import Properties
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """The command has none."""
+    """Set up `minibroker tour`, which takes no arguments."""
     parser.description = (
         "A guided tour of MiniBroker in this one process, without a server: it publishes, routes, "
         "expires, dead-letters and redelivers real messages and prints what happened."
@@ -36,9 +36,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 class Tour:
-    """A broker whose clock stands still until it is moved, and somebody who tells what happens.
+    """A broker with a manual clock, and the output of the narration.
 
-    `write` is called with each line. `surprises` holds what was not as expected.
+    `write` is called with each line. `mismatches` collects the results that differed from the
+    expected ones.
     """
 
     def __init__(self, write: Callable[[str], object] = print) -> None:
@@ -48,11 +49,11 @@ class Tour:
         self.surprises: list[str] = []
 
     def tell(self, text: str) -> None:
-        """Say what is done."""
+        """Print a line of narration."""
         self.write(f"   {text}")
 
     def show(self, what: str, received: object, expected: object) -> None:
-        """Say what was received, and whether it is what was to be expected."""
+        """Print a result, and record a mismatch if it differs from the expected value."""
         self.write(f"   {what + ':':<34} {_shown(received)}")
         if received != expected:
             self.surprises.append(f"{what}: {_shown(received)} instead of {_shown(expected)}")
@@ -64,19 +65,19 @@ def _shown(value: object) -> str:
 
 
 def _received(connection: LocalConnection) -> list[Entry]:
-    """The deliveries that lie in a connection's outbox."""
+    """Drain a connection's delivery queue and return the delivered entries."""
     items = [connection.drain(timeout=0) for _ in range(len(connection.outbox))]
     return [item for item in items if isinstance(item, Entry)]
 
 
 def _work_off(connection: Connection) -> None:
-    """Let the consumers of a client's connection have everything that has arrived."""
+    """Dispatch all pending deliveries to the consumers of a client connection."""
     with suppress(TimeoutError):
         while True:
             connection.drain_events(timeout=0)
 
 
-# -- the scenes
+# -- Scenes
 
 
 def _routing(tour: Tour) -> None:
@@ -162,12 +163,12 @@ def _expiry(tour: Tour) -> None:
 
 
 def _ready(channel: Channel, *queues: str) -> list[int]:
-    """How many messages are ready in each queue."""
+    """Return the number of ready messages in each queue."""
     return [channel.declare_queue(queue, passive=True).message_count for queue in queues]
 
 
 LADDER = {"1m": 60, "9m": 540, "20m": 1200}
-"""The rungs of the retry ladder: name, and seconds to wait there."""
+"""The delay of each retry in seconds, by the suffix of its wait queue."""
 
 
 def _retries(tour: Tour) -> None:
@@ -246,7 +247,7 @@ def _stream(tour: Tour) -> None:
         channel.declare_queue("news", durable=True, arguments={"x-queue-type": "stream"})
         for body in (b"one", b"two", b"three"):
             channel.publish("", "news", body)
-        channel.qos(10)  # a stream is only read with a limit
+        channel.qos(10)  # stream consumers require a prefetch limit
         for reader, offset in (("first reader", "first"), ("second reader", "first"), ("late", 1)):
             channel.consume("news", tag=reader, arguments={"x-stream-offset": offset})
             bodies = [entry.message.body.decode() for entry in _received(connection)]
@@ -264,11 +265,11 @@ SCENES: dict[str, Callable[[Tour], None]] = {
     "What a publisher hears: confirms, a refusal, a message that comes back": _publishers,
     "A stream keeps what was read: everybody reads from where they like": _stream,
 }
-"""What the tour shows, in order: titles, and what happens."""
+"""The scenes of the tour in order, by title."""
 
 
 def run(write: Callable[[str], object] = print) -> list[str]:
-    """Go through all scenes and return what was not as expected; the list is empty if all was.
+    """Run all scenes and return the mismatches; an empty list means success.
 
     `write` is called with each line of the narration.
     """

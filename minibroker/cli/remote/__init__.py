@@ -1,7 +1,7 @@
-"""The commands for a running broker, ours or a RabbitMQ, by its HTTP API.
+"""Commands that manage a running MiniBroker or RabbitMQ through its HTTP API.
 
-`arguments` says what can be typed, `api` asks, `lists`, `objects` and `messages` do what the
-commands say, and `text` shows it.
+`arguments` defines the command-line arguments and `api` is the HTTP client. `lists`, `objects` and
+`messages` implement the commands, and `text` formats their output.
 """
 
 from __future__ import annotations
@@ -30,4 +30,4 @@ COMMANDS = {
     "close": "close connections",
     "completion": "tab completion for a shell",
 }
-"""Each with its line of the help."""
+"""The help line of each command."""

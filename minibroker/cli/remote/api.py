@@ -1,6 +1,6 @@
-"""The HTTP API of a running broker, ours or a RabbitMQ: where it is, and what a request answers.
+"""A client for the HTTP API of a running MiniBroker or RabbitMQ.
 
-On the standard library alone, so that the command works without extras.
+Uses only the standard library, so that the commands work without any extras installed.
 """
 
 from __future__ import annotations
@@ -18,44 +18,44 @@ from urllib.parse import quote, urlencode
 from ...common.urls import is_url, read_url
 
 VARIABLE = "MINIBROKER_URL"
-"""The environment variable that says where the broker is."""
+"""The environment variable that holds the broker's URL."""
 DEFAULT = "http://guest:guest@localhost:15672"
 
 
 class Refused(Exception):
-    """The broker does not do it; the text says why."""
+    """The broker rejected a request. The message gives the reason."""
 
 
 class NotThere(Refused):
-    """There is no such thing, or the broker does not know such a request."""
+    """The object does not exist, or the broker does not support the request."""
 
 
 class Unreachable(Exception):
-    """Nobody answers there who speaks the HTTP API, or not to this user."""
+    """No HTTP API responds at the address, or it rejected the user's credentials."""
 
 
 PORTS = {"http": 15672, "https": 443}
-"""Without a port: who has TLS in front of the API has it where browsers look for it."""
+"""The default port for each scheme. A TLS proxy in front of the API normally listens on 443."""
 IN_VHOSTS = {
     "exchanges": "exchange",
     "permissions": "permission",
     "policies": "policy",
     "queues": "queue",
 }
-"""What is found by the name of its virtual host and its own."""
+"""Resources that are addressed by virtual host and name, with the singular of each."""
 WRONG_PASSWORD = {"", "not authorized", "login failed"}
-"""The reasons that brokers give for it."""
+"""The `reason` values with which brokers report wrong credentials."""
 TIMEOUT = 30.0
-"""Seconds until an answer begins; moving messages may take any time."""
+"""Seconds to wait for a response to begin. Requests that move messages use no timeout."""
 
 
 class Api:
-    """The API behind a URL, or else behind that of the environment."""
+    """The HTTP API at a given URL, or at the URL in `MINIBROKER_URL`."""
 
     def __init__(self, url: str | None = None) -> None:
-        """Raises ValueError for a URL that cannot be one, without what may be a password."""
+        """Parse the URL. Raises `ValueError`, without any password in it, if the URL is invalid."""
         url = (os.environ.get(VARIABLE) or DEFAULT) if url is None else url
-        if not url.strip():  # a variable of a script that is not set
+        if not url.strip():  # probably an unset variable in a script
             raise ValueError("the URL is empty")
         text = url.strip() if is_url(url) else f"http://{url.strip()}"
         parts = read_url(text)
@@ -71,10 +71,10 @@ class Api:
         kind = HTTPSConnection if parts.scheme == "https" else HTTPConnection
         self._connect = partial(kind, host, port)
         self.place = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-        """Host and port, for messages."""
+        """The host and port, for error messages."""
 
     def get(self, *names: str, **query: str) -> Any:
-        """What is at a path. Raises as `ask`."""
+        """Send a GET request and return the decoded JSON. Raises the same errors as `request`."""
         return self.ask("GET", *names, query=query)
 
     def ask(
@@ -86,10 +86,15 @@ class Api:
         headers: Mapping[str, str] | None = None,
         timeout: float | None = TIMEOUT,
     ) -> Any:
-        """The answer to a request, None if it is empty; `names` are the parts of its path.
+        """Send a request and return the decoded JSON, or `None` for an empty response.
 
-        Raises Refused, NotThere, Unreachable; ValueError for an empty name, as the path without it
-        is about something else.
+        `names` are the path segments below `/api`.
+
+        Raises:
+            RequestRejected: The broker rejected the request.
+            NotFound: The object or the path does not exist.
+            Unreachable: The API did not respond, or the login failed.
+            ValueError: A name is empty. The path would then address a different resource.
         """
         if "" in names:
             raise ValueError("a name is empty")
@@ -112,9 +117,9 @@ class Api:
         headers: Mapping[str, str] | None = None,
         timeout: float | None = TIMEOUT,
     ) -> tuple[int, str, bytes]:
-        """Status, content type and body of an answer, whatever it is. Raises Unreachable.
+        """Send a raw request and return its status, content type and body, whatever the status.
 
-        `path` is encoded, and begins with `/api`.
+        `path` must be percent-encoded and start with `/api`. Raises `Unreachable`.
         """
         connection = self._connect(timeout=timeout)
         try:
@@ -146,15 +151,17 @@ class Api:
         words = reason if isinstance(reason, str) else json.dumps(reason)
         if status == 401 and words.lower().replace("_", " ") in WRONG_PASSWORD:
             raise Unreachable(f"{self.place} refuses the password of user {self.user!r}")
-        if status == 404 and words.startswith("no "):  # the words of AMQP name what is missing
+        # An AMQP reply text, which names the missing object.
+        if status == 404 and words.startswith("no "):
             raise NotThere(f"there is {words}")
-        if status in {404, 405}:  # the latter of a RabbitMQ to a request that it does not know
+        # RabbitMQ responds with 405 to a request that it does not support.
+        if status in {404, 405}:
             raise NotThere(f"there is no {_named(names)}")
         raise Refused(words or f"{self.place} answered with status {status}")
 
 
 def _named(path: tuple[str, ...]) -> str:
-    """What a path leads to, in words."""
+    """Describe the object that a path addresses, for an error message."""
     if len(path) >= 3 and path[0] in IN_VHOSTS:
         return f"{IN_VHOSTS[path[0]]} {path[2]!r} in virtual host {path[1]!r}"
     if len(path) >= 2:

@@ -1,4 +1,4 @@
-"""What can be typed behind each command for a running broker."""
+"""The arguments of the commands that manage a running broker."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from .messages import run_delete_messages, run_get, run_peek, run_publish, run_p
 from .objects import OBJECTS, run_close, run_declare, run_delete
 
 Run: TypeAlias = Callable[[Api, Namespace], int | None]
-"""Does what a command says; gives the exit status, which may be None for 0."""
+"""A command's implementation. Returns the exit status; `None` means 0."""
 
 EPILOG = f"""The broker is the one of --url, or of {VARIABLE} in the environment, or
 {DEFAULT}. Exit status: 0 if it was done, 1 if the broker refused it or some messages
@@ -23,7 +23,7 @@ stay, 2 for wrong usage or a broker that cannot be reached."""
 
 
 def add_arguments(parser: ArgumentParser) -> None:
-    """The arguments of a command; its name is the last word of what is typed before them."""
+    """Add the arguments of the command that is named by the last word of `parser.prog`."""
     name = parser.prog.rpartition(" ")[2]
     if name == "completion":
         parser.add_argument("shell", choices=SHELLS)
@@ -37,7 +37,7 @@ def add_arguments(parser: ArgumentParser) -> None:
 
 
 def _common(parser: ArgumentParser, run: Run, command: str) -> None:
-    """What all have that ask a broker."""
+    """Add the options shared by all commands that contact a broker."""
     parser.epilog = EPILOG
     parser.add_argument("--url", metavar="URL", help="http://user:password@host:15672")
     about = "the virtual host (default: /, and all of them in lists)"
@@ -47,7 +47,7 @@ def _common(parser: ArgumentParser, run: Run, command: str) -> None:
 
 
 def _run(run: Run, options: Namespace) -> int | None:
-    """Do it, and tell in one line what went wrong."""
+    """Run a command and return its exit status, printing any error as one line."""
     try:
         return run(Api(options.url), options)
     except Refused as error:
@@ -147,11 +147,11 @@ OTHER_COMMANDS: dict[str, tuple[Run, Callable[[ArgumentParser], None]]] = {
     "purge": (run_purge, _queue),
     "close": (run_close, _close),
 }
-"""What each does, and what adds its own arguments."""
+"""For each command, its implementation and the function that adds its arguments."""
 
 
 def _objects(parser: ArgumentParser, verb: str) -> None:
-    """The commands of `declare` or `delete`: one for each kind of object."""
+    """Add the subcommands of `declare` or `delete`, one for each kind of object."""
     commands = parser.add_subparsers(title="what", metavar="WHAT", required=True)
     default = run_declare if verb == "declare" else run_delete
 
@@ -181,7 +181,7 @@ def _objects(parser: ArgumentParser, verb: str) -> None:
 
 
 def _add_settings(parsers: dict[str, ArgumentParser]) -> None:
-    """What `declare` takes besides the name, for each kind of object."""
+    """Add the `declare` options that are specific to each kind of object."""
     parsers["queue"].add_argument("--type", help="classic, quorum or stream")
     add = parsers["exchange"].add_argument
     add("--type", default="direct", help="direct, fanout, topic, headers ...")

@@ -1,6 +1,6 @@
-"""Tab completion: the parser of the command knows what can follow, and the broker the names.
+"""Tab completion. Commands and options come from the parser, object names from the broker.
 
-A name is never run by a shell: bash gets it quoted, zsh and fish quote it themselves.
+The shell never evaluates a name: the bash script quotes it, and zsh and fish do so themselves.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from .. import Parser, make_parser
 from .api import Api, Refused, Unreachable
 
 TIMEOUT = 2.0
-"""Seconds that the broker has to tell its names."""
+"""Seconds to wait for the broker to list its names."""
 BREAKS = ":="
-"""Where a word ends for bash: it puts what it is given behind the last of these."""
+"""Characters that end a word in bash, which inserts a completion after the last of them."""
 SHELLS = {
     "bash": """\
 _minibroker() {
@@ -46,25 +46,25 @@ complete -c minibroker -a '(__minibroker)'
 
 
 def add_name(parser: argparse.ArgumentParser, kind: str, *flags: str, **settings: Any) -> None:
-    """Add an argument that is completed with the names of one kind, such as "queues"."""
+    """Add an argument that is completed with the broker's names of one kind, such as "queues"."""
     action = parser.add_argument(*flags, **settings)
-    setattr(action, "names", kind)  # noqa: B010 -- argparse has no place for it
+    setattr(action, "names", kind)  # noqa: B010 -- argparse has no attribute for this
 
 
 def run_completion(options: argparse.Namespace) -> None:
-    """Print the script for a shell."""
+    """Print the completion script for a shell."""
     print(SHELLS[options.shell], end="")
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Those of `complete`, which the scripts call."""
+    """Add the arguments of the hidden `complete` command, which the scripts call."""
     parser.add_argument("--line")
     parser.add_argument("words", nargs=argparse.REMAINDER)
     parser.set_defaults(run=_complete)
 
 
 def _complete(options: argparse.Namespace) -> None:
-    """Print what may stand in place of the last word, a line each."""
+    """Print the completions for the last word, one per line."""
     words, done = options.words[1:] if options.words[:1] == ["--"] else options.words, 0
     if options.line is not None:
         words = split_line(options.line)[1:]
@@ -74,7 +74,7 @@ def _complete(options: argparse.Namespace) -> None:
 
 
 def split_line(line: str) -> list[str]:
-    """The words of a line that somebody is typing; the last one may be empty, or in open quotes."""
+    """Split a partly typed command line. The last word may be empty or have an unclosed quote."""
     for end in ("", "'", '"'):
         try:
             words = shlex.split(line + end)
@@ -85,11 +85,11 @@ def split_line(line: str) -> list[str]:
 
 
 def candidates(parser: Parser, words: Sequence[str]) -> list[str]:
-    """What begins like the last word, and may stand there."""
+    """Return the valid completions for the last of `words`."""
     *before, last = words or [""]
     place = 0
-    given = {"vhost": "/"}  # the values of options so far
-    option: argparse.Action | None = None  # the one whose value comes next
+    given = {"vhost": "/"}  # the option values seen so far
+    option: argparse.Action | None = None  # the option whose value comes next
     for word in before:
         if option is not None:
             given[option.dest], option = word, None
@@ -111,7 +111,7 @@ def candidates(parser: Parser, words: Sequence[str]) -> list[str]:
 
 
 def _commands(parser: Parser) -> dict[str, Parser]:
-    """Those with a help text."""
+    """Return the parser's subcommands, except for hidden ones."""
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction):
             told = {each.dest for each in action._choices_actions}
@@ -120,7 +120,7 @@ def _commands(parser: Parser) -> dict[str, Parser]:
 
 
 def _argument(parser: Parser, place: int, given: dict[str, str]) -> list[Any]:
-    """What an argument without a name may be."""
+    """Return the possible values of the positional argument at an index."""
     there = [
         each
         for each in parser._actions
@@ -130,7 +130,7 @@ def _argument(parser: Parser, place: int, given: dict[str, str]) -> list[Any]:
 
 
 def _values(argument: argparse.Action, given: dict[str, str]) -> list[Any]:
-    """What can stand for an argument; nothing where anything can, or the broker cannot be asked."""
+    """Return an argument's possible values; none if it is free-form or the request fails."""
     kind = getattr(argument, "names", None)
     if kind is None:
         return list(argument.choices or ())

@@ -1,4 +1,4 @@
-"""What can be listed of a running broker, and which fields are shown to people."""
+"""The `status` command and the listing commands, with the columns of their tables."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from .api import Api
 from .text import as_text, say_json, table, terminal_width
 
 Column: TypeAlias = str | Callable[[Any], Any]
-"""The name of a field, with dots for those within, or what makes a value of an object."""
+"""A field name, with dots for nested fields, or a function that computes a value from an object."""
 BY_VHOST = {"queues", "exchanges", "bindings", "consumers", "policies"}
-"""The lists that can be asked for by virtual host."""
+"""The lists that the API can filter by virtual host."""
 
 
 def _flags(*names: str) -> Callable[[Any], str]:
-    """Those of some fields that are true."""
+    """Return a column that lists the names of those fields that are true."""
     return lambda found: " ".join(name.replace("_", "-") for name in names if found.get(name))
 
 
@@ -84,11 +84,11 @@ LISTS: dict[str, dict[str, Column]] = {
         "definition": "definition",
     },
 }
-"""The columns of each list, by their titles."""
+"""The columns of each list, by title."""
 
 
 def run_list(api: Api, options: Namespace) -> None:
-    """Print objects of a kind: those of one virtual host or all, with a text in their name."""
+    """Print the objects of one kind, optionally filtered by virtual host and name substring."""
     columns, vhost = LISTS[options.command], options.vhost
     if vhost is not None and options.command in BY_VHOST:
         found = api.get(options.command, vhost)
@@ -118,7 +118,7 @@ def _value(found: Any, field: Column) -> Any:
 
 
 def run_status(api: Api, options: Namespace) -> None:
-    """Print what the broker is, and how much there is in it."""
+    """Print the broker's version, listeners, and message and object counts."""
     overview = api.get("overview")
     if options.json:
         say_json(overview)

@@ -1,4 +1,4 @@
-"""Messages of a running broker: to look at, to take, to publish, to send on, to delete."""
+"""Commands that peek at, get, publish, move, copy, requeue and delete messages."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from .objects import pairs, texts
 from .text import as_text, escaped, say_json, table, terminal_width
 
 PREVIEW_BYTES = 500
-"""Bytes of a body that are asked for where it stands in one line."""
+"""Number of body bytes to request for a one-line preview."""
 NUMBERS = ("delivery_mode", "priority", "timestamp")
-"""The properties that are no texts, besides the headers."""
+"""The integer properties. All other properties except `headers` are strings."""
 
 
 def run_peek(api: Api, options: Namespace) -> None:
-    """Show messages, and leave them where they are."""
+    """Print a queue's messages without removing them."""
     vhost = options.vhost
     body: dict[str, Any] = {"count": options.count, "encoding": "auto", "unacked": options.unacked}
     if options.after is not None:
@@ -34,7 +34,8 @@ def run_peek(api: Api, options: Namespace) -> None:
     try:
         page = api.ask("POST", kind, vhost, options.name, "peek", body=body)
     except NotThere:
-        api.get(kind, vhost, options.name)  # else it is the request that is not known
+        # Raises if the object is missing. Otherwise the broker does not support `peek`.
+        api.get(kind, vhost, options.name)
         page = rabbitmq.peek(api, vhost, options.name, body)
     if options.json:
         say_json(page)
@@ -45,7 +46,7 @@ def run_peek(api: Api, options: Namespace) -> None:
 
 
 def run_get(api: Api, options: Namespace) -> None:
-    """Take messages out of a queue, and show them."""
+    """Remove messages from a queue and print them."""
     if options.raw and not options.json and sys.stdout.isatty():
         raise ValueError("--raw is for a file or a pipe: on a terminal a body could do anything")
     body = {"count": options.count, "encoding": "auto", "ackmode": "ack_requeue_false"}
@@ -75,9 +76,9 @@ COLUMNS = {
     "from": "origin",
     "body": "body",
 }
-"""What stands in a table of messages, where any has it, by the titles."""
+"""The field for each column title. A column is shown only if some message has a value for it."""
 USUAL = {"state": "ready", "redelivered": False, "delivery_count": 0, "message_count": 0}
-"""What says nothing of a message, like any field that is empty."""
+"""Default values that are omitted from the output, as empty fields are."""
 
 
 def _show(messages: Iterable[Any], full: bool) -> None:
@@ -100,7 +101,7 @@ def _show(messages: Iterable[Any], full: bool) -> None:
 
 
 def _flat(message: Any) -> dict[str, Any]:
-    """What is known of a message, with its properties and the body as text beside it."""
+    """Return a message's fields, properties and decoded body as one flat dict."""
     found = {**message, **(message["properties"] or {})}
     body = _body(message).decode(errors="backslashreplace")
     for name in ("properties", "payload", "payload_encoding"):
@@ -114,19 +115,19 @@ def _flat(message: Any) -> dict[str, Any]:
 
 
 def run_publish(api: Api, options: Namespace) -> int:
-    """Publish a message: that of the command line, or standard input."""
+    """Publish one message, with the body from the command line or standard input."""
     body = sys.stdin.buffer.read() if options.body in {None, "-"} else os.fsencode(options.body)
     properties = pairs(options.property)
     if options.header:
         properties["headers"] = pairs(options.header)
     properties.setdefault("delivery_mode", 1 if options.transient else 2)
     for name, text in texts(options.property).items():
-        if name not in FIELDS:  # the API would pass over it
+        if name not in FIELDS:  # the API would silently ignore it
             raise ValueError(f"there is no property {name!r}{meant(name, FIELDS)}")
         if name in NUMBERS and not isinstance(properties[name], int):
             raise ValueError(f"{name} is a number")
         if name not in {"headers", *NUMBERS} and not isinstance(properties[name], str):
-            properties[name] = text  # as it was typed, also where it looks like a number
+            properties[name] = text  # keep the string as typed, even if it looks like a number
     sent = {
         "routing_key": options.name,
         "payload": base64.b64encode(body).decode(),
@@ -143,13 +144,13 @@ def run_publish(api: Api, options: Namespace) -> int:
 
 
 def run_purge(api: Api, options: Namespace) -> None:
-    """Delete all that is ready in a queue."""
+    """Delete all ready messages from a queue."""
     api.ask("DELETE", "queues", options.vhost, options.name, "contents", timeout=None)
     print(f"queue {escaped(options.name)} is empty")
 
 
 def run_delete_messages(api: Api, options: Namespace) -> int:
-    """Delete some messages of a queue."""
+    """Delete individual messages from a queue."""
     return _change_messages(api, options, "delete", {"numbers": options.numbers}, "deleted")
 
 
@@ -157,7 +158,7 @@ DONE = {"move": "moved", "copy": "copied", "requeue": "sent back"}
 
 
 def run_send_on(api: Api, options: Namespace) -> int:
-    """Move messages, copy them, or send dead letters back."""
+    """Move or copy messages, or requeue dead-lettered messages."""
     body = {"numbers": options.numbers, "limit": options.limit}
     if options.command == "requeue":
         body["origin"] = options.origin
@@ -172,7 +173,7 @@ def run_send_on(api: Api, options: Namespace) -> int:
 def _change_messages(
     api: Api, options: Namespace, verb: str, body: dict[str, Any], done: str
 ) -> int:
-    """Have it done, and print what came of it; 1 if some messages stay."""
+    """Run an operation on messages and print the result. Return 1 if any could not be processed."""
     vhost = options.vhost
     try:
         found = api.ask("POST", "queues", vhost, options.name, verb, body=body, timeout=None)

@@ -1,4 +1,4 @@
-"""Declaring and deleting what a broker has, and closing its connections."""
+"""The `declare`, `delete` and `close` commands."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from .text import escaped
 
 
 def texts(said: list[str] | None) -> dict[str, str]:
-    """Texts by name, of words such as `content_type=text/plain`. Raises ValueError."""
+    """Parse `NAME=VALUE` items into a dict of strings. Raises `ValueError`."""
     found: dict[str, str] = {}
     for each in said or ():
         name, equals, value = each.partition("=")
@@ -26,7 +26,7 @@ def texts(said: list[str] | None) -> dict[str, str]:
 
 
 def pairs(said: list[str] | None) -> dict[str, Any]:
-    """The same for words such as `x-max-length=5`: JSON where it is any, and else text."""
+    """Parse `NAME=VALUE` items into a dict, decoding each value that is valid JSON."""
     found: dict[str, Any] = texts(said)
     for name, text in found.items():
         with suppress(ValueError):
@@ -52,7 +52,7 @@ def _declaration(options: Namespace, arguments: dict[str, Any]) -> dict[str, Any
 
 def _user(options: Namespace) -> dict[str, Any]:
     password = options.password
-    if password is None:  # others of the machine see a command line
+    if password is None:  # other users of the machine can see the command line
         is_terminal = sys.stdin.isatty()
         password = getpass.getpass() if is_terminal else sys.stdin.readline().strip("\ufeff\r\n")
     if not password:
@@ -76,11 +76,11 @@ def _permissions(options: Namespace) -> dict[str, Any]:
 
 
 class Kind(NamedTuple):
-    """One kind of objects that are declared and deleted by name."""
+    """A kind of object that is declared and deleted by name."""
 
     path: str
     body: Callable[[Namespace], dict[str, Any]]
-    """Makes what is sent to declare one."""
+    """Builds the request body that declares the object."""
     help: str
 
 
@@ -99,20 +99,20 @@ OBJECTS = {
 
 
 def run_declare(api: Api, options: Namespace) -> None:
-    """Make something, or change it."""
+    """Create or update an object."""
     if options.object == "binding":
         body = {"routing_key": options.key, "arguments": pairs(options.argument)}
         api.ask("POST", *_path(options), body=body)
         print(f"{escaped(options.source)} sends to {escaped(options.name)}")
         return
-    # A virtual host that is put again would lose its description and its default queue type.
+    # A PUT on an existing virtual host would reset its description and default queue type.
     if options.object != "vhost" or all(it["name"] != options.name for it in api.get("vhosts")):
         api.ask("PUT", *_path(options), body=OBJECTS[options.object].body(options))
     print(f"{options.object} {escaped(options.name)} is there")
 
 
 def run_delete(api: Api, options: Namespace) -> None:
-    """Delete something."""
+    """Delete an object."""
     key = [_binding_key(api, options)] if options.object == "binding" else []
     api.ask("DELETE", *_path(options), *key)
     print(f"{options.object} {escaped(options.name)} is deleted")
@@ -136,7 +136,7 @@ def _binding_key(api: Api, options: Namespace) -> str:
 
 
 def run_close(api: Api, options: Namespace) -> None:
-    """Close connections by their names, which may be short: see `--help`."""
+    """Close the connections that match a full name, a client address or a client-provided name."""
     wanted = options.name
     found = [
         each["name"]

@@ -1,4 +1,4 @@
-"""What RabbitMQ's own API has in place of ours: a look that takes and gives back, and the shovel.
+"""Fallbacks for RabbitMQ, which lacks our API extensions: peek by get-and-requeue, move by shovel.
 
 Source: RabbitMQ documentation, "HTTP API" and "Dynamic Shovels".
 """
@@ -14,17 +14,22 @@ from urllib.parse import quote
 from .api import Api, NotThere, Refused
 
 PAUSE = 0.3
-"""Seconds between two looks at whether a shovel has ended."""
+"""Seconds between checks of whether a shovel has finished."""
 STUCK_AFTER = 30.0
-"""Seconds without any progress after which it is taken for stuck."""
+"""Seconds without progress after which a shovel is considered stuck."""
 COUNTED_AFTER = 12.0
-"""Seconds after which RabbitMQ's counts of a queue tell of what has happened."""
+"""Seconds after which RabbitMQ's queue statistics can be assumed to be up to date."""
 LOOK = {"count": 1, "encoding": "auto", "ackmode": "ack_requeue_true"}
-"""What takes the first message, and puts it back."""
+"""The body of a `get` request that fetches the first message and requeues it."""
 
 
 def peek(api: Api, vhost: str, queue: str, wanted: dict[str, Any]) -> dict[str, Any]:
-    """The head of a queue. Says what that does to the messages; raises Refused if it loses any."""
+    """Fetch and requeue the first messages of a queue, warning that they become redelivered.
+
+    Raises:
+        RequestRejected: The queue has a delivery limit, so messages could be lost, or `after` or
+            `unacked` was requested.
+    """
     if wanted.get("unacked") or wanted.get("after") is not None:
         raise Refused("a RabbitMQ shows the first messages of a queue alone")
     if has_delivery_limit(api.get("queues", vhost, queue), _version(api)):
@@ -46,7 +51,7 @@ def peek(api: Api, vhost: str, queue: str, wanted: dict[str, Any]) -> dict[str, 
 
 
 def has_delivery_limit(queue: dict[str, Any], version: str) -> bool:
-    """Whether a queue, as the API shows it, gives up messages that came back too often."""
+    """Return whether a queue, as the API describes it, has a delivery limit."""
     if queue.get("type") != "quorum":
         return False
     policy = queue.get("effective_policy_definition") or {}
@@ -60,7 +65,10 @@ def _version(api: Api) -> str:
 
 
 def send_on(api: Api, vhost: str, queue: str, verb: str, wanted: dict[str, Any]) -> dict[str, Any]:
-    """Move all messages by a shovel that ends with them. Raises Refused for anything else."""
+    """Move all of a queue's messages with a shovel that deletes itself when it is done.
+
+    Raises `RequestRejected` for any other operation, and if the shovel cannot be used.
+    """
     if verb != "move" or "numbers" in wanted or "limit" in wanted:
         raise Refused(
             "a RabbitMQ can only move all messages of a queue: minibroker move QUEUE TARGET"
@@ -98,9 +106,10 @@ def send_on(api: Api, vhost: str, queue: str, verb: str, wanted: dict[str, Any])
 
 
 def _left(api: Api, before: dict[str, Any]) -> int:
-    """How many messages a queue has after a shovel, which ends also when its target refused some.
+    """Count the messages left after a shovel, which also finishes if the target rejected some.
 
-    Counts are seconds old. A look is not, but could be the delivery that loses a message.
+    Queue statistics lag by seconds. A `get` is current, but in a queue with a delivery limit it
+    could be the delivery that drops a message.
     """
     path = "queues", before["vhost"], before["name"]
     if not has_delivery_limit(before, _version(api)):
@@ -115,7 +124,7 @@ def _left(api: Api, before: dict[str, Any]) -> int:
 
 
 def _ensure_routes(api: Api, vhost: str, name: str) -> None:
-    """A shovel drops what no queue takes: raise Refused for an exchange where that is all."""
+    """Raise `RequestRejected` if an exchange routes nowhere; a shovel drops unroutable messages."""
     exchange = api.get("exchanges", vhost, name)
     may_pass_on = exchange.get("policy") or "alternate-exchange" in exchange["arguments"]
     if not (may_pass_on or api.get("exchanges", vhost, name, "bindings", "source")):
@@ -123,7 +132,7 @@ def _ensure_routes(api: Api, vhost: str, name: str) -> None:
 
 
 def _wait(api: Api, path: tuple[str, ...], source: tuple[str, str]) -> None:
-    """Until the shovel has deleted itself. Raises Refused if it moves nothing."""
+    """Wait until the shovel has deleted itself. Raises `RequestRejected` if it stalls."""
     left, since = -1, time.monotonic()
     while True:
         try:

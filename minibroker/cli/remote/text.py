@@ -1,4 +1,4 @@
-"""Tables for people. What comes from a broker can do nothing to the terminal that shows it."""
+"""Formats tables for the terminal, escaping broker data so that it cannot control the terminal."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from unicodedata import combining, east_asian_width
 
 GAP = "  "
 NARROW = 10
-"""Characters that a column keeps, however little room there is."""
+"""A column is never truncated to fewer characters than this."""
 
 
 def escaped(text: str) -> str:
-    """The text in one line, with escapes for all that is no visible character.
+    """Return the text on one line, with every non-printable character escaped.
 
-    Besides controls those are marks that reverse the direction of what follows, say.
+    This covers control characters and also, for example, marks that reverse the text direction.
     """
     if text.isprintable():
         return text
@@ -28,7 +28,7 @@ def escaped(text: str) -> str:
 
 
 def as_text(value: Any) -> str:
-    """A value of JSON as it stands in a table."""
+    """Format a JSON value for a table cell."""
     if value is None:
         return ""
     if isinstance(value, bool):
@@ -43,9 +43,9 @@ def as_text(value: Any) -> str:
 def table(
     titles: Sequence[str], rows: Iterable[Sequence[Any]], width: int | None = None
 ) -> list[str]:
-    """Lines with the titles and one for each row, as wide as told at the most.
+    """Return the lines of a table that is at most `width` columns wide.
 
-    Numbers stand on the right. Where there is too little room the widest columns are cut.
+    Numbers are right-aligned. If the table is too wide, the widest columns are truncated.
     """
     found = [list(row) for row in rows]
     texts = [[as_text(value) for value in row] for row in found]
@@ -66,7 +66,7 @@ def table(
 
 
 def _fit(widths: list[int], room: int) -> None:
-    """Take what is too much from the widest columns."""
+    """Shrink the widest columns, in place, until the total width fits."""
     while sum(widths) > room and max(widths) > NARROW:
         widest = max(widths)
         at = widths.index(widest)
@@ -83,7 +83,7 @@ def _cell(text: str, room: int, right: bool) -> str:
 
 
 def _width(text: str) -> int:
-    """Columns that it takes on a terminal."""
+    """Return the number of terminal columns that the text occupies."""
     if text.isascii():
         return len(text)
     return sum(
@@ -92,7 +92,7 @@ def _width(text: str) -> int:
 
 
 def terminal_width() -> int | None:
-    """Columns of the terminal; None where the output goes elsewhere: nothing is cut there."""
+    """Return the terminal's width, or `None` (no truncation) if the output is not a terminal."""
     if not sys.stdout.isatty():
         return None
     try:
@@ -102,5 +102,5 @@ def terminal_width() -> int | None:
 
 
 def say_json(found: object) -> None:
-    """Print a value for scripts; all but ASCII is escaped."""
+    """Print a value as JSON, with non-ASCII characters escaped."""
     print(json.dumps(found, indent=2))
