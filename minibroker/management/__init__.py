@@ -1,9 +1,9 @@
-"""RabbitMQ's management API for a broker: an ASGI application, on Starlette.
+"""The web UI and RabbitMQ's management HTTP API for a broker, as a Starlette ASGI application.
 
-`app` can be mounted in another program, `serve` gives it a port and a thread of its own. What they
-need is the extra `management`, and is imported when it is asked for.
+`app` can be mounted in another ASGI application; `serve` runs it on its own port and thread. Both
+need the `management` extra, which is imported on first use.
 
-A request goes from `hosted_app` through `application` and `login` to a module in `routes`.
+A request passes from `hosted_app` through `application` and `login` to a module in `routes`.
 """
 
 from __future__ import annotations
@@ -24,13 +24,17 @@ __all__ = ["HostedApp", "app", "serve", "serve_metrics"]
 
 
 def app(broker: Broker, *, origins: Collection[str] = ()) -> Starlette:
-    """The page of a broker, and RabbitMQ's HTTP API below `/api`.
+    """Create an ASGI application with a broker's web UI at `/` and RabbitMQ's HTTP API at `/api`.
 
     Args:
-        broker: any broker of this process.
-        origins: web pages elsewhere that may use it, such as `https://example.com`.
+        broker: A broker in this process.
+        origins: Additional web origins that may call the API, such as `https://example.com`.
 
-    Raises ImportError that says what to install.
+    Returns:
+        A Starlette application, which can be mounted in another ASGI application.
+
+    Raises:
+        ImportError: The `management` extra is not installed.
     """
     ensure_installed()
     from .application import make  # noqa: PLC0415 -- an optional dependency
@@ -47,17 +51,26 @@ def serve(
     control: Control | None = None,
     prefix: str = "",
 ) -> HostedApp:
-    """Answer on a port, in a thread, until it is closed, or the broker.
+    """Serve the web UI and the HTTP API on a port, in a background thread.
+
+    The server runs until it or the broker is closed.
 
     Args:
-        broker: as of `app`.
-        host: "localhost" is 127.0.0.1 and ::1, "*" every address.
-        port: 0 takes a free one: see `url` of what is returned.
-        origins: as of `app`.
-        control: moves the clock of a broker under test, and lets it fail.
-        prefix: the path below which all of it is, such as `/rabbitmq`.
+        broker: A broker in this process.
+        host: The address to listen on. "localhost" means 127.0.0.1 and ::1; "*" means all
+            interfaces.
+        port: The port to listen on. 0 picks a free port; read it from the result's `url`.
+        origins: Additional web origins that may call the API, such as `https://example.com`.
+        control: For a test broker, the function that handles the requests under `/api/test`, which
+            advance the clock and inject faults.
+        prefix: A path prefix for all URLs, such as `/rabbitmq`.
 
-    Raises OSError when it cannot listen there, ImportError that says what to install.
+    Returns:
+        The running server.
+
+    Raises:
+        OSError: The address cannot be bound.
+        ImportError: The `management` extra is not installed.
     """
     node, prefix = Node(broker), f"/{prefix.strip('/')}".rstrip("/")
 
@@ -74,9 +87,22 @@ def serve(
 
 
 def serve_metrics(broker: Broker, host: str = "localhost", port: int = 15692) -> HostedApp:
-    """Answer Prometheus on a port, without a login, until it is closed, or the broker.
+    """Serve Prometheus metrics on a port, without authentication, in a background thread.
 
-    The arguments and errors are those of `serve`.
+    The server runs until it or the broker is closed.
+
+    Args:
+        broker: A broker in this process.
+        host: The address to listen on. "localhost" means 127.0.0.1 and ::1; "*" means all
+            interfaces.
+        port: The port to listen on. 0 picks a free port; read it from the result's `url`.
+
+    Returns:
+        The running server.
+
+    Raises:
+        OSError: The address cannot be bound.
+        ImportError: The `management` extra is not installed.
     """
 
     def make() -> Starlette:

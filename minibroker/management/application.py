@@ -1,6 +1,6 @@
-"""The ASGI application: it finds the route of a request, checks the login, and sends the answer.
+"""The ASGI application: routes a request, authenticates the user and sends the response.
 
-Handlers are called in a thread, as they may wait for the broker.
+Handlers run in a worker thread, because they may block on the broker.
 """
 
 from __future__ import annotations
@@ -51,26 +51,29 @@ MODULES = (
     overview, health, vhosts, queues, exchanges, messages, connections, users, policies,
     parameters, nodes, cluster, definitions,
 )  # fmt: skip
-"""They have the `RESOURCES` below `/api`. Of two paths that match, the first one counts."""
+"""The modules whose `RESOURCES` are served under `/api`. The first matching path wins."""
 MAX_BODY = 20_000_000
-"""Bytes, as in RabbitMQ (since 3.12.7)."""
+"""The maximum size of a request body in bytes, as in RabbitMQ (since 3.12.7)."""
 READING = {"GET", "HEAD"}
 
 Control: TypeAlias = Callable[[str, str, dict[str, object]], object]
-"""Called with a method, a path and fields, as the test kit's endpoint; raises Refused."""
+"""Handles a test kit control request, given its method, path and fields. Raises `ApiError`."""
 
 
 def make(
     node: Node, origins: Collection[str], control: Control | None, is_closing: Callable[[], bool]
 ) -> Starlette:
-    """The application of a broker. `is_closing` is whether answers that go on have to end."""
+    """Build the ASGI application for a broker.
+
+    `is_closing` returns true when the server is shutting down and streaming responses must end.
+    """
     named = [origins] if isinstance(origins, str) else origins
-    origins = [each.rstrip("/").lower() for each in named]  # as browsers write them
+    origins = [each.rstrip("/").lower() for each in named]  # normalized as browsers send them
     resources: list[Resource] = [each for module in MODULES for each in module.RESOURCES]
     if control is not None:
         resources += _passed_on(control)
     api = [Route(f"/api{each.path}", Endpoint(node, each, origins)) for each in resources]
-    # Flower, whose `--broker_api` has no slash at its end, leaves `/api` out for its lists.
+    # Flower omits `/api` from its list requests if `--broker_api` has no trailing slash.
     beside_the_api = [*queues.LISTS, *metrics.resources(node)]
 
     async def live(request: Request) -> Response:
@@ -112,7 +115,7 @@ def make(
 
 
 def _passed_on(control: Control) -> list[Resource]:
-    """`/api/test`: the clock and the faults of a broker under test. The test kit does the work."""
+    """Return the `/api/test` resources, which forward clock and fault requests to the test kit."""
 
     def pass_on(method: str, request: ApiRequest) -> object:
         path = "/".join(["", *request.names.values()])
@@ -124,13 +127,13 @@ def _passed_on(control: Control) -> list[Resource]:
 
 
 def below(prefix: str, app: Starlette) -> Starlette:
-    """An application below a path, to which the root leads."""
+    """Mount an application under a path prefix, and redirect `/` to it."""
     root = Route("/", lambda _: RedirectResponse(f"{prefix}/"))
     return Starlette(routes=[root, Mount(prefix, app)])
 
 
 def _get(api: Sequence[Route], request: Request) -> Response:
-    """Answer a GET, in this thread."""
+    """Handle a GET request synchronously, in the calling thread."""
     for route in api:
         match, found = route.matches(request.scope)
         if match is Match.FULL:
@@ -146,12 +149,12 @@ def _get(api: Sequence[Route], request: Request) -> Response:
 
 
 def _with_raw_path(app: ASGIApp) -> ASGIApp:
-    """Lets routes see the path as it was sent: names may have a slash, which is `%2F` there."""
+    """Wrap an application so that routes match the raw path: a name may contain `/`, as `%2F`."""
 
     async def wrapped(scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] == "http":
             path = scope.get("raw_path", b"").decode("latin-1").partition("?")[0] or scope["path"]
-            # Only the page itself keeps its slash: what it loads lies beside it.
+            # Only the web UI's root keeps its trailing slash, because its asset URLs are relative.
             if path != scope.get("root_path", "") + "/":
                 path = path.removesuffix("/")
             scope = {**scope, "path": path}
@@ -162,25 +165,25 @@ def _with_raw_path(app: ASGIApp) -> ASGIApp:
 
 @dataclass
 class Endpoint:
-    """One resource of one broker as an ASGI application."""
+    """The ASGI application for one resource of one broker."""
 
     node: Node
     resource: Resource
     origins: Collection[str]
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answer a request, whatever goes wrong."""
+        """Handle a request, converting any exception to an error response."""
         request = Request(scope, receive)
         try:
             response = await self._answer(request)
         except Refused as refused:
             response = _refusal(refused)
-        except Exception as error:  # noqa: BLE001 -- it is told
+        except Exception as error:  # noqa: BLE001 -- reported below
             self.node.broker.model.failed(f"answering {request.method} {self.resource.path}", error)
             reason = "an error of the broker, see its log"
             response = _refusal(Refused(500, "internal_error", reason))
         if request.method == "HEAD":
-            response.body = b""  # its length stays in the header
+            response.body = b""  # Content-Length keeps the size of the GET response
         await response(scope, receive, send)
 
     async def _answer(self, request: Request) -> Response:
@@ -200,7 +203,7 @@ class Endpoint:
         return await run_in_threadpool(self.call, handler, request, await _content(request))
 
     def call(self, handler: Handler, request: Request, content: bytes) -> Response:
-        """Log the user in, and have a handler answer, in this thread. Raises Refused."""
+        """Authenticate the user and run a handler in the calling thread. Raises `ApiError`."""
         headers, from_here, login = request.headers, is_from_here(request), Login()
         if self.resource.needs is not None:
             login = log_in(self.node.broker, *credentials(headers.get("authorization")), from_here)
@@ -218,15 +221,15 @@ class Endpoint:
             raise refusal_of(error) from None
         except (KeyError, MiniBrokerError, TypeError, ValueError) as error:
             if request.method in READING:
-                raise  # nothing was said that could be wrong
-            # A KeyError is for what is gone since it was looked for; its `str` has quotes.
+                raise  # a read request has no input that could be at fault
+            # A KeyError means that an object was deleted after its lookup. Its `str` adds quotes.
             raise bad_request(
                 str(error.args[0] if isinstance(error, KeyError) else error)
             ) from None
 
 
 async def _content(request: Request) -> bytes:
-    """The body. Raises Refused for one above the limit, without reading all of it."""
+    """Read the request body. Raises `ApiError` as soon as it exceeds `MAX_BODY`."""
     content = bytearray()
     async for part in request.stream():
         content += part

@@ -1,4 +1,4 @@
-"""How many bytes the bodies in a queue have, estimated from its first messages."""
+"""Estimates the total size of the message bodies in a queue from its first messages."""
 
 from __future__ import annotations
 
@@ -16,30 +16,31 @@ from ..model.queues.ready import Levels
 Held = dict[BaseQueue, list[Message]]
 
 SAMPLE = 250
-"""Messages that are looked at; where there are more, the others count as these do."""
+"""The number of messages to measure. Larger queues are extrapolated from this sample."""
 
 
 @dataclass(slots=True)
 class BodySizes:
-    """What a queue holds: bytes of bodies, and two counts of messages."""
+    """A queue's ready, unacked and persistent body sizes in bytes, and two message counts."""
 
     ready: int
     unacked: int
     persistent: int
     persistent_count: int
     paged_out_count: int
-    """Ready messages that are on the disk alone."""
+    """The number of ready messages that are only on disk."""
 
     @property
     def total(self) -> int:
-        """Bytes of all bodies."""
+        """The size of all bodies, in bytes."""
         return self.ready + self.unacked
 
 
 def body_sizes(held_by: Callable[[Channel], Held], queue: BaseQueue) -> BodySizes:
-    """What a queue holds; exact up to `SAMPLE` messages, and for streams.
+    """Measure a queue. The result is exact for streams and for up to `SAMPLE_SIZE` messages.
 
-    `held_by` is `held` with a cache: one channel may consume from thousands of queues.
+    `unacked_of` is a cached `unacked_by_queue`, because one channel may consume from thousands of
+    queues.
     """
     if isinstance(queue, Stream):
         return BodySizes(queue.size, 0, queue.size, queue.message_count, 0)
@@ -57,7 +58,7 @@ def body_sizes(held_by: Callable[[Channel], Held], queue: BaseQueue) -> BodySize
 
 
 def _estimate(messages: Iterable[Message], count: int) -> tuple[int, int]:
-    """Bytes of so many messages, of which these are some, and how many are persistent."""
+    """Extrapolate the body size and persistent count of `count` messages from a sample."""
     sample = list(islice(messages, SAMPLE))
     if not sample:
         return 0, 0
@@ -67,7 +68,7 @@ def _estimate(messages: Iterable[Message], count: int) -> tuple[int, int]:
 
 
 def held(channel: Channel) -> Held:
-    """The first unacked messages of a channel, by their queues."""
+    """Return a sample of a channel's unacked messages, grouped by queue."""
     found: Held = defaultdict(list)
     for entry in islice(channel.unacked.values(), SAMPLE if len(channel.consumers) == 1 else None):
         if len(found[entry.queue]) < SAMPLE:

@@ -1,4 +1,4 @@
-"""Reading the JSON objects that people and tools send: bodies of requests, and definitions."""
+"""Type-checked access to JSON objects in request bodies and definitions files."""
 
 from __future__ import annotations
 
@@ -11,31 +11,32 @@ REQUIRED: Any = object()
 
 @dataclass(slots=True)
 class JsonObject:
-    """An object whose fields are read by type; a field that is missing or null has the default.
+    """A JSON object with typed field accessors. A missing or null field has the default value.
 
-    Reading raises ValueError that names a field of another type, or a missing one without default.
+    The accessors raise `ValueError`, naming the field, if it has the wrong type or is missing and
+    has no default.
     """
 
     fields: Mapping[str, Any]
     place: str = ""
-    """Where it stands in a file of definitions; empty for the body of a request."""
+    """The object's location in a definitions file; empty for a request body."""
     names_read: set[str] = field(default_factory=set)
 
     def ensure_keys(self, *names: str) -> None:
-        """Raise ValueError that names all of these keys that are missing, as RabbitMQ does."""
+        """Raise a `ValueError` that lists every missing key, in RabbitMQ's format."""
         missing = [name for name in names if name not in self.fields]
         if missing:
             raise _keys_missing(*missing)
 
     def text(self, name: str, default: str | None = REQUIRED) -> Any:
-        """A text."""
+        """Return a string field."""
         found = self._value(name, default)
         if found is not default and not isinstance(found, str):
             raise wrong_type(name, "a text", found)
         return found
 
     def flag(self, name: str, default: bool = False) -> bool:
-        """True or false, which may be a text (`rabbitmqadmin` sends those)."""
+        """Return a boolean field. Also accepts "true" and "false", which `rabbitmqadmin` sends."""
         found = self._value(name, default)
         if isinstance(found, str):
             found = {"true": True, "false": False}.get(found.lower(), found)
@@ -44,7 +45,7 @@ class JsonObject:
         return found
 
     def number(self, name: str, default: int | None = REQUIRED) -> Any:
-        """A whole number, which may be a text."""
+        """Return an integer field. Also accepts a decimal string."""
         found = self._value(name, default)
         if isinstance(found, str) and found.strip().removeprefix("-").isdecimal():
             found = int(found)
@@ -53,7 +54,11 @@ class JsonObject:
         return found
 
     def table(self, name: str) -> dict[str, Any]:
-        """An object. PHP and Erlang write the empty one as `[]`; a file may have anything empty."""
+        """Return an object field.
+
+        PHP and Erlang write an empty object as `[]`, so that is accepted. In a definitions file, so
+        is any other empty value.
+        """
         found = self._value(name, {})
         if found == [] or (self.place and not found):
             return {}
@@ -62,14 +67,14 @@ class JsonObject:
         return found
 
     def amqp_table(self, name: str) -> dict[str, Any]:
-        """An object that becomes a table of AMQP. RabbitMQ takes no null anywhere in it."""
+        """Return an object field for use as an AMQP table. Like RabbitMQ, reject any null in it."""
         found = self.table(name)
         if _has_null(found):
             raise ValueError(f"{name}: null is no value")
         return found
 
     def inner(self, name: str) -> JsonObject:
-        """An object within, to be read like this one."""
+        """Return a nested object as a `JsonObject`."""
         return JsonObject(self.table(name), self.place)
 
     def _value(self, name: str, default: object) -> Any:
@@ -89,7 +94,7 @@ def _has_null(value: object) -> bool:
 
 
 def wrong_type(name: str, wanted: str, found: object) -> ValueError:
-    """The error for a field of another type."""
+    """Return the error for a field that has the wrong type."""
     return ValueError(f"{name}: {wanted} is wanted, not {found!r:.100}")
 
 

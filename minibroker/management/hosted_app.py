@@ -1,7 +1,7 @@
-"""An ASGI application on a port, in a thread with an event loop of its own.
+"""Runs an ASGI application on a port, in a thread with its own event loop.
 
-The thread sleeps until the first client comes, and makes the application then: a broker whose API
-nobody uses pays with neither memory nor time.
+The thread sleeps until the first client connects and only then creates the application, so an
+unused API costs neither memory nor startup time.
 """
 
 from __future__ import annotations
@@ -27,24 +27,43 @@ if TYPE_CHECKING:
     from ..broker.broker import Broker
 
 BEAT = 5.0
-"""Seconds between two calls of `beat`."""
+"""Seconds between calls of `beat`."""
 CLOSE_TIMEOUT = 1
-"""Seconds that requests have to end when it closes."""
+"""Seconds that requests in progress get to finish at shutdown."""
 MAX_WEBSOCKET_MESSAGE = (16 << 20) + (64 << 10)
-"""Bytes of a WebSocket's message: the largest of RabbitMQ 4's, and what stands before it."""
+"""The maximum WebSocket message size in bytes: RabbitMQ 4's maximum message size, plus headers."""
 NOT_INSTALLED = "the HTTP API needs the extra `management`: pip install 'minibroker[management]'"
 
 
 def ensure_installed() -> None:
-    """Raise ImportError that says what to install, if something is missing."""
+    """Raise `ImportError` with installation instructions if the `management` extra is missing."""
     if find_spec("starlette") is None or find_spec("uvicorn") is None:
         raise ImportError(NOT_INSTALLED)
 
 
 class HostedApp:
-    """An application that answers on a port until it is closed. Thread-safe; `with` closes it."""
+    """An ASGI application that is served on a port, in a background thread, until it is closed.
 
-    def __init__(  # noqa: PLR0913 -- what is served, where, and who hears of it
+    The port is listening when the constructor returns. The object is thread-safe, and is a context
+    manager that closes the server on exit.
+
+    Args:
+        make: Creates the application. Called in the server's thread when the first client connects.
+        failed: Called with a description of the operation and the exception if the server fails.
+        host: The address to listen on. "localhost" means 127.0.0.1 and ::1; "*" means all
+            interfaces.
+        port: The port to listen on. 0 picks a free port.
+        protocol: The protocol name that the HTTP API reports for this listener.
+        beat: Called every five seconds.
+        broker: A broker that lists this server among its listeners, and closes it when the broker
+            closes.
+
+    Raises:
+        OSError: The address cannot be bound.
+        ImportError: The `management` extra is not installed.
+    """
+
+    def __init__(  # noqa: PLR0913 -- the application, its address and its callbacks
         self,
         make: Callable[[], ASGIApp],
         failed: Callable[[str, BaseException], None],
@@ -54,33 +73,20 @@ class HostedApp:
         beat: Callable[[], None] | None = None,
         broker: Broker | None = None,
     ) -> None:
-        """Returns when it listens.
-
-        Args:
-            make: makes the application, in the thread, when the first client is there.
-            failed: told what failed, and why, when that does.
-            host: "localhost" is 127.0.0.1 and ::1, "*" every address.
-            port: 0 takes a free one.
-            protocol: what administrators are told that is spoken.
-            beat: called every few seconds.
-            broker: whose listener it is, and with which it closes.
-
-        Raises OSError when it cannot listen there, ImportError that says what to install.
-        """
         ensure_installed()
         self._make = make
         self._failed = failed
         self._beat = beat or (lambda: None)
         self._sockets = listening(host, port)
         self.urls = [url_of(each, tls=False, protocol="http") for each in self._sockets]
-        """All addresses that it listens on."""
+        """The URLs of all addresses that the server listens on."""
         self.listeners = [Listener.of(each, protocol) for each in self._sockets]
         self._broker = broker
         if broker is not None:
             broker.listeners += self.listeners
         self._server: uvicorn.Server | None = None
         self.closing = False
-        """Whether it is closed, or about to be."""
+        """Whether the server is closed or closing."""
         self._waker, self._woken = socket.socketpair()
         self._thread = threading.Thread(target=self._run, name="minibroker-http", daemon=True)
         self._thread.start()
@@ -90,7 +96,7 @@ class HostedApp:
 
     @property
     def url(self) -> str:
-        """Where it is reached, such as `http://127.0.0.1:15672`."""
+        """The server's first URL, such as `http://127.0.0.1:15672`."""
         return self.urls[0]
 
     def _run(self) -> None:
@@ -102,7 +108,7 @@ class HostedApp:
                     self._beat()
             if not self.closing:
                 self._serve()
-        except Exception as error:  # noqa: BLE001 -- it is told
+        except Exception as error:  # noqa: BLE001 -- reported below
             self._failed(f"answering on {self.url}", error)
         finally:
             for each in (*self._sockets, self._waker, self._woken):
@@ -124,7 +130,7 @@ class HostedApp:
             log_config=None,
             log_level=logging.WARNING,
             access_log=False,
-            proxy_headers=False,  # or anybody behind a proxy could be from this machine
+            proxy_headers=False,  # otherwise a client behind a proxy could claim to be local
             server_header=False,
             timeout_graceful_shutdown=CLOSE_TIMEOUT,
         )
@@ -133,7 +139,8 @@ class HostedApp:
             async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
                 await _stop_accepting(sockets or [])
                 await super().shutdown(sockets)
-                for each in list(self.server_state.connections):  # that outlasted the timeout
+                # These connections outlasted the shutdown timeout.
+                for each in list(self.server_state.connections):
                     each.transport.abort()
                 await asyncio.sleep(0)
 
@@ -155,7 +162,7 @@ class HostedApp:
             await asyncio.to_thread(self._beat)
 
     def close(self) -> None:
-        """Stop listening, and return when it has ended. Closing twice does nothing."""
+        """Stop the server and wait for its thread to finish. Closing again has no effect."""
         self.closing = True
         if self._server is not None:
             self._server.should_exit = True
@@ -165,7 +172,7 @@ class HostedApp:
             self._thread.join()
 
     def forked(self, parent: int) -> None:
-        """In a forked child the sockets are the parent's. See `forks.ForkAware`."""
+        """Release a forked child's copies of the parent's sockets. See `forks.ForkAware`."""
         give_back_in_child(each.fileno() for each in self._sockets)
 
     def __enter__(self) -> Self:
@@ -179,12 +186,13 @@ class HostedApp:
 
 
 async def _stop_accepting(sockets: list[socket.socket]) -> None:
-    """Return when all who were accepted have a connection.
+    """Stop accepting clients, and wait until every accepted socket has a connection object.
 
-    uvicorn ends only those, and asyncio leaves the socket of another one open for good.
+    uvicorn closes only established connections; asyncio would leave any other socket open forever.
     """
     for each in sockets:
         with suppress(NotImplementedError):  # Windows
             asyncio.get_running_loop().remove_reader(each)
-    for _ in range(3):  # a turn each for the task of a new client, its transport and its protocol
+    # One loop iteration each for a new client's task, its transport and its protocol.
+    for _ in range(3):
         await asyncio.sleep(0)

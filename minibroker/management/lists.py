@@ -1,8 +1,9 @@
-"""Which objects a request gets, in which order, and which of their fields: the same for all kinds.
+"""Filtering, sorting, pagination and column selection, shared by all list endpoints.
 
-Objects come with their `Fields`, so that only what is asked for is looked up: to sort 10,000 queues
-by one column takes that column of each, and the page alone all the others. Without `Fields` they
-are rows already. Source: RabbitMQ documentation, "HTTP API", and its `rabbit_mgmt_util`.
+Objects are passed with their `Fields`, so that only the requested values are computed: sorting
+10,000 queues computes the sort column for all of them, but the other columns only for the requested
+page. Without `Fields`, the objects are already rows. Source: RabbitMQ documentation, "HTTP API",
+and RabbitMQ's `rabbit_mgmt_util`.
 """
 
 from __future__ import annotations
@@ -21,25 +22,27 @@ from .to_json import LEFT_OUT, Fields, Row, row_of
 T = TypeVar("T")
 R = TypeVar("R")
 Columns: TypeAlias = dict[str, "Columns | None"]
-"""Names of fields, with the names within them, or None for all of it."""
+"""The selected fields by name: each maps to its selected subfields, or to `None` for
+all of them.
+"""
 
 BATCH = 16
-"""Objects that are looked at in one go."""
+"""The number of objects processed between opportunities to release the broker's lock."""
 PAGE_SIZE, MAX_PAGE_SIZE = 100, 500
 
 
 def detailed(request: ApiRequest, found: T, fields: Fields[T] | None = None) -> Row:
-    """One object, with the columns that are asked for, or all."""
+    """Return the row of one object, restricted to the `columns` parameter if there is one."""
     return _rows(request, [found], fields)[0]
 
 
 def listed(request: ApiRequest, found: Sequence[T], fields: Fields[T] | None = None) -> list[Row]:
-    """All of these objects, in the order that is asked for, or as they are."""
+    """Return the rows of all objects, sorted by the `sort` parameter if there is one."""
     return _rows(request, _sorted(request, found, fields), fields)
 
 
 def paged(request: ApiRequest, found: Sequence[T], fields: Fields[T] | None = None) -> object:
-    """As `listed`, or one page of them if the query asks for one. Raises Refused."""
+    """Return one page of rows if the query has `page`, otherwise all rows. Raises `ApiError`."""
     query = request.query
     if "page" not in query:
         return listed(request, found, fields)
@@ -67,7 +70,7 @@ def paged(request: ApiRequest, found: Sequence[T], fields: Fields[T] | None = No
 
 
 def _field(fields: Fields[Any] | None, name: str) -> Callable[[Any], object]:
-    """What gives one field of an object, or LEFT_OUT."""
+    """Return a function that reads one field of an object, or `OMITTED` if it is absent."""
     if fields is None:
         return lambda row: row.get(name, LEFT_OUT)
     return fields.get(name, lambda _: LEFT_OUT)
@@ -94,23 +97,23 @@ def _matcher(name: str, is_pattern: bool) -> Callable[[str], object]:
 
 
 def _sorted(request: ApiRequest, found: Sequence[T], fields: Fields[T] | None) -> Sequence[T]:
-    """By a column, objects without it first; those that are alike stay in their order.
+    """Sort stably by the requested column, with objects that lack the column first.
 
-    Reversed, it is the same list from its end.
+    `sort_reverse` returns exactly the same list backwards.
     """
     first, *inner = request.query.get("sort", "").split(".")
     step = -1 if request.asks_for("sort_reverse") else 1
     if not first:
         return found[::step]
     values: list[Any] = of_each(request.broker.model.guard, found, _field(fields, first))
-    if inner or set(map(type, values)) != {int}:  # numbers alone need no ranks
+    if inner or set(map(type, values)) != {int}:  # plain integers need no sort key
         values = [_rank(value, inner) for value in values]
     order = sorted(range(len(found)), key=values.__getitem__)
     return [found[place] for place in order[::step]]
 
 
 def _rank(value: object, inner: Sequence[str]) -> tuple[int, Any]:
-    """What a value is compared by: nothing before numbers, numbers before texts."""
+    """Return the sort key of a value: missing values first, then numbers, then strings."""
     for name in inner:
         value = value.get(name) if isinstance(value, Mapping) else None
     if value is None or value is LEFT_OUT:
@@ -127,7 +130,7 @@ def _rows(request: ApiRequest, found: Sequence[Any], fields: Fields[Any] | None)
 
 
 def of_each(guard: Guard, found: Sequence[T], look: Callable[[T], R]) -> list[R]:
-    """What `look` gives of each, in turns with others who want the broker's lock."""
+    """Apply a function to each object under the broker's lock, in batches so others can get it."""
     given: list[R] = []
 
     def look_at_some() -> bool:
@@ -146,7 +149,7 @@ def _columns(text: str) -> Columns:
         level = found.setdefault(first, {} if inner else None)
         for depth, name in enumerate(inner, 1):
             if level is None:
-                break  # all of it is asked for already
+                break  # the whole field is already selected
             level = level.setdefault(name, None if depth == len(inner) else {})
     return found
 

@@ -1,9 +1,9 @@
-"""Who may send a request: the user and its tags, the machine, and the web page that it comes from.
+"""Authentication and authorization of HTTP requests, by user, tags, client address and origin.
 
-A browser sends requests of any page to a broker on the same machine, with the password that it
-remembers for it, or with the well-known one of `guest`. So requests of other pages are refused (the
-header `Origin`, W3C's `Sec-Fetch-Site`), and a request does not count as local if it calls this
-machine by a name that anybody could have given it (DNS rebinding).
+Any web page can make a browser send requests to a broker on the same machine, using cached
+credentials or the well-known `guest` password. Cross-origin requests are therefore rejected, based
+on the `Origin` and `Sec-Fetch-Site` headers. To prevent DNS rebinding, a request does not count as
+local if its `Host` header is a name that a third party could point at this machine.
 
 Source: RabbitMQ documentation, "Management Plugin", section "Access and Permissions".
 """
@@ -36,30 +36,30 @@ TAGS: dict[Tag, tuple[set[str], str]] = {
     "monitoring": ({"administrator"}, "Not monitor user"),
     "administrator": (set(), "Not administrator user"),
 }
-"""For each tag: the other tags that include it, and what a user without it is told."""
+"""For each tag, the other tags that imply it and the error text for a user who lacks it."""
 LOCAL = (".localhost", ".local", ".internal", ".test", ".home.arpa")
-"""The ends of names that no public server can have (RFC 6761, 6762, 8375, ICANN for `internal`)."""
+"""Domain suffixes that no public server can have (RFC 6761, 6762, 8375; ICANN for `internal`)."""
 
 
 @dataclass(slots=True)
 class Login:
-    """A user who has logged in; without a name, nobody."""
+    """An authenticated user. An empty name means that the request is anonymous."""
 
     name: str = ""
     tags: frozenset[str] = frozenset()
 
     def has(self, tag: Tag) -> bool:
-        """Whether the user has a tag, or one that includes it."""
+        """Return whether the user has a tag, or another tag that implies it."""
         return tag in self.tags or not self.tags.isdisjoint(TAGS[tag][0])
 
     def ensure(self, tag: Tag) -> None:
-        """Raise Refused for a user without a tag."""
+        """Raise `ApiError` unless the user has the tag."""
         if not self.has(tag):
             raise not_authorised(TAGS[tag][1])
 
 
 def credentials(header: str | None) -> tuple[str, bytes]:
-    """The name and password in a header `Authorization` (RFC 7617). Raises Refused."""
+    """Parse the name and password from an `Authorization` header (RFC 7617). Raises `ApiError`."""
     if header is None:
         raise Refused(401, "", "")
     scheme, _, encoded = header.partition(" ")
@@ -73,7 +73,7 @@ def credentials(header: str | None) -> tuple[str, bytes]:
 
 
 def log_in(broker: Broker, name: str, password: bytes, from_here: bool) -> Login:
-    """The user with this name and password; some have to be on this machine. Raises Refused."""
+    """Authenticate a user. Loopback-only users need a local request. Raises `ApiError`."""
     users = broker.users
     with broker.model.guard:
         is_right = users.verify(name, password)
@@ -84,7 +84,7 @@ def log_in(broker: Broker, name: str, password: bytes, from_here: bool) -> Login
         if not may_come:
             raise not_authorised("User can only log in via localhost")
         user = users.by_name.get(name)
-        # Without users there is `guest` alone, who may do everything.
+        # A broker without users has only the implicit `guest`, who is an administrator.
         login = Login(name, frozenset({"administrator"}) if user is None else user.tags)
     login.ensure("management")
     return login
@@ -95,10 +95,10 @@ def _unknown() -> Refused:
 
 
 def ensure_own_page(headers: Mapping[str, str], origins: Collection[str]) -> None:
-    """Raise Refused for a request of a page that is neither ours nor one of `origins`."""
+    """Raise `ApiError` for a cross-origin request, unless its origin is in `origins`."""
     origin = headers.get("origin")
     if origin is None:
-        # An image or a script of another page has none; a link that somebody follows is harmless.
+        # Images and scripts are loaded without an Origin header. Following a link is harmless.
         elsewhere = headers.get("sec-fetch-site") in {"cross-site", "same-site"}
         if elsewhere and headers.get("sec-fetch-mode") != "navigate":
             raise _forbidden("another web page")
@@ -111,7 +111,9 @@ def _forbidden(who: str) -> Refused:
 
 
 def is_from_here(request: HTTPConnection) -> bool:
-    """Whether a request comes from this machine, and calls it by an address or its own name."""
+    """Return whether a request comes from loopback and its `Host` is an IP address or
+    local name.
+    """
     return is_loopback(request.client) and _is_own_name(request.headers.get("host", ""))
 
 
@@ -121,7 +123,7 @@ def _is_own_name(host: str) -> bool:
     except ValueError:
         return False
     if "." not in name and ":" not in name:
-        return True  # in the public domain name system each name has a dot
+        return True  # every public DNS name contains a dot
     try:
         ipaddress.ip_address(name)
     except ValueError:

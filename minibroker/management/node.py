@@ -1,4 +1,4 @@
-"""A broker as the one node of a RabbitMQ cluster: its names, and how fast its numbers change."""
+"""Presents a broker as the only node of a RabbitMQ cluster, with its names and rates."""
 
 from __future__ import annotations
 
@@ -20,26 +20,27 @@ T = TypeVar("T")
 
 
 class Node:
-    """What all requests to one broker share."""
+    """The state shared by all HTTP requests to one broker."""
 
     def __init__(self, broker: Broker) -> None:
         self.broker = broker
         self.history = History(broker)
         self.rates = Rates()
         self.name = f"rabbit@{socket.gethostname().partition('.')[0]}"
-        """Health checks build this name from that of the machine."""
+        """The node name. Health checks derive the same name from the host name."""
         self.python = f"{platform.python_implementation()} {platform.python_version()}"
-        """It stands where RabbitMQ says which Erlang it has."""
+        """The Python version, reported in place of RabbitMQ's Erlang version."""
 
     @property
     def cluster_name(self) -> str:
-        """The name that an administrator gave, or that of the node."""
+        """The cluster name set by an administrator, or else the node name."""
         return self._parameter("cluster_name", self.name)
 
     @property
     def cluster_id(self) -> str:
-        """A name that nobody chooses: another one for each directory, and for each broker without
-        any. An administrator may have brought that of a RabbitMQ.
+        """A generated ID, unique to each data directory or in-memory broker.
+
+        An ID imported from RabbitMQ takes precedence.
         """
         own = uuid5(NAMESPACE_DNS, f"{self.name} {self.broker.directory or self.broker.since}")
         return self._parameter("internal_cluster_id", f"rabbitmq-cluster-id-{own}")
@@ -49,7 +50,9 @@ class Node:
         return found if isinstance(found, str) else default
 
     def contexts(self) -> list[Row]:
-        """Where this API is, besides other programs that it is mounted in."""
+        """Return the broker's HTTP API listeners. Applications that mount the API are
+        not included.
+        """
         return [
             {
                 "node": self.name,
@@ -67,9 +70,9 @@ class Node:
     def with_rates(
         self, identity: Callable[[T], Hashable], numbers: Mapping[str, Callable[[T], int]]
     ) -> Fields[T]:
-        """Fields for these numbers, each followed by `…_details` with its rate.
+        """Return fields for the given counters, each followed by a `…_details` field with its rate.
 
-        `identity` tells a thing from all others in the broker, from one request to the next.
+        `identity` returns a key that identifies an object within the broker across requests.
         """
 
         def details(name: str, thing: T) -> object:
@@ -84,5 +87,5 @@ class Node:
         return fields
 
     def message_stats(self, identity: Hashable, counts: Counts, none: object = LEFT_OUT) -> object:
-        """What happened to messages, with rates; `none` where nothing ever did."""
+        """Return the message counters with their rates, or `none` if all counters are zero."""
         return self.rates.of((identity, "stats"), counts) if any(counts.values()) else none

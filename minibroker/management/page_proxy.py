@@ -1,4 +1,4 @@
-"""The page in front of another broker, a RabbitMQ or ours: requests to its API are passed on."""
+"""Serves the web UI for a remote MiniBroker or RabbitMQ by proxying requests to its HTTP API."""
 
 from __future__ import annotations
 
@@ -16,11 +16,15 @@ from .refusals import Refused
 from .routes.page_files import page_routes
 
 Send: TypeAlias = Callable[[str, str, bytes, Mapping[str, str]], tuple[int, str, bytes]]
-"""Called with method, path, body and headers: gives status, content type and body."""
+"""Sends a request (method, path, body, headers) and returns its status, content type and body."""
 
 
 def make(send: Send, unreachable: type[Exception]) -> Starlette:
-    """The page for the API that `send` asks and logs in to; `send` raises `unreachable`."""
+    """Build the proxy application.
+
+    `send` forwards and authenticates each API request, and raises `unreachable` if it gets no
+    response.
+    """
 
     async def pass_on(request: Request) -> Response:
         path = request.scope["raw_path"].decode("latin-1").partition("?")[0]
@@ -41,7 +45,8 @@ def make(send: Send, unreachable: type[Exception]) -> Starlette:
             return _failed(502, str(error))
         return Response(body, status, {"cache-control": "no-store"}, kind or None)
 
-    no_stream = Route("/api/live", lambda _: Response(status_code=404))  # the page polls instead
+    # The web UI falls back to polling.
+    no_stream = Route("/api/live", lambda _: Response(status_code=404))
     api = Route("/api/{path:path}", pass_on, methods=["GET", "POST", "PUT", "DELETE"])
     return Starlette(routes=[*page_routes(lambda: True), no_stream, api])
 

@@ -1,4 +1,4 @@
-"""What the operating system says about this process. Asking takes time: not under the lock."""
+"""Process statistics from the operating system. These calls are slow: do not hold the lock."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from pathlib import Path
 try:
     import resource
 except ImportError:  # pragma: no cover -- not a POSIX system
-    resource = None  # type: ignore[assignment]  # asked for below
+    resource = None  # type: ignore[assignment]  # checked for None below
 
 
 def memory_used() -> int:
-    """Bytes of memory that the process has; where only that is known, the most that it ever had."""
+    """Return the process's resident memory in bytes, or its peak where only that is available."""
     try:
         pages = Path("/proc/self/statm").read_text(encoding="ascii").split()[1]
     except OSError:
@@ -23,7 +23,7 @@ def memory_used() -> int:
 
 
 def machine_memory() -> int:
-    """Bytes of memory of the machine; 0 where that is not known."""
+    """Return the machine's physical memory in bytes, or 0 if it is unknown."""
     try:
         return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     except (AttributeError, ValueError, OSError):  # not a POSIX system
@@ -31,7 +31,7 @@ def machine_memory() -> int:
 
 
 def open_files() -> int:
-    """How many files and sockets are open; 0 where that is not known."""
+    """Return the number of open files and sockets, or 0 if it is unknown."""
     try:
         return len(list(Path("/proc/self/fd").iterdir()))
     except OSError:

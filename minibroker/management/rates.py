@@ -1,4 +1,4 @@
-"""How numbers change: from one look to the next, and over ten minutes, for charts."""
+"""Rates of change of counters, and a ten-minute history of samples for charts."""
 
 from __future__ import annotations
 
@@ -15,27 +15,29 @@ if TYPE_CHECKING:
     from ..broker.broker import Broker
 
 INTERVAL = 5_000
-"""Milliseconds between two samples, as in RabbitMQ. A rate is taken over at least as long, if there
-are looks that far apart."""
+"""Milliseconds between samples, as in RabbitMQ.
+
+A rate is averaged over at least this period, if there are readings that far apart.
+"""
 KEPT = 600_000
-"""Milliseconds for which samples are kept, and looks at a number that nobody asks for again."""
+"""Milliseconds to retain samples, and the readings of a counter that is no longer requested."""
 
 Look = tuple[int, int]
-"""When it was, and the number."""
+"""A timestamp and a counter's value at that time."""
 
 
 def _now() -> int:
-    """Milliseconds since 1970, in real time: the clock of a broker under test may stand still."""
+    """Return real time in milliseconds since the epoch; a test broker's clock may be stopped."""
     return time.time_ns() // 1_000_000
 
 
 def unacked(queue: BaseQueue) -> int:
-    """Messages that are with consumers, and so not ready. Those of a stream stay ready."""
+    """Return a queue's unacked count. It is 0 for a stream, whose messages stay ready."""
     return 0 if queue.kind == "stream" else queue.unacked
 
 
 def message_totals(vhosts: Iterable[VHost]) -> dict[str, int]:
-    """How many messages there are in virtual hosts."""
+    """Return the total, ready and unacked message counts of the virtual hosts."""
     queues = [queue for vhost in vhosts for queue in vhost.queues.values()]
     ready = sum([queue.message_count for queue in queues])
     out = sum(map(unacked, queues))
@@ -47,7 +49,7 @@ def message_totals(vhosts: Iterable[VHost]) -> dict[str, int]:
 
 
 class Rates:
-    """Remembers two looks at each number. Not thread-safe: called under the broker's lock."""
+    """Computes rates from two readings per counter. Not thread-safe: hold the broker's lock."""
 
     def __init__(self) -> None:
         self._looks: dict[Hashable, tuple[Look, Look]] = {}
@@ -55,7 +57,7 @@ class Rates:
         self._cleared = _now()
 
     def details(self, thing: Hashable, number: int) -> dict[str, float]:
-        """How much a number changes in a second; `thing` says which one it is."""
+        """Record a reading of the counter identified by `key`, and return its rate per second."""
         now = _now()
         if now - self._cleared > KEPT:
             self._forget(now)
@@ -68,7 +70,7 @@ class Rates:
         return {"rate": round(more * 1000 / passed, 2) if more and passed > 0 else 0.0}
 
     def of(self, thing: Hashable, numbers: Mapping[str, int]) -> dict[str, object]:
-        """The numbers of a thing, each with its `_details`."""
+        """Return an object's counters, each followed by a `…_details` entry with its rate."""
         shown: dict[str, object] = {}
         for name, number in numbers.items():
             shown[name] = number
@@ -76,7 +78,7 @@ class Rates:
         return shown
 
     def unchanged_since(self, thing: Hashable, number: int) -> int:
-        """When a number was first seen as it is."""
+        """Return the time at which a counter was first seen with its current value."""
         now = _now()
         since, before = self._since.get(thing, (now, number))
         if before != number:
@@ -85,7 +87,7 @@ class Rates:
         return since
 
     def clear(self) -> None:
-        """Forget all looks."""
+        """Discard all readings."""
         self._looks.clear()
         self._since.clear()
 
@@ -98,18 +100,20 @@ class Rates:
 
 
 GROUPS = {"message_stats": "msg_rates", "queue_totals": "lengths"}
-"""Parts of the overview, with how RabbitMQ calls the samples of their numbers in a query."""
+"""The sections of the overview, with the prefix of RabbitMQ's query parameters for
+their samples.
+"""
 
 
 class History:
-    """Looks at the numbers of a broker again and again, for charts."""
+    """Periodic samples of a broker's message counters, for charts."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
         self._looks: deque[tuple[int, dict[str, int]]] = deque(maxlen=KEPT // INTERVAL + 1)
 
     def look(self) -> None:
-        """Take the numbers down, unless that was done a moment ago."""
+        """Record a sample, unless the previous one is too recent."""
         now = _now()
         with self._broker.model.guard:
             if not self._looks or now - self._looks[-1][0] >= INTERVAL * 0.9:
@@ -118,13 +122,13 @@ class History:
                 self._looks.append((now, {**counts, **message_totals(vhosts)}))
 
     def clear(self) -> None:
-        """Forget all looks. Called under the broker's lock."""
+        """Discard all samples. The caller must hold the broker's lock."""
         self._looks.clear()
 
     def add_samples(self, overview: dict[str, Any], query: Mapping[str, str]) -> None:
-        """Put into the details of an overview's numbers what they were, if a query asks for it.
+        """Add samples to the `…_details` entries of an overview, if the query requests them.
 
-        Called under the broker's lock.
+        The caller must hold the broker's lock.
         """
         self.look()
         for group, name in GROUPS.items():
@@ -137,7 +141,9 @@ class History:
                     details.update(_samples(looks, number.removesuffix("_details")))
 
     def _spaced(self, age: int, step: int) -> list[tuple[int, dict[str, int]]]:
-        """The looks up to an age, newest first, with a distance of about a step, at least."""
+        """Return the samples no older than `age`, newest first and at least roughly
+        `step` apart.
+        """
         chosen = [self._looks[-1]]
         for at, numbers in reversed(self._looks):
             if chosen[0][0] - at <= age and chosen[-1][0] - at > step * 0.9:

@@ -1,6 +1,6 @@
-"""The errors that requests are answered with, in RabbitMQ's words.
+"""The HTTP API's error responses, in RabbitMQ's format and wording.
 
-Source: RabbitMQ's `rabbit_mgmt_util` (3.10), and a running one for what its errors look like.
+Source: RabbitMQ's `rabbit_mgmt_util` (3.10), and the responses of a running RabbitMQ.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ T = TypeVar("T")
 
 
 class Refused(Exception):
-    """A request that is answered with an error: a status, its name and the reason."""
+    """An error response: an HTTP status, an error name and a reason."""
 
     def __init__(self, status: int, error: str, reason: str) -> None:
         super().__init__(reason)
@@ -23,29 +23,29 @@ class Refused(Exception):
 
 
 def bad_request(reason: str) -> Refused:
-    """What was asked for makes no sense."""
+    """Return the 400 error for an invalid request."""
     return Refused(400, "bad_request", reason)
 
 
 def not_found() -> Refused:
-    """There is no such thing."""
+    """Return the 404 error for a missing object."""
     return Refused(404, "Object Not Found", "Not Found")
 
 
 def or_not_found(found: T | None) -> T:
-    """The result of a search. Raises Refused if it is None."""
+    """Return the result of a lookup, or raise a 404 `ApiError` if it is `None`."""
     if found is None:
         raise not_found()
     return found
 
 
 def not_authorised(reason: str) -> Refused:
-    """The user may not do that; 401 and never 403, as RabbitMQ has it."""
+    """Return the error for a forbidden operation. As in RabbitMQ, its status is 401, not 403."""
     return Refused(401, "not_authorised", reason)
 
 
 def refusal_of(error: AMQPError) -> Refused:
-    """What AMQP would have closed a channel with, told over HTTP."""
+    """Convert an AMQP channel or connection error to the equivalent HTTP error."""
     if error.reply_code == 404:
         return Refused(404, "not_found", str(error))
     if error.reply_code == 403:

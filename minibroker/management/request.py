@@ -1,4 +1,4 @@
-"""What every route works with: its path, the request that it gets, and its answers."""
+"""The building blocks of a route: `Resource`, `ApiRequest` and response helpers."""
 
 from __future__ import annotations
 
@@ -26,32 +26,32 @@ if TYPE_CHECKING:
     from ..broker.broker import Broker
 
 DEFAULT_EXCHANGE = "amq.default"
-"""What the exchange without a name is called in a path."""
+"""The name of the default exchange in URL paths."""
 NO_ACCESS = "User not authorised to access virtual host"
 
 
 @dataclass
 class ApiRequest:
-    """A request of a user who may use its path. What it does not find raises Refused."""
+    """A request from a user who is authorized for its path. Failed lookups raise `ApiError`."""
 
     node: Node
     login: Login
     names: Mapping[str, str]
-    """What stands in the path where it has braces, decoded."""
+    """The decoded path parameters."""
     query: QueryParams
     headers: Headers
     content: bytes
     from_here: bool
-    """Whether it comes from this machine, by a name of its own."""
+    """Whether the request comes from this machine and addresses it by a local name."""
 
     @property
     def broker(self) -> Broker:
-        """The broker that is asked."""
+        """The broker that the request is for."""
         return self.node.broker
 
     @cached_property
     def body(self) -> JsonObject:
-        """The object in the body; an empty one where there is no body."""
+        """The JSON object in the body; empty if the request has no body."""
         try:
             found = json.loads(self.content) if self.content.strip() else None
         except (ValueError, RecursionError):
@@ -61,18 +61,20 @@ class ApiRequest:
         return JsonObject(found or {})
 
     def asks_for(self, name: str) -> bool:
-        """Whether the query says `name=true`."""
+        """Return whether the query contains `name=true`."""
         return self.query.get(name, "").lower() == "true"
 
     def vhost(self, sees_all: Tag = "administrator") -> VHost:
-        """The virtual host of the path, if the user has permissions there, or that tag."""
+        """Return the path's virtual host. The user needs permissions in it, or the
+        `sees_all` tag.
+        """
         found = or_not_found(self.broker.vhosts.get(self.names["vhost"]))
         if not (self.login.has(sees_all) or self._may_enter(found)):
             raise not_authorised(NO_ACCESS)
         return found
 
     def vhosts(self, sees_all: Tag = "administrator") -> list[VHost]:
-        """The virtual host of the path or of `X-Vhost`, or all that the user may see, by name."""
+        """Return the virtual host in the path or `X-Vhost` header, or all visible ones by name."""
         if "vhost" in self.names:
             return [self.vhost(sees_all)]
         only = self.headers.get("x-vhost")
@@ -83,20 +85,20 @@ class ApiRequest:
         ]
 
     def queue(self) -> BaseQueue:
-        """The queue of the path."""
+        """Return the queue named in the path."""
         return or_not_found(self.vhost().queues.get(self.names["queue"]))
 
     def exchange(self) -> Exchange:
-        """The exchange of the path."""
+        """Return the exchange named in the path."""
         return or_not_found(self.vhost().exchanges.get(self.exchange_name()))
 
     def exchange_name(self, part: str = "exchange") -> str:
-        """The name of the exchange in a part of the path, whether there is one or not."""
+        """Return the exchange name in a path parameter, without checking that it exists."""
         return "" if self.names[part] == DEFAULT_EXCHANGE else self.names[part]
 
     @contextmanager
     def channel(self) -> Iterator[Channel]:
-        """A channel of the user in the virtual host of the path, with the rules for any client."""
+        """Open a channel as the user in the path's virtual host, with an AMQP client's rules."""
         vhost = self.broker.vhosts.get(self.names["vhost"])
         if vhost is None:
             raise Refused(404, "not_found", "vhost_not_found")
@@ -115,34 +117,34 @@ class ApiRequest:
 
 
 Handler: TypeAlias = Callable[[ApiRequest], object]
-"""Answers a request: with a value that JSON has, None for "done" (204), or a `Response`.
+"""Handles a request. Returns a JSON value, `None` for 204 No Content, or a `Response`.
 
-Raises Refused, ValueError for a body that is wrong, or any error of the broker.
+May raise `ApiError`, `ValueError` for an invalid body, or any broker error.
 """
 
 
 @dataclass(slots=True)
 class Resource:
-    """A path below `/api`, with names in braces that match one segment each.
+    """A path under `/api` and its handlers. Each `{name}` in the path matches one segment.
 
-    `{node}` matches only the name of this node.
+    `{node}` matches only this node's name.
     """
 
     path: str
     methods: Mapping[str, Handler]
-    """GET answers HEAD, too."""
+    """The handlers by HTTP method. The GET handler also serves HEAD."""
     needs: Tag | None = "management"
-    """The tag that a user has to have; None: no login is needed."""
+    """The user tag that is required; `None` if no login is required."""
 
 
 def json_response(status: int, found: object) -> Response:
-    """A value of JSON with a status."""
-    # Without spaces: some clients compare the text.
+    """Return a JSON response with the given status."""
+    # No spaces, because some clients compare the response as a string.
     text = json.dumps(found, ensure_ascii=False, separators=(",", ":"))
     headers = {"cache-control": "no-cache", "vary": "accept, accept-encoding, origin"}
     return Response(text.encode(errors="replace"), status, headers, "application/json")
 
 
 def put_response(was_there: bool) -> Response:
-    """The answer to PUT, which says whether the thing is new."""
+    """Return the response to a PUT: 201 if the object is new, 204 if it existed."""
     return Response(status_code=204 if was_there else 201)

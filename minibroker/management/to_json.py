@@ -1,4 +1,4 @@
-"""What a broker has, as RabbitMQ writes it in JSON, for both the API and files of definitions."""
+"""Converts broker objects to RabbitMQ's JSON, for the HTTP API and for definitions files."""
 
 from __future__ import annotations
 
@@ -17,24 +17,24 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 Row: TypeAlias = dict[str, Any]
-"""One thing as an object of JSON."""
+"""The JSON representation of one object."""
 Fields: TypeAlias = Mapping[str, Callable[[T], object]]
-"""The same for things with many or costly fields: a function for each field, by its name."""
+"""A getter for each JSON field, for objects whose fields are numerous or expensive to compute."""
 LEFT_OUT: Any = object()
-"""What such a function gives for a field that a thing does not have."""
+"""The value that a getter returns for a field that does not apply to the object."""
 
 VERBS = ("configure", "write", "read")
 VHOST_LIMITS = {"max-connections": "connections", "max-queues": "queues"}
-"""RabbitMQ's names for the limits of a virtual host, and ours."""
+"""RabbitMQ's names for the virtual host limits, mapped to MiniBroker's."""
 
 
 def row_of(fields: Fields[T], thing: T) -> Row:
-    """All of these fields that a thing has."""
+    """Compute all fields of an object, except those that are `OMITTED`."""
     return {name: value for name, get in fields.items() if (value := get(thing)) is not LEFT_OUT}
 
 
 def as_json(value: object) -> object:
-    """A value of a table: times in seconds since 1970, bytes as text or else in base64."""
+    """Convert an AMQP table value to JSON: timestamps to Unix time, bytes to UTF-8 or base64."""
     return for_people(value, _text_or_base64, lambda time: int(time.timestamp()))
 
 
@@ -46,7 +46,7 @@ def _text_or_base64(value: bytes) -> str:
 
 
 def binding_row(vhost: VHost, binding: Binding) -> Row:
-    """A binding, which does not know where it is."""
+    """Return the row for a binding. `vhost` is needed because a binding has no reference to it."""
     return {
         "source": binding.source.name,
         "vhost": vhost.name,
@@ -58,7 +58,7 @@ def binding_row(vhost: VHost, binding: Binding) -> Row:
 
 
 def user_row(broker: Broker, user: User) -> Row:
-    """A user, with the hash of its password."""
+    """Return the row for a user, including the password hash."""
     algorithm = "sha256" if user.password is None else algorithm_of(user.password)
     return {
         "name": user.name,
@@ -70,7 +70,7 @@ def user_row(broker: Broker, user: User) -> Row:
 
 
 def permission_rows(users: Iterable[User]) -> list[Row]:
-    """What users may do, a row for each user and virtual host."""
+    """Return the users' permissions, one row per user and virtual host."""
     return [
         {"user": user.name, "vhost": vhost, **{verb: getattr(may, verb) for verb in VERBS}}
         for user in users
@@ -79,7 +79,7 @@ def permission_rows(users: Iterable[User]) -> list[Row]:
 
 
 def topic_permission_rows(users: Iterable[User]) -> list[Row]:
-    """What users may do with topic exchanges, a row for each user and exchange."""
+    """Return the users' topic permissions, one row per user, virtual host and exchange."""
     return [
         {
             "user": user.name,
@@ -95,7 +95,7 @@ def topic_permission_rows(users: Iterable[User]) -> list[Row]:
 
 
 def policy_rows(vhosts: Iterable[VHost], operator: bool = False) -> list[Row]:
-    """The policies of virtual hosts, or their operator policies."""
+    """Return the rows for the policies, or the operator policies, of the virtual hosts."""
     return [
         {"vhost": vhost.name, "name": policy.name, **_policy_settings(policy)}
         for vhost in vhosts
@@ -113,7 +113,9 @@ def _policy_settings(policy: Policy) -> Row:
 
 
 def vhost_metadata(vhost: VHost) -> Row:
-    """What was said of a virtual host, and what RabbitMQ has where nothing was."""
+    """Return a virtual host's metadata, with RabbitMQ's defaults for the fields that
+    are not set.
+    """
     description = "Default virtual host" if vhost.name == "/" else ""
     kind = vhost.default_queue_type or ("classic" if vhost.profile.untyped_is_classic else None)
     default = {"default_queue_type": kind} if kind else {}
@@ -121,13 +123,15 @@ def vhost_metadata(vhost: VHost) -> Row:
 
 
 def vhost_limits(vhost: VHost) -> dict[str, int]:
-    """The limits that a virtual host has, by RabbitMQ's names."""
+    """Return the limits that are set on a virtual host, by their RabbitMQ names."""
     found = {name: getattr(vhost.limits, ours) for name, ours in VHOST_LIMITS.items()}
     return {name: limit for name, limit in found.items() if limit is not None}
 
 
 def parameter_rows(broker: Broker, vhost: VHost) -> list[Row]:
-    """The parameters of a virtual host. For RabbitMQ limits and operator policies are some, too."""
+    """Return a virtual host's parameters, which in RabbitMQ include limits and
+    operator policies.
+    """
     values: dict[tuple[str, str], object] = {}
     if limits := vhost_limits(vhost):
         values["vhost-limits", "limits"] = limits

@@ -1,7 +1,7 @@
-"""Definitions: everything that is declared in a broker, as the file that RabbitMQ has for it.
+"""Exports and imports a broker's users, policies and topology in RabbitMQ's definitions format.
 
-Source: RabbitMQ documentation, "Definitions"; files of a running 3.10, and `rabbit_definitions` for
-what is in them in each version.
+Source: RabbitMQ documentation, "Definitions"; files exported by a running 3.10; and
+`rabbit_definitions` for the content in each version.
 """
 
 from __future__ import annotations

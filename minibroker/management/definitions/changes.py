@@ -1,4 +1,4 @@
-"""What an import changes: the difference between the exports before and after it."""
+"""Computes the changes that an import makes, by comparing the exports before and after it."""
 
 from __future__ import annotations
 
@@ -19,19 +19,19 @@ SECTIONS = {
     "bindings": "binding of {destination_type} {destination!r} to {source!r} by {routing_key!r}"
     "{with_arguments} in vhost {vhost!r}",
 }
-"""The lists of a file, and what a thing in each is called, which also tells them apart."""
+"""The sections of a definitions file, each with a template that uniquely describes an item."""
 
 
 @dataclass
 class Changes:
-    """What an import changes, each thing in words that name it. False if that is nothing."""
+    """The objects that an import changes, each as a short description. False if there are none."""
 
     created: list[str] = field(default_factory=list)
     changed: list[str] = field(default_factory=list)
     removed: list[str] = field(default_factory=list)
-    """Only `guest`, who is there as long as there is no user."""
+    """Can contain only the implicit `guest` user, which exists while a broker has no other user."""
     left_out: list[str] = field(default_factory=list)
-    """What the file has and the broker does not take over, with the reason."""
+    """Items of the file that were skipped, each with the reason."""
 
     def __bool__(self) -> bool:
         return bool(self.created or self.changed or self.removed)
@@ -42,20 +42,20 @@ class Changes:
         return ", ".join(said) or "nothing changed"
 
     def lines(self) -> Iterator[str]:
-        """All of it, for people: a line for each thing."""
+        """Yield one human-readable line for each change and each skipped item."""
         for what in ("created", "changed", "removed", "left_out"):
             for thing in getattr(self, what):
                 yield f"{what.replace('_', ' ')}: {thing}"
 
 
 def difference(before: Mapping[str, Any], after: Mapping[str, Any]) -> Changes:
-    """What has to happen for one export to become another."""
+    """Return the changes that turn one export into another."""
     changes = Changes()
     for section, words in SECTIONS.items():
         old = {_named(words, item): item for item in before[section]}
         new = {_named(words, item): item for item in after[section]}
         changes.created += [name for name in new if name not in old]
-        if section != "queues":  # they stay, though an export may begin to name their type
+        if section != "queues":  # Queues never change, although a later export may add their type.
             changes.changed += [name for name in new if name in old and new[name] != old[name]]
         changes.removed += [name for name in old if name not in new]
     return changes

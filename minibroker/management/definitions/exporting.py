@@ -1,4 +1,4 @@
-"""What is declared in a broker, in the words of RabbitMQ's definitions."""
+"""Exports a broker's definitions in RabbitMQ's format."""
 
 from __future__ import annotations
 
@@ -25,16 +25,21 @@ if TYPE_CHECKING:
 def export_definitions(
     broker: Broker, vhost: str | None = None, *, transient: bool = False
 ) -> dict[str, Any]:
-    """What is declared in a broker, or in one virtual host, ready for JSON.
+    """Export the definitions of a broker or of one virtual host.
 
     Args:
-        broker: any broker of this process. One without users has `guest` in the file, who may do
-            everything wherever that is imported.
-        vhost: the file has no users then, and does not say which virtual host it was.
-        transient: also queues, exchanges and bindings that do not outlive the broker, except those
-            of one connection.
+        broker: A broker in this process. If it has no users, the export contains `guest`, who will
+            have full access on any broker that imports it.
+        vhost: Export only this virtual host. The result then has no users and does not name the
+            virtual host.
+        transient: Also export non-durable queues, exchanges and bindings. Exclusive queues and
+            their bindings are never exported.
 
-    Raises KeyError for an unknown virtual host.
+    Returns:
+        The definitions, ready for `json.dump`.
+
+    Raises:
+        KeyError: The virtual host does not exist.
     """
     version = broker.profile.version
     found: dict[str, Any] = {
@@ -48,7 +53,7 @@ def export_definitions(
             raise KeyError(f"no vhost {vhost!r}")
         vhosts = list(broker.vhosts.values()) if vhost is None else [broker.vhosts[vhost]]
         if vhost is None:
-            users = list(broker.users.by_name.values()) or broker.accounts()  # or `guest`
+            users = list(broker.users.by_name.values()) or broker.accounts()  # the implicit `guest`
             found["users"] = [user_row(broker, user) for user in users]
             found["vhosts"] = [_vhost(each) for each in vhosts]
             found["permissions"] = permission_rows(users)
@@ -73,13 +78,14 @@ def export_definitions(
 
 def _vhost(vhost: VHost) -> Row:
     metadata = vhost_metadata(vhost)
-    exchanges = vhost.limits.exchanges  # a limit that RabbitMQ does not have, and refuses elsewhere
+    # RabbitMQ has no such limit, and would reject it in the `vhost-limits` parameter.
+    exchanges = vhost.limits.exchanges
     limits = {} if exchanges is None else {"max-exchanges": exchanges}
     return {"name": vhost.name, **metadata, "metadata": metadata, "limits": limits}
 
 
 def _queues(vhost: VHost, transient: bool) -> Iterator[Row]:
-    # A queue that names no type would be imported as one of the default type.
+    # A queue without an explicit type would be imported with the default type.
     typed = vhost.profile.untyped_is_classic or vhost.default_queue_type not in {None, "classic"}
     for queue in vhost.queues.values():
         kind = {"x-queue-type": queue.kind} if typed else {}
@@ -112,7 +118,7 @@ def _exchanges(vhost: VHost, transient: bool) -> Iterator[Row]:
 def _bindings(vhost: VHost, transient: bool) -> Iterator[Row]:
     for exchange in vhost.exchanges.values():
         if not exchange.name:
-            continue  # each queue is bound to the default exchange
+            continue  # bindings to the default exchange are implicit
         for binding in exchange.bindings:
             to = binding.destination
             if binding.lasting or (transient and getattr(to, "owner", None) is None):

@@ -1,8 +1,9 @@
-"""From definitions to a broker: all of them, or none.
+"""Imports definitions into a broker, either completely or not at all.
 
-They are tried on a copy of what the broker has first, so that whatever is wrong is found before
-anything changes. Then they are brought in, in turns with others: an exchange gets all its bindings
-at once, and a log has all of it in one commit.
+The definitions are first applied to a copy of the broker's topology, so that every error is found
+before anything changes. They are then applied to the broker in small steps, releasing the lock in
+between so that clients are still served. Each exchange gets all its bindings in one step, and the
+whole import is stored in one commit.
 """
 
 from __future__ import annotations
@@ -30,9 +31,9 @@ if TYPE_CHECKING:
     from ...broker.broker import Broker
 
 PLUGIN_KEYS = frozenset({"federation-upstream", "federation-upstream-set", "shards-per-node"})
-"""Keys of policies that mean something to plugins of RabbitMQ alone."""
+"""Policy keys that only RabbitMQ plugins use."""
 OBSOLETE_ARGUMENTS = frozenset({"x-queue-mode", "x-queue-version"})
-"""Arguments that older versions of RabbitMQ take, and newer ones refuse."""
+"""Queue arguments that older RabbitMQ versions accept and newer ones reject."""
 
 
 def import_definitions(
@@ -43,24 +44,30 @@ def import_definitions(
     dry_run: bool = False,
     guest_stays: bool = False,
 ) -> Changes:
-    """Bring definitions into a broker, and say what that changes.
+    """Import definitions into a broker and report the changes.
 
-    What is not in them stays. So do queues, exchanges and bindings that are there already; of the
-    rest the definitions count.
+    Objects that are not in the definitions are left alone, as are queues, exchanges and bindings
+    that already exist. Other existing objects, such as users and policies, are overwritten. An item
+    that becomes invalid only because of a concurrent change during the import is skipped and listed
+    in `Changes.left_out`.
 
     Args:
-        broker: any broker of this process.
-        definitions: as `read_definitions` or `export_definitions` gives them.
-        vhost: where everything goes that lies in a virtual host; None: where the definitions say.
-        dry_run: change nothing, and say what would change.
-        guest_stays: where there is no user yet, `guest` is one beside those that come.
+        broker: A broker in this process.
+        definitions: The result of `read_definitions` or `export_definitions`.
+        vhost: The virtual host to import into. `None` uses the ones named in the definitions.
+        dry_run: Report the changes without applying them.
+        guest_stays: If the broker has no users yet, keep `guest` alongside the imported ones.
 
-    Raises DefinitionsError that names what cannot be used, and why. Nothing has changed then. What
-    cannot be used only because of what somebody else does during the import is left out, and named.
+    Returns:
+        The changes that were made, or that would be made in a dry run.
+
+    Raises:
+        DefinitionsError: An item is invalid. The message names the item and the reason. The broker
+            is unchanged.
     """
     definitions = checked(definitions)
     if vhost is None:
-        vhost = definitions.get("original_vhost_name")  # in a file of one virtual host
+        vhost = definitions.get("original_vhost_name")  # set in an export of a single virtual host
     if vhost is not None and vhost not in broker.vhosts:
         raise DefinitionsError(f"no vhost {vhost!r}")
     guest_stays = guest_stays and vhost is None and bool(definitions.get("users"))
@@ -80,7 +87,7 @@ def import_definitions(
 def _bring_in(
     broker: Broker, vhost: str | None, definitions: Mapping[str, Any], guest_stays: bool
 ) -> list[str]:
-    """Bring in what was tried, in turns with others; what was left out."""
+    """Apply validated definitions in steps, sharing the broker's lock. Return the skipped items."""
     importing, commits = _Importer(broker, vhost, tried=True), broker.model.commits
     work = Work(importing.steps(definitions))
     with broker.model.guard:
@@ -94,7 +101,11 @@ def _bring_in(
 
 
 class _Importer:
-    """One run over definitions. Raises DefinitionsError in the middle, unless they were `tried`."""
+    """One pass over the definitions.
+
+    An invalid item raises `DefinitionsError` partway through, unless `validated` is true, in which
+    case it is skipped.
+    """
 
     def __init__(self, broker: Broker, vhost: str | None, tried: bool = False) -> None:
         self._tried = tried
@@ -105,7 +116,7 @@ class _Importer:
         self._bindings: dict[tuple[VHost, Exchange], list[Binding]] = {}
 
     def steps(self, definitions: Mapping[str, Any]) -> Iterator[None]:
-        """Do all of it, an item in each step. Bindings come last: an exchange gets all in one."""
+        """Import one item per step. Bindings come last, in one step per source exchange."""
         self.left_out += misspelled(definitions, SECTIONS)
         for section, bring in self._sections().items():
             for item in items(definitions, section):
@@ -132,7 +143,7 @@ class _Importer:
             self._leave_out(item, words)
 
     def _sections(self) -> dict[str, Callable[[JsonObject], None]]:
-        """The lists, each after those that it needs."""
+        """Return the handler of each section, in dependency order."""
         whole: dict[str, Callable[[JsonObject], None]] = {
             "vhosts": self._vhost,
             "users": self._user,
@@ -152,7 +163,7 @@ class _Importer:
     def _leave_out(self, item: JsonObject, what: str) -> None:
         self.left_out.append(f"{item.place}: {what}")
 
-    # -- the broker's own
+    # -- Broker-wide objects
 
     def _vhost(self, item: JsonObject) -> None:
         name = item.text("name")
@@ -197,7 +208,7 @@ class _Importer:
         name, vhost = item.text("user"), item.text("vhost")
         users = self.broker.users
         if name == GUEST and not users.by_name:
-            return  # who may do everything as long as there is no user
+            return  # the implicit guest already has full access
         topics = users.get(name).topics.get(vhost, ())
         verbs = {verb: item.text(verb) for verb in VERBS}
         self.broker.set_permissions(name, vhost, **verbs, topics=topics)
@@ -213,7 +224,7 @@ class _Importer:
     def _global_parameter(self, item: JsonObject) -> None:
         self.broker.set_parameter("", item.text("name"), item.fields.get("value"), vhost=None)
 
-    # -- what lies in a virtual host
+    # -- Objects in a virtual host
 
     def _vhost_of(self, item: JsonObject) -> VHost:
         name = self.vhost or item.text("vhost", None)
@@ -227,7 +238,7 @@ class _Importer:
         return self.broker.vhosts[name]
 
     def _connection(self, vhost: VHost) -> Connection:
-        """One that may do everything, and that nobody sees."""
+        """Return an internal, unlisted connection with full access to the virtual host."""
         if vhost.name not in self._connections:
             self._connections[vhost.name] = Connection(vhost)
         return self._connections[vhost.name]
@@ -277,10 +288,11 @@ class _Importer:
         vhost = self._vhost_of(item)
         name, kind = item.text("name"), item.text("type", None)
         arguments = item.table("arguments")
-        from_elsewhere = name.startswith("amq.")  # another broker made that name
+        from_elsewhere = name.startswith("amq.")  # another broker generated this name
         current = vhost.queues.get(name)
         if current is not None and current.kind == vhost.default_queue_type:
-            kind = kind or current.declaration.arguments.get("x-queue-type")  # which it was given
+            # The broker added this argument when the queue was declared.
+            kind = kind or current.declaration.arguments.get("x-queue-type")
         if kind is not None or from_elsewhere:
             arguments = {"x-queue-type": kind or "classic", **arguments}
         if vhost.profile.queue_mode_refused:
@@ -302,7 +314,7 @@ class _Importer:
             self._compare(item, compare, current.declaration, declaration, vhost.profile)
 
     def _compare(self, item: JsonObject, compare: Callable[..., None], *args: object) -> None:
-        """Tell of a queue or an exchange that is there, and another one than in the file."""
+        """Report an existing queue or exchange whose settings differ from those in the file."""
         try:
             compare(*args)
         except PreconditionFailed as error:
@@ -330,6 +342,6 @@ class _Importer:
 
 
 def _is_there(vhost: VHost, end: Destination) -> bool:
-    """Whether nobody has deleted it meanwhile."""
+    """Return whether a queue or exchange has not been deleted in the meantime."""
     ends = vhost.exchanges if isinstance(end, Exchange) else vhost.queues
     return ends.get(end.name) is end

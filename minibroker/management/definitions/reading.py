@@ -1,4 +1,4 @@
-"""Reading a file of definitions as people write it, and the things in its lists."""
+"""Parses definitions files, tolerating comments and trailing commas, and iterates their items."""
 
 from __future__ import annotations
 
@@ -12,19 +12,22 @@ from ...common.userfiles import decoded
 from ..from_json import JsonObject
 
 _COMMENT = re.compile(r'("(?:[^"\\]|\\.)*")|//[^\n]*|/\*.*?\*/|#[^\n]*', re.DOTALL)
-"""A text, or a comment."""
+"""Matches a string literal or a comment."""
 _LAST_COMMA = re.compile(r'("(?:[^"\\]|\\.)*")|,(?=\s*[}\]])', re.DOTALL)
-"""A text, or a comma behind which nothing follows."""
+"""Matches a string literal or a trailing comma."""
 
 
 class DefinitionsError(ValueError):
-    """Definitions that cannot be used. The text names the place, and says why."""
+    """The definitions are invalid. The message gives the location and the reason."""
 
 
 def read_definitions(data: str | bytes) -> dict[str, Any]:
-    """The content of a file: JSON in UTF-8 or UTF-16, which may have comments and a comma too many.
+    """Parse a definitions file: JSON in UTF-8 or UTF-16, with optional comments and trailing
+    commas.
 
-    Raises DefinitionsError that names the line.
+    Raises:
+        DefinitionsError: The content is not a JSON object. For a syntax error, the message gives
+            the line.
     """
     try:
         text = data.removeprefix("\ufeff") if isinstance(data, str) else decoded(data)
@@ -38,16 +41,17 @@ def read_definitions(data: str | bytes) -> dict[str, Any]:
 
 
 def checked(found: Any) -> dict[str, Any]:
-    """Definitions, if they may be some. Raises DefinitionsError."""
+    """Return the definitions as a dict. Raises `DefinitionsError` if they are not a mapping."""
     if not isinstance(found, Mapping):
         raise DefinitionsError(f"definitions are an object, not {found!r:.60}")
     return dict(found)
 
 
 def misspelled(given: Iterable[str], known: Iterable[str]) -> Iterator[str]:
-    """A text for each unknown name that is close to a known one.
+    """Yield a warning for each unknown name that resembles a known one.
 
-    Any other unknown name is of a version or plugin of RabbitMQ that has more to say.
+    Other unknown names are assumed to come from another RabbitMQ version or a plugin, and are
+    ignored.
     """
     known = set(known)
     for name in sorted(set(given) - known):
@@ -59,13 +63,13 @@ def _parsed(text: str) -> Any:
     try:
         return json.loads(text)
     except json.JSONDecodeError:
-        # Lines and columns stay what they are.
+        # Substitute spaces, so that line and column numbers in errors stay correct.
         without = _COMMENT.sub(lambda part: part[1] or re.sub(r"[^\n]", " ", part[0]), text)
         return json.loads(_LAST_COMMA.sub(lambda part: part[1] or " ", without))
 
 
 def items(definitions: Mapping[str, Any], section: str) -> Iterator[JsonObject]:
-    """The things of a list, which need not be there. Raises DefinitionsError."""
+    """Yield the items of a section, which may be absent. Raises `DefinitionsError`."""
     found = definitions.get(section) or []
     if not isinstance(found, list):
         raise DefinitionsError(f"{section}: a list is wanted, not {found!r:.60}")

@@ -1,1 +1,1 @@
-"""What answers each path: a module for each subject, with its table `RESOURCES` at the end."""
+"""The HTTP API's handlers: one module per subject, each ending in a `RESOURCES` table."""

@@ -1,4 +1,6 @@
-"""Paths for clusters, plugins and feature flags: answered as by one RabbitMQ node without any."""
+"""Cluster, plugin and feature flag endpoints, which respond as one RabbitMQ node
+without plugins.
+"""
 
 from __future__ import annotations
 
@@ -15,20 +17,20 @@ PLUGIN_LISTS = (
     "/stream/publishers",
     "/stream/consumers",
 )
-"""They are always empty."""
+"""Lists that are always empty."""
 REPLICAS = "/queues/quorum/{vhost}/{queue}/replicas"
 REPLICAS_ON = "/queues/quorum/replicas/on"
 ETS = ("ets", "ets/relative", "ets/{filter}", "ets/{filter}/relative")
-"""Erlang's tables in memory."""
+"""The paths for Erlang's in-memory (ETS) tables."""
 
 
 def _empty(request: ApiRequest) -> object:
-    request.vhosts()  # 404 for a path with one that is not there
+    request.vhosts()  # raises 404 if the path names an unknown virtual host
     return []
 
 
 def _feature_flags(_: ApiRequest) -> object:
-    """Types of queues, which were features that had to be enabled once."""
+    """List the queue types as feature flags, which RabbitMQ once required to be enabled."""
     return [
         {
             "name": f"{kind}_queue",
@@ -52,7 +54,7 @@ def _enable_feature(request: ApiRequest) -> None:
 
 
 def _quorum_status(request: ApiRequest) -> object:
-    """The replicas of a quorum queue: this one, which has all that was written."""
+    """List a quorum queue's replicas: only this node, which is always up to date."""
     queue = or_not_found(request.vhost("monitoring").queues.get(request.names["queue"]))
     if queue.kind != "quorum":
         raise bad_request(f"{queue.name!r:.300} is no quorum queue")
@@ -71,7 +73,7 @@ def _quorum_status(request: ApiRequest) -> object:
 
 
 def _sync_mirrors(request: ApiRequest) -> None:
-    """A classic queue has no mirror that could differ."""
+    """Validate the request and do nothing, because classic queues have no mirrors here."""
     request.queue()
     action = request.body.text("action")
     if action not in {"sync", "cancel_sync"}:
@@ -103,7 +105,7 @@ RESOURCES = (
     Resource("/feature-flags/{name}/enable", {"PUT": _enable_feature}, "administrator"),
     Resource("/deprecated-features", {"GET": _empty}, "administrator"),
     Resource("/deprecated-features/used", {"GET": _empty}, "administrator"),
-    # With one node every queue is where it belongs, and has all replicas that it can have.
+    # With a single node, queues are always balanced and have all possible replicas.
     Resource("/rebalance/queues", {"POST": lambda _: None}, "administrator"),
     Resource("/extensions", {"GET": _empty}),
     *(Resource(path + end, {"GET": _empty}) for path in PLUGIN_LISTS for end in ("", "/{vhost}")),

@@ -1,4 +1,4 @@
-"""`/api/connections`, `/api/channels` and `/api/consumers`; closing connections."""
+"""`/api/connections`, `/api/channels` and `/api/consumers`, including closing connections."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ SHORT_NAMES = {
     "stateOrProvinceName": "ST",
     "localityName": "L",
 }
-"""Of the parts of a name in a certificate."""
+"""Abbreviations of the attributes in a certificate's distinguished name."""
 
-# -- connections
+# -- Connections
 
 
 def connection_fields(node: Node) -> Fields[Connection]:
-    """How a connection is shown. What only a socket has is missing for one within the process."""
+    """Return the fields of a connection. Socket details are omitted for in-process connections."""
 
     def served(
         get: Callable[[ServerConnection], object], without: object = LEFT_OUT
@@ -90,7 +90,7 @@ def _state(connection: Connection) -> str:
 
 
 def _distinguished_name(peer: Peer, whose: str) -> str | None:
-    """A name in a certificate, such as `CN=guest,O=Example` (RFC 4514)."""
+    """Format a certificate's subject or issuer, such as `CN=guest,O=Example` (RFC 4514)."""
     names = None if peer.certificate is None else peer.certificate.get(whose)
     if not isinstance(names, tuple):
         return None
@@ -105,14 +105,14 @@ def _validity(peer: Peer) -> str | None:
 
 
 def connection_details(connection: Connection) -> Row:
-    """How a channel or a queue names the connection that it belongs to."""
+    """Return the summary of a connection that is embedded in channel and queue rows."""
     address = None if connection.served is None else connection.served.peer.address
     host, port = address or ("", 0)
     return {"name": connection.address, "peer_host": host, "peer_port": port}
 
 
 def connections_of(vhosts: Iterable[VHost]) -> list[Connection]:
-    """Those of each virtual host as they came, without those by which administrators work."""
+    """Return each virtual host's connections in opening order, except internal management ones."""
     found: list[Connection] = []
     for vhost in vhosts:
         with vhost.guard:
@@ -121,7 +121,9 @@ def connections_of(vhosts: Iterable[VHost]) -> list[Connection]:
 
 
 def _visible(request: ApiRequest) -> list[Connection]:
-    """The connections that the user may see: its own, or with a tag all."""
+    """Return the user's own connections, or all connections if the user has the
+    `monitoring` tag.
+    """
     vhosts = request.vhosts("administrator" if "vhost" in request.names else "monitoring")
     found, login = connections_of(vhosts), request.login
     return [each for each in found if login.has("monitoring") or each.user == login.name]
@@ -165,21 +167,21 @@ def _close(request: ApiRequest) -> None:
 
 
 def _sessions(request: ApiRequest) -> object:
-    """Sessions of AMQP 1.0 are not listed."""
+    """Return an empty list, because AMQP 1.0 sessions are not reported."""
     _find(request)
     return []
 
 
-# -- channels
+# -- Channels
 
 
 def channel_name(channel: Channel) -> str:
-    """The name of its connection, and its number."""
+    """Return a channel's display name: the connection's name and the channel number."""
     return f"{channel.connection.address} ({channel.number})"
 
 
 def channel_fields(node: Node) -> Fields[Channel]:
-    """How a channel is shown."""
+    """Return the fields of a channel."""
     return {
         "name": channel_name,
         "number": lambda channel: channel.number,
@@ -205,12 +207,12 @@ def channel_fields(node: Node) -> Fields[Channel]:
 
 
 def _unconfirmed(channel: Channel) -> int:
-    """At least one until the next commit, which confirms all."""
+    """Return 1 if any confirms are waiting for the next commit, otherwise 0 (a lower bound)."""
     return int(channel.journal is not None and channel in channel.journal.confirms)
 
 
 def _uncommitted(channel: Channel) -> tuple[int, int]:
-    """Messages and acks of its transaction."""
+    """Return the numbers of messages and acks in the channel's open transaction."""
     transaction = channel.transaction
     if transaction is None:
         return 0, 0
@@ -218,7 +220,7 @@ def _uncommitted(channel: Channel) -> tuple[int, int]:
 
 
 def channels_of(connections: Iterable[Connection]) -> list[Channel]:
-    """The channels of these connections."""
+    """Return all channels of the given connections."""
     return [channel for each in connections for channel in each.channels]
 
 
@@ -241,11 +243,11 @@ def _channel(request: ApiRequest) -> object:
     return detailed(request, channel, {**channel_fields(request.node), **more})
 
 
-# -- consumers
+# -- Consumers
 
 
 def consumer_fields(node: Node) -> Fields[Consumer]:
-    """How a consumer is shown."""
+    """Return the fields of a consumer."""
 
     def timeout(consumer: Consumer) -> int:
         own = consumer.settings.timeout

@@ -1,4 +1,4 @@
-"""`/api/definitions`: exporting and importing them, for the broker or one virtual host."""
+"""`/api/definitions`: export and import, for the whole broker or one virtual host."""
 
 from __future__ import annotations
 
@@ -29,9 +29,9 @@ def _export(request: ApiRequest) -> object:
 
 
 def _import(request: ApiRequest, dry_run: bool = False) -> object:
-    """As in RabbitMQ, nothing is answered; with `changes=true`, what has changed."""
+    """Import definitions. As in RabbitMQ, the response is empty, unless `changes=true` is set."""
     definitions = read_definitions(_file(request))
-    # A client that imports as `guest` can still log in afterwards.
+    # Keep `guest`, so that a client that imports as `guest` can still log in afterwards.
     changes = import_definitions(
         request.broker, definitions, _vhost(request), dry_run=dry_run, guest_stays=True
     )
@@ -39,7 +39,7 @@ def _import(request: ApiRequest, dry_run: bool = False) -> object:
 
 
 def _file(request: ApiRequest) -> bytes:
-    """The file in the body: as it is, or as a web page sends it from a form."""
+    """Return the uploaded file: the raw body, or the `file` field of a multipart form."""
     kind = request.headers.get("content-type", "")
     if not kind.startswith("multipart/form-data"):
         return request.content or b"{}"
@@ -53,7 +53,9 @@ def _file(request: ApiRequest) -> bytes:
 
 
 PREVIEW = {"POST": partial(_import, dry_run=True)}
-"""What an import would change. RabbitMQ has no such path, and so imports nothing there."""
+"""A dry run of an import. It has its own path, unknown to RabbitMQ, so it can never
+import there.
+"""
 RESOURCES = (
     Resource("/definitions", {"GET": _export, "POST": _import}, "administrator"),
     Resource("/all-configuration", {"GET": _export, "POST": _import}, "administrator"),

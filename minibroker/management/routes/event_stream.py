@@ -1,7 +1,7 @@
-"""`/api/live`: any GET of the API, answered again whenever it changes (server-sent events).
+"""`/api/live`: streams API responses as server-sent events whenever they change.
 
-So a page shows what the API says, with the same rights, and a change comes within a second. Looking
-takes a tenth of the time at the most, however much there is to look at.
+The web UI thus shows exactly what a GET would return, with the same permissions, and sees a change
+within a second. Polling uses at most a tenth of the time, however large the broker is.
 """
 
 from __future__ import annotations
@@ -17,27 +17,30 @@ from starlette.responses import Response, StreamingResponse
 from ..refusals import bad_request
 
 PERIOD = 0.5
-"""Seconds between two looks, at least."""
+"""The minimum time between polls, in seconds."""
 STEP = 0.25
-"""Seconds after which it notices that the server closes, at the latest."""
+"""The maximum time to notice that the server is closing, in seconds."""
 REST = 10
-"""It rests so many times as long as a look took."""
+"""The pause after a poll, as a multiple of the time that the poll took."""
 MAX_PATHS = 20
 KEEP_ALIVE = 15
-"""Seconds after which something is sent in any case, to notice a client that is gone."""
+"""Seconds of silence after which a keep-alive comment is sent, to detect disconnected clients."""
 
 
 async def event_stream(
     request: Request, get: Callable[[Request], Response], is_closing: Callable[[], bool]
 ) -> Response:
-    """The answers to the paths of a query, as they change; `get` gives one, in a thread.
+    """Stream the responses for the query's `path` parameters as they change.
 
-    Raises Refused where there is no path, or too many.
+    `get` handles one GET request, and is called in a worker thread.
+
+    Raises:
+        ApiError: The query has no path, or too many.
     """
     paths = request.query_params.getlist("path")
     if not 0 < len(paths) <= MAX_PATHS:
         raise bad_request(f"path: 1 to {MAX_PATHS} paths of this API are wanted")
-    # A wrong login is refused at once, not in each event.
+    # Reject a failed login once, up front, rather than in every event.
     whoami = await run_in_threadpool(get, _for_path(request, "whoami"))
     if whoami.status_code != 200:
         return whoami
@@ -72,7 +75,7 @@ async def _events(
 
 
 def _for_path(request: Request, path: str) -> Request:
-    """The same request for another path of the API."""
+    """Return a copy of the request, as a GET for another API path."""
     where, _, query = path.partition("?")
     api, _, _ = request.scope["path"].rpartition("/")
     changed = {"method": "GET", "path": f"{api}/{where}", "query_string": query.encode()}

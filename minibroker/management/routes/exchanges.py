@@ -1,4 +1,4 @@
-"""`/api/exchanges` and `/api/bindings`: listing, making and deleting them."""
+"""`/api/exchanges` and `/api/bindings`: list, create and delete."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from ..to_json import LEFT_OUT, Fields, Row, as_json, binding_row
 
 
 class ExchangeInVHost(NamedTuple):
-    """An exchange does not know where it is."""
+    """An exchange paired with its virtual host, to which the exchange has no reference."""
 
     vhost: VHost
     exchange: Exchange
@@ -87,11 +87,11 @@ def _delete(request: ApiRequest) -> None:
         channel.delete_exchange(exchange.name, request.asks_for("if-unused"))
 
 
-# -- bindings
+# -- Bindings
 
 
 def _properties_key(routing_key: str, arguments: Table) -> str:
-    """What tells a binding from others between the same two: its key, and a hash of arguments."""
+    """Return a binding's ID among those with the same ends: its routing key and argument hash."""
     key = quote_plus(routing_key).replace("~", "%7E")
     if not arguments:
         return key or "~"
@@ -136,14 +136,14 @@ def _from_exchange(request: ApiRequest) -> object:
 
 
 def _ends(request: ApiRequest) -> tuple[str, str, str]:
-    """The source, the type of the destination, and the destination that the path names."""
+    """Return the source, destination type and destination named in the path."""
     if "queue" in request.names:
         return request.exchange_name(), "queue", request.names["queue"]
     return request.exchange_name(), "exchange", request.exchange_name("destination")
 
 
 def _with_ends(request: ApiRequest, vhost: VHost) -> list[Binding]:
-    """The bindings between the two that the path names. Under the lock."""
+    """Return the bindings between the path's source and destination. Hold the broker's lock."""
     source, kind, name = _ends(request)
     exchange = vhost.exchanges.get(source)
     destination = vhost.queues.get(name) if kind == "queue" else vhost.exchanges.get(name)

@@ -1,4 +1,4 @@
-"""`/api/health/checks` and its older forms: 200 if all is well, else 503 with the reason."""
+"""`/api/health/checks` and its legacy forms: 200 if healthy, otherwise 503 with the reason."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ OTHER_NAMES = {
     "mqtt/ssl": "mqtts",
     "http": "http/api management ui",
 }
-"""What the protocols of listeners may be called, too."""
+"""Alternative names for the listener protocols."""
 PROTOCOLS = {other: name for name, others in OTHER_NAMES.items() for other in others.split()}
 
 
@@ -26,15 +26,15 @@ def _failed(reason: str, **more: object) -> object:
 
 
 def _aliveness(request: ApiRequest) -> object:
-    """A message could be published in the virtual host. As in RabbitMQ 4, none is."""
-    request.vhost()  # 404 without one
+    """Check that a message could be published in the virtual host. As in RabbitMQ 4, none is."""
+    request.vhost()  # raises 404 if it does not exist
     with request.channel():
         blocked = request.broker.blocked
     return OK if blocked is None else _failed(blocked)
 
 
 def _alarms(request: ApiRequest) -> object:
-    """An alarm is what publishers wait for."""
+    """Check that no memory or disk alarm is blocking publishers."""
     blocked = request.broker.blocked
     if blocked is None:
         return OK
@@ -60,7 +60,7 @@ def _port(request: ApiRequest) -> object:
 
 
 def _protocol(request: ApiRequest) -> object:
-    """A protocol is spoken; of several, with commas between them, each."""
+    """Check that each protocol in a comma-separated list has a listener."""
     names = [each.strip().lower() for each in request.names["protocol"].split(",")]
     wanted = [PROTOCOLS.get(name, name) for name in names]
     protocols = sorted({listener.protocol for listener in request.broker.listeners})
@@ -70,7 +70,7 @@ def _protocol(request: ApiRequest) -> object:
 
 
 def _certificates(request: ApiRequest) -> object:
-    """No certificate that the broker shows expires within this time."""
+    """Check that no server certificate expires within the given period."""
     within, unit = request.names["within"], request.names["unit"]
     if not within.isdecimal() or unit not in SECONDS:
         raise bad_request(f"a number of {', '.join(SECONDS)} is wanted, not {within} {unit}")

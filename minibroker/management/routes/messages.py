@@ -1,7 +1,7 @@
-"""Messages: publishing them, looking at them, taking and sending them on, and where one would go.
+"""Endpoints to publish, get, peek at, move, copy, requeue and delete messages, and explain routing.
 
-RabbitMQ's API has only `publish` and `get`. The other paths show a message as `get` does, with more
-fields.
+RabbitMQ's API has only `publish` and `get`. The peek endpoints represent a message as `get` does,
+with additional fields.
 """
 
 from __future__ import annotations
@@ -30,21 +30,21 @@ if TYPE_CHECKING:
     from ...broker.contents import Moved, Peek, PeekedMessage
 
 CONFIRM_TIMEOUT = 30.0
-"""Seconds."""
+"""Seconds to wait for the confirm of a published message."""
 MAX_PEEK = 10_000
-"""Messages of one page."""
+"""The maximum number of messages on one page."""
 NUMBERS = ("delivery_mode", "priority", "timestamp")
 TIMES = ("expires_in", "due_in", "age")
-"""Fields in milliseconds, which only some messages have."""
+"""Durations in milliseconds, which only some messages have."""
 ACK_MODES: dict[str, Callable[[Channel], None]] = {
     "ack_requeue_true": lambda channel: channel.nack(0, multiple=True, requeue=True),
     "ack_requeue_false": lambda channel: channel.ack(0, multiple=True),
     "reject_requeue_true": lambda channel: channel.nack(0, multiple=True, requeue=True),
     "reject_requeue_false": lambda channel: channel.nack(0, multiple=True, requeue=False),
 }
-"""What becomes of the messages that `get` has taken."""
+"""How `get` settles the fetched messages, for each `ackmode`."""
 
-# -- publishing
+# -- Publishing
 
 
 def _publish(request: ApiRequest) -> object:
@@ -52,7 +52,8 @@ def _publish(request: ApiRequest) -> object:
     body.ensure_keys("routing_key", "properties", "payload", "payload_encoding")
     exchange = request.exchange().name
     payload, key, properties = _payload(body), body.text("routing_key"), _properties(body)
-    encode_properties(properties)  # a broker in memory would only warn of what cannot be carried
+    # Reject properties that AMQP cannot encode; an in-memory broker would only warn.
+    encode_properties(properties)
     with request.channel() as channel:
         channel.confirm_select()
         try:
@@ -86,7 +87,7 @@ def _payload(body: JsonObject) -> bytes:
 
 
 def _properties(body: JsonObject) -> Properties:
-    """Those that are known; others are passed over, as RabbitMQ does."""
+    """Parse the message properties in a request. As in RabbitMQ, unknown ones are ignored."""
     found = {name: value for name, value in body.table("properties").items() if name in FIELDS}
     if "headers" in found:
         found["headers"] = _header(body.inner("properties").amqp_table("headers"))
@@ -104,7 +105,7 @@ def _properties(body: JsonObject) -> Properties:
 
 
 def _header(value: object) -> Any:
-    """A value of JSON as RabbitMQ puts it into a header: all whole numbers have 64 bits."""
+    """Convert a JSON value to a header value. As in RabbitMQ, all integers become 64-bit."""
     if isinstance(value, dict):
         return {name: _header(each) for name, each in value.items()}
     if isinstance(value, list):
@@ -113,10 +114,10 @@ def _header(value: object) -> Any:
 
 
 def _is_routed(channel: Channel) -> bool:
-    """Whether a queue has the message that was just published. Waits for the confirm."""
+    """Wait for the confirm of the message just published, and return whether it was routed."""
     routed = True
     while True:
-        event = channel.connection.drain(CONFIRM_TIMEOUT)  # type: ignore[attr-defined]  # a local one
+        event = channel.connection.drain(CONFIRM_TIMEOUT)  # type: ignore[attr-defined]  # in-process
         if isinstance(event, Returned):
             routed = False
         elif isinstance(event, Confirmed):
@@ -127,7 +128,7 @@ def _is_routed(channel: Channel) -> bool:
             raise bad_request(f"the broker ended it: {event}")
 
 
-# -- taking and looking
+# -- Get and peek
 
 
 def _get(request: ApiRequest) -> object:
@@ -160,8 +161,9 @@ def _taken_row(entry: Entry, left: int, encoding: str, truncate: int | None) -> 
 
 
 def _content(properties: Properties, body: bytes, encoding: str) -> Row:
-    """Properties and payload, which is text where it is UTF-8 and "auto" is asked for."""
-    row = {"properties": as_json(properties.as_dict()) or []}  # RabbitMQ has a list for none
+    """Return the properties and payload. With "auto" encoding, a UTF-8 body is sent as a string."""
+    # RabbitMQ sends an empty list if there are no properties.
+    row = {"properties": as_json(properties.as_dict()) or []}
     if encoding == "auto":
         with suppress(UnicodeDecodeError):
             return {**row, "payload": bytes(body).decode(), "payload_encoding": "string"}
@@ -193,7 +195,7 @@ def _peek_held(request: ApiRequest) -> object:
 
 
 def _page(request: ApiRequest) -> dict[str, Any]:
-    """The page that a request wants, as arguments for `Contents`."""
+    """Return the requested page as keyword arguments for `Contents.peek` or `peek_held`."""
     body, vhost = request.body, request.names["vhost"]
     count, truncate = body.number("count", 50), _truncate(body)
     if count > MAX_PEEK:
@@ -226,7 +228,7 @@ def _peeked_row(found: PeekedMessage, encoding: str) -> Row:
     return row
 
 
-# -- sending on and deleting
+# -- Move, copy, requeue and delete
 
 
 def _send(request: ApiRequest, copy: bool) -> object:
@@ -257,7 +259,7 @@ def _delete(request: ApiRequest) -> object:
 
 
 def _selection(request: ApiRequest) -> dict[str, Any]:
-    """Which messages a request is about: some numbers, or the first ones up to a limit."""
+    """Return the request's message selection: specific numbers, or the first ones up to a limit."""
     numbers = request.body.fields.get("numbers")
     if numbers is not None and not (
         isinstance(numbers, list) and all(type(each) is int for each in numbers)
@@ -278,8 +280,9 @@ def _ensure_access(
     kind: Literal["queue", "exchange"],
     name: str,
 ) -> None:
-    """Raise AccessRefused if the user may not do that over AMQP either; to write to the default
-    exchange is to write to any queue.
+    """Raise `AccessRefused` if the user lacks the permission that AMQP would require.
+
+    Write permission on the default exchange allows writing to any queue.
     """
     with request.channel() as channel:
         channel.connection.access.check(verb, kind, name)

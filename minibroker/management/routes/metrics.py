@@ -1,7 +1,7 @@
-"""`/metrics` for Prometheus, with RabbitMQ's names: its dashboards and alerts work here, too.
+"""`/metrics` for Prometheus, using RabbitMQ's metric names so that its dashboards and alerts work.
 
-What an object is measured by is a field of the HTTP API; the tables here say which. Source:
-RabbitMQ documentation, "Monitoring with Prometheus and Grafana"; running RabbitMQs 3.10 and 4.2 for
+Each per-object metric is a field of the HTTP API; the tables below define the mapping. Source:
+RabbitMQ documentation, "Monitoring with Prometheus and Grafana"; running RabbitMQ 3.10 and 4.2 for
 names, types and labels.
 """
 
@@ -43,14 +43,14 @@ if TYPE_CHECKING:
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 SIZE = "message_size_bytes"
-"""The one histogram."""
+"""The name of the only histogram."""
 PROTOCOL = {"protocol": "amqp091"}
-"""The label for what all clients speak, as far as RabbitMQ has a word for it."""
+"""The protocol label for all clients, whichever protocol they actually use."""
 
 Labels: TypeAlias = dict[str, str]
 
-# What a kind of object is measured by: names of metrics, each with a field of the HTTP API. The
-# outer names are RabbitMQ's families, by which `/metrics/detailed` is asked.
+# The metrics of each kind of object, mapped to fields of the HTTP API. The outer keys are
+# RabbitMQ's metric families, which `/metrics/detailed` accepts as its `family` parameter.
 QUEUES: dict[str, dict[str, str]] = {
     "queue_coarse_metrics": {
         "queue_messages_ready": "messages_ready",
@@ -101,9 +101,9 @@ CONNECTIONS = {
     },
 }
 NOT_ADDED = {"queue_consumer_capacity", "queue_head_message_timestamp"}
-"""Of which a sum says nothing."""
+"""Metrics whose sum over all objects would be meaningless."""
 
-# What happened to messages, by the names that `counts` has for it.
+# Message counters, mapped to their names in `model.counts`.
 PUBLISHED = {
     "messages_published_total": "publish",
     "messages_confirmed_total": "confirm",
@@ -137,12 +137,12 @@ GLOBAL_DELIVERED = {
     "messages_acknowledged_total": "ack",
 }
 STRATEGIES = {"disabled": None, "at_most_once": "at-most-once", "at_least_once": "at-least-once"}
-"""What becomes of messages that queues give up, with the words of `x-dead-letter-strategy`."""
+"""The dead-letter strategy labels, mapped to the values of `x-dead-letter-strategy`."""
 DEATHS = {
     "classic": (("expired", "maxlen", "rejected"), ("disabled", "at_most_once")),
     "quorum": (("expired", "maxlen", "rejected", "delivery_limit"), tuple(STRATEGIES)),
 }
-"""By kind of queue: why it gives messages up, and what can become of them."""
+"""For each queue type, the possible dead-letter reasons and strategies."""
 NODE = {
     "alarms": {
         "alarms_free_disk_space_watermark": "disk_free_alarm",
@@ -169,11 +169,11 @@ NODE = {
     },
 }
 NEVER = ("alarms_file_descriptor_limit", "unreachable_cluster_peers_count")
-"""What alerts ask for, and is always 0 here."""
+"""Metrics that alert rules expect, but which are always 0 here."""
 
 
 class Sample(NamedTuple):
-    """One number."""
+    """One value of a metric, with its labels."""
 
     name: str
     value: Any
@@ -189,25 +189,27 @@ class Group(NamedTuple):
 
 
 class Metrics:
-    """What Prometheus is told of one broker."""
+    """Renders the Prometheus metrics of one broker."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
         self._broker = node.broker
         self._guard = node.broker.model.guard
         self._last: Counter[tuple[str, str]] = Counter()
-        """The last value of each counter of `aggregated`, by name and labels."""
+        """The last value of each counter in `aggregated`, by name and labels."""
         self._gone: Counter[tuple[str, str]] = Counter()
-        """By how much each has fallen."""
+        """The total by which each counter has decreased, which is added back to keep
+        it monotonic.
+        """
 
     def aggregated(self) -> str:
-        """`/metrics`: the broker as a whole."""
+        """Render `/metrics`: totals for the whole broker."""
         found = [*_identity(self._node, "aggregated"), *self._of_node()]
         with self._guard:
             vhosts = list(self._broker.vhosts.values())
             counts = add_up(map(vhost_counts, vhosts))
             found += [*self._about_all(vhosts, counts), *_totals(vhosts, counts)]
-            # Most of thousands of queues are idle, and add nothing.
+            # With thousands of queues, most are idle and contribute nothing.
             used = [it for it in _queues(vhosts) if it.message_count or it.unacked or it.consumers]
         for objects, metrics, _ in self._groups(vhosts, used):
             added = {name: get for name, get in metrics.items() if name not in NOT_ADDED}
@@ -217,7 +219,7 @@ class Metrics:
             return _as_text(map(self._never_falling, found), "rabbitmq_")
 
     def per_object(self) -> str:
-        """`/metrics/per-object`: each queue, channel and connection by itself."""
+        """Render `/metrics/per-object`: every queue, channel and connection separately."""
         found = [*_identity(self._node, "per-object"), *self._of_node()]
         with self._guard:
             vhosts = list(self._broker.vhosts.values())
@@ -233,7 +235,7 @@ class Metrics:
     def detailed(
         self, families: Collection[str], vhost_names: Collection[str], queue_names: Collection[str]
     ) -> str:
-        """`/metrics/detailed`: these families, of all virtual hosts and queues if none is named."""
+        """Render `/metrics/detailed` for the given families. An empty name filter selects all."""
         vhosts = list(self._broker.vhosts.values())
         vhosts = [each for each in vhosts if not vhost_names or each.name in vhost_names]
         queues = [each for each in _queues(vhosts) if not queue_names or each.name in queue_names]
@@ -255,9 +257,9 @@ class Metrics:
         )
 
     def _never_falling(self, sample: Sample) -> Sample:
-        """A sum of counters, with what those had counted that have gone away.
+        """Adjust a summed counter so that it does not decrease when objects are deleted.
 
-        Prometheus takes a counter that falls for one that began anew, and adds all of it once more.
+        Prometheus treats a decrease as a counter reset, and would count the whole value again.
         """
         if not sample.name.endswith("_total"):
             return sample
@@ -267,7 +269,10 @@ class Metrics:
         return sample._replace(value=sample.value + self._gone[series])
 
     def _of_node(self, families: Collection[str] | None = None) -> Iterator[Sample]:
-        """These families, or all. Not under the lock: it asks the disk, and lists open files."""
+        """Yield the node metrics of the given families, or of all.
+
+        Do not hold the lock: this queries the disk and lists the open files.
+        """
         node = node_row(self._node)
         for name, field in _chosen(NODE, families).items():
             yield Sample(name, int(node[field]), {})
@@ -290,7 +295,7 @@ class Metrics:
     def _groups(
         self, vhosts: list[VHost], queues: list[BaseQueue], families: Collection[str] | None = None
     ) -> Iterator[Group]:
-        """These queues, with all channels and connections, and the families of each, or all."""
+        """Yield groups for these queues and all channels and connections, filtered by family."""
 
         def chosen(tables: Mapping[str, dict[str, str]], fields: Fields[Any]) -> Fields[Any]:
             return {metric: fields[field] for metric, field in _chosen(tables, families).items()}
@@ -300,7 +305,7 @@ class Metrics:
         metrics = chosen(CHANNELS, channel_fields(self._node))
         yield Group(channels_of(connections), metrics, lambda each: {"channel": channel_name(each)})
         metrics = chosen(CONNECTIONS, connection_fields(self._node))
-        # RabbitMQ calls this label so for connections, too.
+        # RabbitMQ also uses the label `channel` for connections.
         yield Group(connections, metrics, lambda each: {"channel": each.address})
 
     def _of_objects(self, groups: Iterable[Group]) -> Iterator[Sample]:
@@ -319,7 +324,7 @@ class Metrics:
 def _chosen(
     tables: Mapping[str, dict[str, str]], families: Collection[str] | None
 ) -> dict[str, str]:
-    """The metrics of these families, or of all."""
+    """Return the metrics of the given families, or of all families for `None`."""
     names = [name for name in tables if families is None or name in families]
     return {metric: field for name in names for metric, field in tables[name].items()}
 
@@ -343,14 +348,14 @@ def _identity(node: Node, endpoint: str) -> Iterator[Sample]:
 
 
 def _deaths(broker: Broker) -> Iterator[Sample]:
-    """Messages that queues gave up."""
+    """Yield the dead-letter counters."""
     for kind, (reasons, strategies) in DEATHS.items():
         for reason in reasons:
             for strategy in strategies:
                 labels = {"queue_type": f"rabbit_{kind}_queue", "dead_letter_strategy": strategy}
                 count = broker.model.deaths[kind, reason, STRATEGIES[strategy]]
                 yield Sample(f"global_messages_dead_lettered_{reason}_total", count, labels)
-    # A letter is in its queues at once: each of them is confirmed.
+    # A dead-lettered message reaches its target queues immediately, so all count as confirmed.
     reasons, _ = DEATHS["quorum"]
     confirmed = sum(broker.model.deaths["quorum", reason, "at-least-once"] for reason in reasons)
     labels = {"queue_type": "rabbit_quorum_queue", "dead_letter_strategy": "at_least_once"}
@@ -370,7 +375,7 @@ def _queue_info(queue: BaseQueue) -> Sample:
     return Sample("queue_info", 1, _queue_labels(queue) | labels)
 
 
-# -- what happened to messages since the broker began
+# -- Message counters since startup
 
 
 def _routed(vhosts: Iterable[VHost]) -> int:
@@ -390,7 +395,7 @@ def _totals(vhosts: list[VHost], counts: Counts) -> Iterator[Sample]:
 
 
 def _published(vhosts: list[VHost], *prefixes: str) -> Iterator[Sample]:
-    """The same by exchange; RabbitMQ has them by channel, too."""
+    """Yield the publish counter of each exchange. RabbitMQ also breaks it down by channel."""
     for vhost in vhosts:
         for prefix, exchange in product(prefixes, vhost.exchanges.values()):
             labels = {"vhost": vhost.name, "exchange": exchange.name}
@@ -410,8 +415,8 @@ def _by_protocol(vhosts: list[VHost], channels: list[Channel], counts: Counts) -
 
 
 def _sizes(sizes: list[int]) -> Iterator[Sample]:
-    """How large published messages are; Prometheus wants to know how many are up to a size."""
-    counts = list(accumulate(sizes[:-1]))  # the last one is the sum of their bytes
+    """Yield the histogram of published message sizes, with cumulative buckets."""
+    counts = list(accumulate(sizes[:-1]))  # the last element is the total size in bytes
     for end, count in zip((*map(str, SIZES), "+Inf"), counts, strict=True):
         yield Sample(f"{SIZE}_bucket", count, {**PROTOCOL, "le": end})
     yield Sample(f"{SIZE}_sum", sizes[-1], PROTOCOL)
@@ -430,11 +435,11 @@ def _cluster(vhosts: Iterable[VHost], families: Collection[str]) -> Iterator[Sam
                 yield Sample("exchange_name", 1, labels)
 
 
-# -- the text
+# -- Text format
 
 
 def _as_text(samples: Iterable[Sample], prefix: str) -> str:
-    """The samples in Prometheus' text format, those of one name together."""
+    """Render samples in Prometheus' text format, grouped by metric name."""
     by_name: dict[str, list[str]] = {}
     for name, value, labels in samples:
         place = ",".join(f'{label}="{_escaped(text)}"' for label, text in labels.items())
@@ -453,7 +458,7 @@ def _escaped(text: str) -> str:
     return text.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
 
 
-# -- over HTTP
+# -- HTTP
 
 
 PATHS: dict[str, Callable[[Metrics, QueryParams], str]] = {
@@ -466,10 +471,10 @@ PATHS: dict[str, Callable[[Metrics, QueryParams], str]] = {
 
 
 def app(broker: Broker) -> Starlette:
-    """An application for a port of its own, where nobody logs in."""
+    """Build the application for the dedicated metrics port, which requires no login."""
     metrics = Metrics(Node(broker))
 
-    # No coroutine: Starlette calls it in a thread, as it waits for the broker.
+    # Not a coroutine, so that Starlette runs it in a thread: it may block on the broker.
     def answer(path: str, request: Request) -> Response:
         return Response(PATHS[path](metrics, request.query_params), media_type=CONTENT_TYPE)
 
@@ -477,7 +482,7 @@ def app(broker: Broker) -> Starlette:
 
 
 def resources(node: Node) -> list[Resource]:
-    """The same paths beside the HTTP API, for users who may look at the whole broker."""
+    """Return the metrics paths for the HTTP API's port, where the `monitoring` tag is required."""
     metrics = Metrics(node)
 
     def answer(path: str, request: ApiRequest) -> Response:

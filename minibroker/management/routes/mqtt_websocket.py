@@ -1,6 +1,6 @@
-"""`/ws`: MQTT over a WebSocket, whose messages are the bytes that other clients send by TCP.
+"""`/ws`: MQTT over WebSocket. The WebSocket messages carry the same bytes as MQTT over TCP.
 
-Source: MQTT 3.1.1 and MQTT 5, chapter 6; RabbitMQ's plugin Web MQTT for the path.
+Source: MQTT 3.1.1 and MQTT 5, chapter 6; RabbitMQ's Web MQTT plugin for the path.
 """
 
 from __future__ import annotations
@@ -26,7 +26,9 @@ SUBPROTOCOLS = ("mqtt", "mqttv3.1")
 
 
 def subprotocol_of(socket: WebSocket) -> str:
-    """The one that a client wants. Raises Refused."""
+    """Return the first MQTT subprotocol that the client offers. Raises `ApiError` if
+    there is none.
+    """
     for each in socket.scope["subprotocols"]:
         if each in SUBPROTOCOLS:
             return str(each)
@@ -34,7 +36,7 @@ def subprotocol_of(socket: WebSocket) -> str:
 
 
 class MQTTWebSocket:
-    """Carries the bytes between a WebSocket and its `MQTTConnection`, whose `Outlet` it is."""
+    """Transfers bytes between a WebSocket and an `MQTTConnection`, acting as its `Outlet`."""
 
     def __init__(self, broker: Broker, socket: WebSocket) -> None:
         self._model = broker.model
@@ -48,16 +50,16 @@ class MQTTWebSocket:
         )
         self._name = "unix" if client is None else f"{client.host}:{client.port}"
         self._due = asyncio.Event()
-        """Whether there may be something to write."""
+        """Set when there may be data to write."""
         self._readable = asyncio.Event()
-        """Whether more is wanted of the client."""
+        """Set when the connection is ready for more input."""
         self._over = asyncio.Event()
-        """Whether nobody waits for the client any longer."""
+        """Set when the broker stops waiting for the client."""
         self._settings = ServerSettings()
         self._connection = MQTTConnection(broker, self._settings, self._peer, self)
 
     async def serve(self) -> None:
-        """Until one of both sides ends it."""
+        """Serve the connection until either side closes it."""
         tasks = [
             asyncio.create_task(each) for each in (self._read(), self._write(), self._over.wait())
         ]
@@ -82,7 +84,7 @@ class MQTTWebSocket:
             await self._readable.wait()
 
     def _receive(self, data: bytes | None) -> None:
-        """Take a message; None is one of text."""
+        """Process a WebSocket message. `None` stands for a text message, which is an error."""
         if data is None:
             self._connection.fail(FrameInvalid("MQTT comes in binary messages, and not in text"))
             return
@@ -90,7 +92,7 @@ class MQTTWebSocket:
         self._peer.reads += 1
         try:
             self._connection.receive(data)
-        except Exception as error:  # noqa: BLE001 -- it is told
+        except Exception as error:  # noqa: BLE001 -- reported below
             self._model.failed(f"an error of the broker: serving {self._name}", error)
             self._connection.fail(InternalError("an error of the broker, see its log"))
 
@@ -99,7 +101,8 @@ class MQTTWebSocket:
         while not ending:
             await self._due.wait()
             self._due.clear()
-            ending = self._connection.ending  # before the last is taken: nothing comes after it
+            # Read this before taking the data, so that no output can follow the close.
+            ending = self._connection.ending
             data = self._take()
             try:
                 if data:
@@ -107,12 +110,13 @@ class MQTTWebSocket:
                 if ending:
                     await self._socket.close()
             except (WebSocketDisconnect, RuntimeError):
-                return  # the server closed the socket before it says so: Starlette and uvicorn
+                # Starlette and uvicorn raise these if the socket closed before they reported it.
+                return
             if self._connection.reading:
                 self._readable.set()
 
     def _take(self) -> bytes:
-        """What is to be written."""
+        """Return the connection's pending output, and expedite a commit that confirms wait for."""
         journal = self._model.journal
         if journal is not None and journal.confirms:
             journal.committer.hasten()
@@ -122,21 +126,21 @@ class MQTTWebSocket:
             self._peer.writes += 1
         return data
 
-    # -- what the connection calls
+    # -- Callbacks from the connection
 
     def woken(self) -> None:
-        """The connection has something to write, or has ended. Called in any thread."""
-        with suppress(RuntimeError):  # the loop is closed, and with it the socket
+        """Schedule a write, because the connection has output or has ended. Thread-safe."""
+        with suppress(RuntimeError):  # the event loop is closed, and so is the socket
             self._loop.call_soon_threadsafe(self._look)
 
     def _look(self) -> None:
         self._due.set()
-        self._connection.notice()  # also while the client does not take what is written
+        self._connection.notice()  # needed even while the client is not reading
         if self._connection.aborted:
             self._over.set()
         elif self._connection.ending:
             self._loop.call_later(self._settings.close_timeout, self._over.set)
 
     def told(self, event: str, **fields: object) -> None:
-        """Log an event of the connection."""
+        """Log a connection event."""
         log_event(self._name, event, fields)

@@ -1,4 +1,4 @@
-"""`/api/nodes` and `/api/auth/attempts`: the one node that there is, which is this process."""
+"""`/api/nodes` and `/api/auth/attempts`. The only node is this process."""
 
 from __future__ import annotations
 
@@ -25,7 +25,10 @@ if TYPE_CHECKING:
     from ...broker.broker import Broker
 
 DISK_FREE_LIMIT = 50_000_000
-"""Bytes that RabbitMQ wants to be free by default. Here publishing stops when a write fails."""
+"""RabbitMQ's default free disk space limit, in bytes.
+
+It is only reported: MiniBroker blocks publishers when a write fails.
+"""
 MEMORY_PARTS = (
     "connection_readers", "connection_writers", "connection_channels", "connection_other",
     "queue_procs", "quorum_queue_procs", "stream_queue_procs", "stream_queue_replica_reader_procs",
@@ -34,11 +37,11 @@ MEMORY_PARTS = (
     "code", "atom", "other_system", "allocated_unused", "reserved_unallocated",
     "quorum_queue_dlx_procs",
 )  # fmt: skip
-"""What an Erlang system divides its memory into."""
+"""The categories of RabbitMQ's memory breakdown."""
 
 
 def node_row(node: Node) -> Row:
-    """How the node is shown."""
+    """Return the JSON representation of the node."""
     broker, max_files = node.broker, max_open_files() or 0
     alarm, alarms = broker.model.alarm, broker.model.gate.words or ""
     numbers = {
@@ -94,7 +97,7 @@ def node_row(node: Node) -> Row:
 
 
 def exchange_types() -> list[Row]:
-    """The types that an exchange may have."""
+    """List the supported exchange types."""
     return [
         {"name": name, "description": f"AMQP {name} exchange", "enabled": True} for name in TYPES
     ]
@@ -110,7 +113,7 @@ def _node(request: ApiRequest) -> object:
 
 
 def _memory(_: ApiRequest) -> Row:
-    """The memory of the process. Python does not say which part is for what."""
+    """Report the process's memory, all as "other_proc" because Python provides no breakdown."""
     used = memory_used()
     total = {"rss": used, "allocated": used, "erlang": used}
     parts = {**dict.fromkeys(MEMORY_PARTS, 0), "other_proc": used}
@@ -122,7 +125,7 @@ def _relative_memory(_: ApiRequest) -> object:
 
 
 def login_attempts(broker: Broker) -> list[Row]:
-    """How many attempts to log in failed, and how many succeeded, by protocol."""
+    """Return the numbers of failed and successful logins, by protocol."""
     counts = broker.users.attempts
     return [
         {
@@ -149,6 +152,6 @@ RESOURCES = (
     Resource("/nodes/{node}/memory", {"GET": _memory}, "monitoring"),
     Resource("/nodes/{node}/memory/relative", {"GET": _relative_memory}, "monitoring"),
     Resource("/auth/attempts/{node}", ATTEMPTS, "monitoring"),
-    # RabbitMQ counts these only where `track_auth_attempt_source` is set.
+    # RabbitMQ counts attempts by source only if `track_auth_attempt_source` is set.
     Resource("/auth/attempts/{node}/source", ATTEMPTS | {"GET": lambda _: []}, "monitoring"),
 )

@@ -1,4 +1,4 @@
-"""`/api/overview` and others about the broker as a whole: who is asking, its version, its setup."""
+"""`/api/overview` and other broker-wide endpoints: login, current user, version, configuration."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def _overview(request: ApiRequest) -> object:
 
 
 def object_totals(vhosts: Sequence[VHost]) -> dict[str, int]:
-    """How many things there are in virtual hosts. Called under the broker's lock."""
+    """Count the objects in the virtual hosts, by kind. The caller must hold the broker's lock."""
     connections = connections_of(vhosts)
     channels = channels_of(connections)
     return {
@@ -95,7 +95,7 @@ def _version(request: ApiRequest) -> object:
 
 
 def _check_login(request: ApiRequest) -> object:
-    """Whether the name and password of a form are right. Nothing is kept: each request has both."""
+    """Check the credentials in a login form. No session is created: every request carries them."""
     form = parse_qs(request.content.decode(errors="replace"), keep_blank_values=True)
     name, password = (form.get(field, [""])[0] for field in ("username", "password"))
     log_in(request.broker, name, password.encode(), request.from_here)
@@ -103,7 +103,7 @@ def _check_login(request: ApiRequest) -> object:
 
 
 def _effective_config(request: ApiRequest) -> Response:
-    """RabbitMQ answers with Erlang's terms; here it has the form of `rabbitmq.conf`."""
+    """Return the configuration in `rabbitmq.conf` format, where RabbitMQ returns Erlang terms."""
     broker = request.broker
     settings: dict[str, object] = {}
     count: Counter[str] = Counter()
@@ -126,7 +126,7 @@ def _effective_config(request: ApiRequest) -> Response:
 
 
 def _reset(request: ApiRequest) -> None:
-    """Forget earlier looks, from which rates and samples are made."""
+    """Discard the readings from which rates and chart samples are computed."""
     with request.broker.model.guard:
         request.node.rates.clear()
         request.node.history.clear()

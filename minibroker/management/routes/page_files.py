@@ -1,4 +1,4 @@
-"""`/` and `/page`, the files of the folder `page`; `/api`, a list of all paths for a browser."""
+"""The web UI's static files at `/` and `/page`, and an HTML list of all endpoints at `/api`."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ TYPES = {
     "svg": "image/svg+xml",
 }
 HEADERS = {
-    # Nothing comes from elsewhere, and nothing in a page is run but these files.
+    # Load nothing from other origins, and run no scripts except these files.
     "content-security-policy": "default-src 'none'; script-src 'self'; style-src 'self'; "
     "img-src 'self' blob:; connect-src 'self'; base-uri 'none'; form-action 'none'; "
     "frame-ancestors 'none'",
@@ -38,7 +38,10 @@ HEADERS = {
 
 
 def page_routes(is_open: Callable[[], bool], is_tested: bool = False) -> list[Route]:
-    """The page and its parts. `is_open` is whether it needs no login on this machine."""
+    """Return the routes that serve the web UI.
+
+    `allows_auto_login` returns whether a browser on this machine may skip the login form.
+    """
 
     def about(request: Request) -> Response:
         needs_no_login = is_from_here(request) and is_open()
@@ -66,7 +69,7 @@ def _file(path: str, content: bytes, kind: str) -> Route:
 
 
 def is_open(broker: Broker) -> bool:
-    """Whether everybody knows how to log in, and nobody can do it from another machine."""
+    """Return whether `guest` has the default password and all listeners are local-only."""
     with broker.model.guard:
         return broker.users.verify("guest", b"guest") and all(
             each.port == 0 or each.address in {"127.0.0.1", "::1"} for each in broker.listeners
@@ -85,7 +88,7 @@ REFERENCE = """<!doctype html>
 
 
 def reference(resources: Iterable[Resource]) -> Route:
-    """The list of all paths, which needs no login."""
+    """Return the route that lists all API paths. It requires no login."""
     rows = [
         f"<tr><td><code>{escape(each.path)}</code><td>{', '.join(each.methods)}"
         f"<td>{each.needs or 'no login'}"

@@ -1,4 +1,4 @@
-"""`/api/parameters` and `/api/global-parameters`, one of which is the cluster's name."""
+"""`/api/parameters`, `/api/global-parameters` and `/api/cluster-name`."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from ..refusals import bad_request, or_not_found
 from ..request import ApiRequest, Resource, put_response
 from ..to_json import VHOST_LIMITS, Row, parameter_rows
 
-# -- those of virtual hosts
+# -- Virtual host parameters
 
 
 def _parameter_rows(request: ApiRequest) -> list[Row]:
@@ -32,7 +32,7 @@ def _parameter(request: ApiRequest) -> object:
 def _put_parameter(request: ApiRequest) -> object:
     component = request.names["component"]
     if component != "vhost-limits":
-        # Kept in silence, a shovel would be believed to work.
+        # If a shovel parameter were silently stored, the user would assume that the shovel works.
         raise bad_request(f"Validation failed\n\ncomponent {component} not found\n")
     was_there, limits = _find_parameter(request) is not None, request.body.table("value")
     request.body.ensure_keys("value")
@@ -58,7 +58,7 @@ def _delete_parameter(request: ApiRequest) -> None:
         request.broker.set_parameter(row["component"], row["name"], None, vhost=vhost.name)
 
 
-# -- those of the broker
+# -- Global parameters
 
 
 def _globals(request: ApiRequest) -> dict[str, object]:
@@ -87,7 +87,7 @@ def _put_global(request: ApiRequest) -> object:
 
 
 def _delete_global(request: ApiRequest) -> None:
-    _global_parameter(request)  # 404 without one
+    _global_parameter(request)  # raises 404 if it does not exist
     request.broker.set_parameter("", request.names["name"], None, vhost=None)
 
 

@@ -1,4 +1,4 @@
-"""`/api/queues`: what they hold; declaring, purging and deleting them."""
+"""`/api/queues`: list and inspect, declare, purge and delete."""
 
 from __future__ import annotations
 
@@ -23,12 +23,14 @@ WITHOUT_STATS = (
     "name", "vhost", "type", "durable", "auto_delete", "exclusive", "arguments", "node", "state",
     "policy", "operator_policy", "effective_policy_definition", "internal", "internal_owner",
 )  # fmt: skip
-"""The fields that do not depend on what happens in a queue."""
+"""The fields that are not statistics, which are returned even with `disable_stats`."""
 
 
 def queue_fields(node: Node) -> Fields[BaseQueue]:
-    """How a queue is shown in a list, for one request."""
-    # Several fields in turn need those of one queue.
+    """Return the fields of a queue in a list. They cache values, so use them for one
+    request only.
+    """
+    # Several consecutive fields need the sizes of the same queue.
     sizes = lru_cache(maxsize=1)(partial(body_sizes, cache(held)))
 
     def of_replicas(value: object) -> Callable[[BaseQueue], object]:
@@ -89,7 +91,7 @@ def queue_fields(node: Node) -> Fields[BaseQueue]:
 
 def _arguments(queue: BaseQueue) -> object:
     kind = {"x-queue-type": queue.kind} if queue.vhost.profile.untyped_is_classic else {}
-    expires = queue.declared.expires  # a client of MQTT may have changed it since
+    expires = queue.declared.expires  # an MQTT client may have changed it since the declaration
     expiry = {} if expires is None else {"x-expires": expires}
     return as_json({**queue.declaration.arguments, **kind, **expiry})
 
@@ -106,8 +108,8 @@ def _identity(queue: BaseQueue) -> tuple[str, str, str]:
 def _messages(queue: BaseQueue) -> int:
     if queue.kind == "stream":
         return queue.message_count
-    # 10,000 queues are sorted by this: most never had a message, which the number of the last one
-    # tells without a call.
+    # Fast path for sorting 10,000 queues by this field: most have never had a message, which the
+    # sequence number shows without a function call.
     if not queue.seq:
         return 0
     return queue.message_count + queue.handed - queue.acked - queue.came_back
@@ -121,7 +123,7 @@ TOTALS: dict[str, Callable[[BaseQueue], int]] = {
 
 
 def _capacity(queue: BaseQueue) -> float:
-    """Whether a consumer could take a message now: from 0 to 1, in RabbitMQ over some seconds."""
+    """Return 1.0 if a consumer can accept a message now, else 0.0. RabbitMQ averages over time."""
     return float(bool(queue.waiting))
 
 
@@ -130,7 +132,7 @@ def _tag_of(queue: BaseQueue, is_meant: Callable[[Consumer], object]) -> str | N
 
 
 def _head_timestamp(queue: BaseQueue) -> object:
-    """The property `timestamp` of the next message, where it is in memory."""
+    """Return the `timestamp` property of the next message, if that message is in memory."""
     if not isinstance(queue, Queue):
         return None
     _, _, head = next(queue.ready.pieces(), (0, False, None))
@@ -140,19 +142,19 @@ def _head_timestamp(queue: BaseQueue) -> object:
 
 
 def _idle_since(node: Node, queue: BaseQueue) -> str:
-    """Since when nothing has happened in a queue, as far as anybody looked."""
+    """Return the time at which a request first saw the queue's counters at their current values."""
     events = queue.seq + queue.entered + queue.handed + queue.acked + queue.gets + queue.discarded
     since = timedelta(milliseconds=node.rates.unchanged_since(_identity(queue), events))
     return (datetime.fromtimestamp(0, UTC) + since).isoformat(timespec="milliseconds")
 
 
-# -- requests
+# -- Handlers
 
 
 def _queues(request: ApiRequest) -> object:
     found: list[BaseQueue] = []
     for vhost in request.vhosts():
-        with vhost.guard:  # names are sorted four times as fast as queues by a key
+        with vhost.guard:  # sorting names is four times as fast as sorting queues by a key
             found += [vhost.queues[name] for name in sorted(vhost.queues)]
     fields = queue_fields(request.node)
     if request.asks_for("disable_stats"):

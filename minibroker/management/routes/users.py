@@ -1,7 +1,8 @@
-"""`/api/users`, their limits, and their permissions in virtual hosts and for topics.
+"""`/api/users`, user limits, permissions and topic permissions.
 
-While a broker has no user, `guest` may do everything. It is shown as a user, and becomes a real one
-when the API changes users, so that whoever does that as `guest` can go on (decision 45).
+While a broker has no users, an implicit `guest` has full access. The API lists it as a user, and
+turns it into a real one before changing any user, so that a client logged in as `guest` is not
+locked out.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
 
 
 def _users_of(request: ApiRequest) -> list[User]:
-    """The user of the path, or all if it names none. Raises Refused."""
+    """Return the user named in the path, or all users if it names none. Raises `ApiError`."""
     name = request.names.get("user")
     found = [user for user in request.broker.accounts() if name in {None, user.name}]
     if not found:
@@ -92,7 +93,7 @@ def _delete_several(request: ApiRequest) -> None:
 
 
 def _hash(request: ApiRequest) -> object:
-    """What would be kept of a password: for files of definitions."""
+    """Return a salted hash of a password, for use in a definitions file."""
     return {"ok": hash_password(request.names["password"], secrets.token_bytes(SALT_SIZE))}
 
 
@@ -124,18 +125,18 @@ def _keep(
     said: dict[str, int | None],
     **secret: str | None,
 ) -> None:
-    """Add a user or change it. Limits that are not `said` stay."""
+    """Create or update a user. Limits that are not in `new_limits` keep their values."""
     before = broker.user_limits(name) if name in broker.users.by_name else {}
     limits = before | said
     connections, channels = limits.get("max-connections"), limits.get("max-channels")
     broker.add_user(name, tags, connections, channels=channels, **secret)
 
 
-# -- permissions
+# -- Permissions
 
 
 def _granted(request: ApiRequest, rows_of: Callable[[list[User]], list[Row]]) -> list[Row]:
-    """Those of the user and the virtual host of the path, as far as it names them."""
+    """Return the permission rows, filtered by the path's user and virtual host if it has them."""
     rows = rows_of(_users_of(request))
     if "vhost" not in request.names:
         return rows
@@ -170,12 +171,12 @@ def _put_permission(request: ApiRequest) -> object:
 
 
 def _patterns(request: ApiRequest, vhost: str, said: JsonObject) -> dict[str, str]:
-    """Permissions by their verbs, which can be granted."""
+    """Validate and return the configure, write and read patterns in a request."""
     said.ensure_keys(*VERBS)
     if vhost not in request.broker.vhosts:
         raise bad_request("vhost_or_user_not_found")
     patterns = {verb: said.text(verb) for verb in VERBS}
-    Permissions(**patterns)  # refuses what is no pattern
+    Permissions(**patterns)  # raises on an invalid regular expression
     return patterns
 
 
@@ -185,7 +186,7 @@ def _grant(broker: Broker, name: str, vhost: str, patterns: dict[str, str]) -> N
 
 
 def _delete_permission(request: ApiRequest) -> None:
-    _permission(request)  # 404 without one
+    _permission(request)  # raises 404 if it does not exist
     request.broker.keep_guest()
     request.broker.clear_permissions(request.names["user"], request.names["vhost"])
 

@@ -20,7 +20,8 @@ from ..to_json import VHOST_LIMITS, Fields, vhost_limits, vhost_metadata
 
 
 def _fields(node: Node) -> Fields[VHost]:
-    totals = lru_cache(maxsize=1)(lambda vhost: message_totals([vhost]))  # six fields need them
+    # Cached, because six fields need the totals.
+    totals = lru_cache(maxsize=1)(lambda vhost: message_totals([vhost]))
     numbers: dict[str, Callable[[VHost], int]] = {
         "messages": lambda vhost: totals(vhost)["messages"],
         "messages_ready": lambda vhost: totals(vhost)["messages_ready"],
@@ -70,7 +71,8 @@ def _put(request: ApiRequest) -> object:
             name,
             description=body.text("description", ""),
             tags=body.fields.get("tags") or (),
-            default_queue_type=None if kind in {"", "undefined"} else kind,  # as none is shown
+            # GET reports an unset type as "undefined".
+            default_queue_type=None if kind in {"", "undefined"} else kind,
         )
     except (TypeError, ValueError):
         if not was_there:
@@ -93,7 +95,7 @@ def _protect(request: ApiRequest, protected: bool = True) -> None:
 
 
 def _start(request: ApiRequest) -> None:
-    request.vhost()  # each that is there runs
+    request.vhost()  # every existing virtual host is already running
 
 
 def _limits(request: ApiRequest) -> object:
