@@ -1,6 +1,6 @@
-"""The test kit: a broker for tests, with assertions, a clock, faults, and answers.
+"""The test kit: a broker for tests, with assertions, a manual clock, fault injection and lint.
 
-`TestBroker` is all of it in one object; the pytest plugin has it as fixtures.
+`TestBroker` provides all of these in one object. The pytest plugin exposes it through fixtures.
 """
 
 from __future__ import annotations
@@ -39,7 +39,9 @@ _HOMES = {
     "move_program": "patches.program_time",
     "set_patience": "waiting.deadline",
 }
-"""Where each name is; imported when it is wanted, so that the plugin costs nothing unused."""
+"""The module that defines each name. Lazy imports keep the plugin cheap for runs that do not use
+it.
+"""
 
 
 __getattr__ = lazy_getattr(__name__, _HOMES)

@@ -1,4 +1,4 @@
-"""What a test asserts of one virtual host: what was published, lies in queues, was given up."""
+"""Assertions about published, queued and dead-lettered messages in one virtual host."""
 
 from __future__ import annotations
 
@@ -21,64 +21,68 @@ T = TypeVar("T")
 PROPERTIES = frozenset(FIELDS) - {"headers"} | {"mandatory"}
 JSON = Properties(content_type="application/json", content_encoding="utf-8")
 NEAREST = 3
-"""Of how many messages the difference is shown."""
+"""Maximum number of near matches for which a failure message shows a diff."""
 
 
 @dataclass(slots=True)
 class QueueState:
-    """What is in a queue at one moment."""
+    """The state of a queue at one moment."""
 
     ready: int
     unacked: int
     consumers: int
     messages: Callable[[], list[QueuedMessage]]
-    """Gives the ready ones, for those who want to see them."""
+    """Returns the ready messages. Called only when they are needed."""
     is_fragile: bool = False
-    """Whether to look at them may cost a message, or skip the test."""
+    """Whether reading the messages could lose one of them or skip the test (on a real broker)."""
 
     @property
     def numbers(self) -> dict[str, int]:
-        """The three numbers, by their names."""
+        """The ready, unacked and consumer counts, by name."""
         return {"ready": self.ready, "unacked": self.unacked, "consumers": self.consumers}
 
 
 class Assertions(ABC):
-    """Questions and assertions about one virtual host.
+    """Queries and assertions about one virtual host.
 
-    What is expected may be any value that compares equal (`unittest.mock.ANY`, `pytest.approx`,
-    dirty-equals), or a function that is called with what is there. `body` is compared with the
-    body as it is decoded by its content type; bytes with the body as it was published, and text
-    with both. Of `headers` those that are named count.
+    An expected value can be anything that compares equal (`unittest.mock.ANY`, `pytest.approx`,
+    dirty-equals) or a predicate, which is called with the actual value. `body` is compared with the
+    body decoded according to its content type. Bytes are also compared with the raw body, and so is
+    a string, as UTF-8. Only the headers named in `headers` are compared.
     """
 
     __slots__ = ()
 
-    # -- where the answers come from
+    # -- data sources
 
     @abstractmethod
     def _all_published(self) -> list[PublishedMessage]:
-        """What was published, oldest first."""
+        """Return all published messages, oldest first."""
 
     @abstractmethod
     def _all_given_up(self) -> list[DeadMessage]:
-        """What queues gave up, oldest first."""
+        """Return all messages that queues dead-lettered or dropped, oldest first."""
 
     @abstractmethod
     def _state(self, queue: str) -> QueueState:
-        """What is in a queue. Raises AssertionError for one that there is not."""
+        """Return the state of a queue. Raises AssertionError if the queue does not exist."""
 
     @abstractmethod
     def _summary(self) -> str:
-        """What went on, for the report of a test that failed; empty if nothing did."""
+        """Return the activity summary for a failed test's report, or "" if there was
+        no activity.
+        """
 
     def _gap(self) -> str:
-        """What of all that happened is not known any more, in a sentence; empty for nothing."""
+        """Return a sentence about history that has been discarded, or "" if it is complete."""
         return ""
 
-    def _catch_up_with(self, holds: Callable[[], bool]) -> None:  # noqa: B027 -- ours need not
-        """Give a broker that lags behind its clients the time to make something come true."""
+    def _catch_up_with(self, holds: Callable[[], bool]) -> None:  # noqa: B027 -- optional hook
+        """Wait briefly until `condition` is true. Overridden for brokers that lag
+        behind clients.
+        """
 
-    # -- what was published
+    # -- published messages
 
     def published(
         self,
@@ -88,11 +92,26 @@ class Assertions(ABC):
         headers: Mapping[str, object] | None = None,
         **properties: object,
     ) -> list[PublishedMessage]:
-        """The messages that were published, oldest first, that are as described.
+        """Return the published messages that match all given criteria, oldest first.
 
-        `properties` are those of AMQP by name, such as `correlation_id="7"`. Dead letters are not
-        published: see `assert_dead_lettered`. Raises TypeError for a property that there is not.
-        Warns when some may be missing because they are forgotten.
+        Each criterion can be a value, an object that compares equal (such as `unittest.mock.ANY` or
+        `pytest.approx`) or a predicate. Dead letters do not count as published; see
+        `assert_dead_lettered`. Emits a warning if old messages have been discarded from the
+        broker's history, because the result may then be incomplete.
+
+        Args:
+            exchange: The exchange name; `""` is the default exchange.
+            routing_key: The routing key.
+            body: The body, decoded according to its content type. Bytes and strings are also
+                compared with the raw body.
+            headers: Headers that the message must have. Other headers are ignored.
+            **properties: AMQP properties by name, such as `correlation_id="7"`, or `mandatory`.
+
+        Returns:
+            The matching messages.
+
+        Raises:
+            TypeError: A property name is unknown, or `headers` is not a mapping.
         """
         found = self._published_as(description(exchange, routing_key, body, headers, properties))
         _warn_of(self._gap())
@@ -111,10 +130,28 @@ class Assertions(ABC):
         within: float = 0,
         **properties: object,
     ) -> PublishedMessage | Any:
-        """Assert that such a message was published, `times` times if that is given; the first one.
+        """Assert that a matching message was published.
 
-        `times=0` is `assert_not_published`, and returns None. Raises AssertionError that shows what
-        was published instead, when it is not so `within` that many real seconds.
+        Criteria are matched as in `published`.
+
+        Args:
+            exchange: The exchange name; `""` is the default exchange.
+            routing_key: The routing key.
+            body: The body, decoded according to its content type, or the raw bytes.
+            headers: Headers that the message must have. Other headers are ignored.
+            times: The exact number of matching messages. `None` requires at least one, and 0 is
+                equivalent to `assert_not_published`.
+            within: How long to keep retrying the assertion, in seconds of real time.
+            **properties: AMQP properties by name, such as `correlation_id="7"`, or `mandatory`.
+
+        Returns:
+            The first matching message, or `None` for `times=0`.
+
+        Raises:
+            AssertionError: The assertion failed. The message lists the messages that were
+                published.
+            TypeError: A property name is unknown, or `headers` is not a mapping.
+            ValueError: `within` was combined with `times=0`.
         """
         __tracebackhide__ = True
         asked = description(exchange, routing_key, body, headers, properties)
@@ -128,9 +165,21 @@ class Assertions(ABC):
         headers: Mapping[str, object] | None = None,
         **properties: object,
     ) -> None:
-        """Assert that no such message was published.
+        """Assert that no matching message was published.
 
-        Raises AssertionError that shows those that were.
+        Criteria are matched as in `published`. In addition, a dict or list `body` matches JSON that
+        was published without a content type.
+
+        Args:
+            exchange: The exchange name; `""` is the default exchange.
+            routing_key: The routing key.
+            body: The body, decoded according to its content type, or the raw bytes.
+            headers: Headers that the message must have. Other headers are ignored.
+            **properties: AMQP properties by name, such as `correlation_id="7"`, or `mandatory`.
+
+        Raises:
+            AssertionError: A matching message was published, or the history is incomplete.
+            TypeError: A property name is unknown, or `headers` is not a mapping.
         """
         __tracebackhide__ = True
         self._assert_published(description(exchange, routing_key, body, headers, properties), 0)
@@ -158,21 +207,29 @@ class Assertions(ABC):
             lines = [f"no message was published{said}", *_published_instead(asked, everything)]
         raise _failure(lines, gap)
 
-    # -- what is in the queues
+    # -- queue contents
 
     def messages(self, queue: str) -> list[QueuedMessage]:
-        """What is ready in a queue, in the order in which it would go out; it stays there.
+        """Return the ready messages of a queue without removing them.
 
-        Raises AssertionError for a queue that there is not.
+        Args:
+            queue: The queue name.
+
+        Returns:
+            The messages, in delivery order.
+
+        Raises:
+            AssertionError: The queue does not exist.
         """
         __tracebackhide__ = True
         return self._state(queue).messages()
 
     @abstractmethod
     def unacked(self, queue: str) -> list[QueuedMessage]:
-        """What consumers of a queue hold and have not acked.
+        """Return the messages of a queue that have been delivered but not acked.
 
-        Raises AssertionError for a queue that there is not.
+        Raises:
+            AssertionError: The queue does not exist.
         """
 
     def assert_queue(
@@ -185,11 +242,22 @@ class Assertions(ABC):
         bodies: object = ANYTHING,
         within: float = 0,
     ) -> None:
-        """Assert how many messages are ready and unacked, how many consumers there are, and what
-        the bodies of the ready ones are, in order.
+        """Assert the message counts, consumer count or contents of a queue.
 
-        Raises AssertionError that shows what there is instead, when it is not so `within` that many
-        real seconds.
+        Only the given arguments are checked. Each can be a value, an object that compares equal, or
+        a predicate.
+
+        Args:
+            name: The queue name.
+            ready: The number of ready messages.
+            unacked: The number of unacked messages.
+            consumers: The number of consumers.
+            bodies: The bodies of all ready messages, in delivery order.
+            within: How long to keep retrying the assertion, in seconds of real time.
+
+        Raises:
+            AssertionError: The queue does not exist or does not match. The message shows its actual
+                state.
         """
         __tracebackhide__ = True
         asked = {"ready": ready, "unacked": unacked, "consumers": consumers}
@@ -222,7 +290,7 @@ class Assertions(ABC):
             ready = [f"ready in {name!r}, {len(there)}:", *listed(there)] if there else []
             raise _failure([f"queue {name!r} is not as expected", *wrong, *ready])
 
-    # -- what was given up
+    # -- dead letters
 
     def dead_letters(
         self,
@@ -231,11 +299,23 @@ class Assertions(ABC):
         body: object = ANYTHING,
         to: str | None = None,
     ) -> list[DeadMessage]:
-        """What queues gave up, oldest first, also when there was no dead-letter exchange.
+        """Return the messages that queues dead-lettered or dropped, oldest first.
 
-        `reason` is `rejected`, `expired`, `maxlen` or `delivery_limit`, and any other text raises
-        ValueError; `to` a queue to which it was dead-lettered. Warns when some may be missing
-        because they are forgotten.
+        The result includes messages that were dropped because their queue had no dead-letter
+        exchange. Emits a warning if old messages have been discarded from the broker's history,
+        because the result may then be incomplete.
+
+        Args:
+            queue: The queue that the message left.
+            reason: `"rejected"`, `"expired"`, `"maxlen"` or `"delivery_limit"`.
+            body: The body, decoded according to its content type, or the raw bytes.
+            to: A queue that received the dead letter.
+
+        Returns:
+            The messages that match all given criteria.
+
+        Raises:
+            ValueError: `reason` is a string other than those above.
         """
         _warn_of(self._gap())
         return self._given_up_as(queue, reason, body, to)
@@ -264,10 +344,25 @@ class Assertions(ABC):
         times: int | None = None,
         within: float = 0,
     ) -> DeadMessage | Any:
-        """Assert that a queue gave up such a message and it travelled on to a dead-letter exchange.
+        """Assert that a matching message was republished to a dead-letter exchange.
 
-        The first one; with `times=0` that there was none, and None. Raises AssertionError that
-        shows what was given up instead, when it is not so `within` that many real seconds.
+        A message that was dropped because there was no dead-letter exchange does not count.
+
+        Args:
+            queue: The queue that the message left.
+            reason: `"rejected"`, `"expired"`, `"maxlen"` or `"delivery_limit"`.
+            body: The body, decoded according to its content type, or the raw bytes.
+            to: A queue that received the dead letter.
+            times: The exact number of matching messages. `None` requires at least one.
+            within: How long to keep retrying the assertion, in seconds of real time.
+
+        Returns:
+            The first matching message, or `None` for `times=0`.
+
+        Raises:
+            AssertionError: The assertion failed. The message lists all dead-lettered and dropped
+                messages.
+            ValueError: `reason` is unknown, or `within` was combined with `times=0`.
         """
         __tracebackhide__ = True
         given_up = partial(self._given_up_as, queue, reason, body, to)
@@ -297,7 +392,7 @@ class Assertions(ABC):
 
 
 def _come_true(assertion: Callable[[], T], within: float, times: int | None = None) -> T:
-    """What an assertion returns as soon as it holds; after `within` seconds it may fail."""
+    """Retry `assertion` for up to `within` seconds, then return its result or raise its error."""
     __tracebackhide__ = True
     if within and times == 0:
         raise ValueError(
@@ -314,7 +409,10 @@ def _come_true(assertion: Callable[[], T], within: float, times: int | None = No
 
 
 def _is_as_often(found: Sequence[MessageView], times: int | None, gap: str) -> bool:
-    """Whether there are so many for sure; for None, whether there are any."""
+    """Return whether exactly `times` messages were found, or at least one for `None`.
+
+    An exact count never matches if the history has a gap.
+    """
     return bool(found) if times is None else len(found) == times and not gap
 
 
@@ -342,7 +440,11 @@ def description(
     headers: Mapping[str, object] | None,
     properties: Mapping[str, object],
 ) -> dict[str, object]:
-    """What a message is expected to have, by name. Raises TypeError for what no message has."""
+    """Return the expected values of a message by field name.
+
+    Raises:
+        TypeError: A property name is unknown, or `headers` is not a mapping.
+    """
     for name in properties:
         if name not in PROPERTIES:
             hint = meant(name, [*PROPERTIES, "exchange", "routing_key"])
@@ -356,9 +458,10 @@ def description(
 
 
 def _missed(asked: Mapping[str, object], message: MessageView) -> list[str]:
-    """In what a message is not as asked for.
+    """Return the names of the criteria that a message does not meet.
 
-    A function gets only the bodies of those that are otherwise right: it may fail at others.
+    A body predicate is only called for messages that match otherwise, because it may raise on
+    unrelated bodies.
     """
     missed = [name for name in asked if name != "body" and not _has(name, asked[name], message)]
     if (missed and callable(asked["body"])) or _body_matches(asked["body"], message):
@@ -367,7 +470,7 @@ def _missed(asked: Mapping[str, object], message: MessageView) -> list[str]:
 
 
 def _is_undeclared(body: object, message: MessageView) -> bool:
-    """Whether it has this body, in JSON, and only lacks the content type that says so."""
+    """Return whether a message has no content type and its body matches when parsed as JSON."""
     if not isinstance(body, Mapping | list) or message.properties.content_type is not None:
         return False
     return matches(body, decoded(message.raw, JSON))
@@ -414,7 +517,7 @@ def _bodies_difference(expected: object, there: Sequence[QueuedMessage]) -> list
 
 
 def _published_instead(asked: Mapping[str, object], everything: Sequence[MessageView]) -> list[str]:
-    """What was published instead, and where the most similar messages differ."""
+    """Return report lines that list the published messages, with diffs for the closest matches."""
     if not everything:
         return ["none was published"]
     nearest = sorted(everything, key=lambda message: len(_missed(asked, message)))[:NEAREST]
@@ -436,7 +539,7 @@ def _published_instead(asked: Mapping[str, object], everything: Sequence[Message
 
 
 def _left_out_content_type(expected: Sequence[object], there: Sequence[MessageView]) -> list[str]:
-    """That bodies are bytes because nothing says what they are, where values are expected."""
+    """Return a hint if a decoded body was expected but a message has no content type."""
     wants_values = any(
         each is not ANYTHING and not callable(each) and not isinstance(each, str | bytes)
         for each in expected
@@ -448,13 +551,13 @@ def _left_out_content_type(expected: Sequence[object], there: Sequence[MessageVi
 
 
 def wanted(fields: Mapping[str, object]) -> str:
-    """What was expected, for a sentence: " with routing_key='a' and body={...}"."""
+    """Format criteria for use in a sentence: " with routing_key='a' and body={...}"."""
     asked = [f"{name}={value!r}" for name, value in fields.items() if value is not ANYTHING]
     return f" with {' and '.join(asked)}" if asked else ""
 
 
 def no_queue(name: str, known: Iterable[str], these: str = "the queues are") -> str:
-    """That there is no queue of this name, and which ones `these` are."""
+    """Return the error message for a missing queue, listing the `known` queues after `label`."""
     names = sorted(known)
     hint = meant(name, names)
     return f"there is no queue {name!r}{hint}\n{these}: {', '.join(map(repr, names)) or 'none'}"

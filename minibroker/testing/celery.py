@@ -1,4 +1,4 @@
-"""Lets a Celery application and its workers live by the clock of a broker under test."""
+"""Makes a Celery application and its workers follow the clock of a test broker."""
 
 from __future__ import annotations
 
@@ -33,35 +33,41 @@ state: Any = import_module("celery.worker.state")
 strategy: Any = import_module("celery.worker.strategy")
 MILLISECOND = timedelta(milliseconds=1)
 PAUSE = 0.001
-"""Seconds between two looks at the tasks that run."""
+"""Seconds between checks for running tasks."""
 LOOK = 0.01
-"""Seconds after which a worker looks for what is due. Its loop would otherwise sleep for up to a
-second, also when it is to end, and cannot be woken by another thread."""
+"""Seconds between a worker's checks for due tasks. Its loop would otherwise sleep for up to a
+second, even during shutdown, and cannot be woken from another thread.
+"""
 
 
 @contextmanager
 def follow_clock(app: Any, broker: TestBroker, timeout: float | None = None) -> Iterator[None]:
-    """Let a Celery application and its workers in this process live by the clock of `broker`.
+    """Make a Celery application and its workers in this process follow the clock of `broker`.
 
-    Begin it before the workers are started. While it lasts
+    Enter this context manager before starting the workers. While it is active:
 
-    - `countdown`, `eta`, `expires` and the delays of retries are by that clock: on the way of
-      `broker.clock.advance("20m")` what was to run in a quarter of an hour runs. The clock waits
-      for each task, for up to `timeout` seconds (None: see `set_patience`), and so what it sends
-      is there in time, too;
-    - `broker.settle()` waits for the tasks that run in workers of this process, though they are
-      acked when they begin, and does not wait for those whose time is still to come.
+    - `countdown`, `eta`, `expires` and retry delays use the broker's clock. For example,
+      `broker.clock.advance("20m")` runs a task that was scheduled 15 minutes ahead. The clock waits
+      for each task to finish, so messages that the task sends also arrive on time. `advance` raises
+      `NotSettled` if a task does not finish within `timeout`.
+    - `broker.settle()` waits for tasks that are running in this process, even though Celery acks
+      them when they start. It does not wait for tasks that are scheduled for later.
 
-    What is not Celery's idea of now stays real: time limits, rate limits, the heartbeats of
-    workers, timeouts of results.
+    Time limits, rate limits, worker heartbeats and result timeouts still use real time. With
+    `--minibroker-real`, the test is skipped.
 
-    Raises ValueError unless the clock of the broker is a `ManualClock`; on a real broker, with
-    `--minibroker-real`, it skips the test. `advance` raises
-    NotSettled for a task that does not end in time.
+    Args:
+        app: The Celery application.
+        broker: The test broker that the application connects to.
+        timeout: Maximum time for the clock to wait for running tasks, in seconds. `None` uses the
+            default timeout; see `set_default_timeout`.
+
+    Raises:
+        ValueError: The broker's clock is not a `ManualClock`.
     """
     clock = broker.clock
     if not isinstance(clock, ManualClock):
-        getattr(clock, "advance", None)  # that of a real broker skips the test
+        getattr(clock, "advance", None)  # skips the test if this is a real broker's clock
         raise ValueError(
             f"follow_clock needs a broker with a ManualClock, which a test moves, not {clock!r}"
         )
@@ -88,9 +94,9 @@ def follow_clock(app: Any, broker: TestBroker, timeout: float | None = None) -> 
 
 
 def _never_zero(*moment: Any, real: Any = strategy.to_timestamp) -> float:
-    """When a task is due, as workers count: from the start of the machine.
+    """Convert a task's ETA to the worker's timestamp, which counts from system boot.
 
-    Whatever was due before that is 0, which they take for no time at all.
+    An ETA before boot converts to 0, which Celery would treat as having no ETA.
     """
     timestamp: float = real(*moment)
     return timestamp or 0.001
@@ -100,7 +106,7 @@ def _expiring(app: Any, clock: ManualClock) -> Any:
     real = requests.Request.maybe_expire
 
     def maybe_expire(request: Any) -> bool | None:
-        """Whether a task is too old to begin; of another application, by the real time."""
+        """Revoke the task if it has expired. Tasks of other applications use real time."""
         if request.app is not app:
             expired: bool | None = real(request)
             return expired
@@ -113,9 +119,10 @@ def _expiring(app: Any, clock: ManualClock) -> Any:
 
 
 class ClockStep(bootsteps.StartStopStep):  # type: ignore[misc]  # Celery has no type hints
-    """A step of a worker's start: from here on the test's clock says when a task's time has come.
+    """A worker bootstep that schedules ETA tasks on the test's clock.
 
-    Celery makes it before the worker is connected, and so before its timer is asked for anything.
+    Celery creates it before the worker connects, and therefore before the worker's timer is first
+    used.
     """
 
     clock: ManualClock
@@ -125,31 +132,36 @@ class ClockStep(bootsteps.StartStopStep):  # type: ignore[misc]  # Celery has no
         super().__init__(consumer, **kwargs)
         self.timer = consumer.timer
         self.due: deque[Any] = deque()
-        """Entries of the timer that the loop of the worker is to run."""
+        """Timer entries that are due, for the worker's loop to run."""
         self.looking = False
         self.timer.call_at = self.call_at
 
     def start(self, consumer: Any) -> None:
-        """The worker is connected. Without a loop its timer has a thread."""
+        """Start polling for due tasks in a worker without an event loop, whose timer
+        has a thread.
+        """
         if consumer.hub is None and not self.looking:
             self.looking = True
             self.timer.call_repeatedly(LOOK, self.run_due)
 
     def register_with_event_loop(self, consumer: Any, hub: Any) -> None:
-        """The loop of the worker begins, for the first time or connected anew."""
+        """Start polling for due tasks when the worker's event loop starts or reconnects."""
         hub.timer.call_repeatedly(LOOK, self.run_due)
 
     def run_due(self) -> None:
-        """Begin the tasks whose time has come. In the thread of the worker."""
+        """Start the tasks that are due. Runs in the worker's thread."""
         while self.due:
             entry = self.due.popleft()
-            if not entry.canceled:  # it is, when the connection was lost meanwhile
+            if not entry.canceled:  # canceled if the connection was lost in the meantime
                 entry()
 
     def call_at(
         self, eta: float, fun: Any, args: Any = (), kwargs: Any = None, priority: int = 0
     ) -> Any:
-        """Of a timer. The worker calls it for tasks whose time has not come, and only for them."""
+        """Schedule a task on the test's clock, in place of the timer's `call_at`.
+
+        The worker calls this method only for tasks with an ETA.
+        """
         (request, *_) = args
         entry = self.timer.Entry(fun, args, kwargs)
         due = -(-(request.eta - EPOCH) // MILLISECOND)
@@ -163,17 +175,17 @@ class ClockStep(bootsteps.StartStopStep):  # type: ignore[misc]  # Celery has no
 
 @dataclass(slots=True, eq=False)
 class Task:
-    """A task whose time has not come yet."""
+    """A task that is waiting for its ETA."""
 
     id: str
     begin: Callable[[], object]
-    """Hands it to its worker. Called by any thread, and must not wait."""
+    """Hands the task to its worker. May be called from any thread and must not block."""
     canceled: Callable[[], bool]
-    """Whether its worker has given it up."""
+    """Returns whether the worker has cancelled the task."""
 
 
 class WaitingTasks:
-    """What a `ManualClock` drives: each task begins when its time has come. Thread-safe."""
+    """The tasks that a `ManualClock` starts when they become due. Thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -182,7 +194,7 @@ class WaitingTasks:
         self._numbers = count()
 
     def add(self, due: int, task: Task) -> None:
-        """Let a task wait until `due`, in milliseconds since the epoch."""
+        """Schedule a task for `due`, in milliseconds since the epoch."""
         with self._lock:
             heappush(self._tasks, (due, next(self._numbers), task))
             self._by_id.setdefault(task.id, set()).add(task)
@@ -195,14 +207,14 @@ class WaitingTasks:
         return task
 
     def next_deadline(self) -> int | None:
-        """When the next task is due."""
+        """Return the time at which the next task is due, or `None` if there is none."""
         with self._lock:
             while self._tasks and self._tasks[0][2].canceled():
                 self._take_first()
             return self._tasks[0][0] if self._tasks else None
 
     def run_due(self, now: int) -> None:
-        """Begin the tasks that are due."""
+        """Start the tasks that are due at `now`."""
         with self._lock:
             while self._tasks and self._tasks[0][0] <= now:
                 task = self._take_first()
@@ -210,14 +222,14 @@ class WaitingTasks:
                     task.begin()
 
     def has(self, entry: Entry) -> bool:
-        """Whether a delivery is that of a task that waits."""
+        """Return whether a delivery belongs to a task that is waiting for its ETA."""
         with self._lock:
             tasks = self._by_id.get(str(entry.message.headers.get("id")), ())
             return any(not task.canceled() for task in tasks)
 
 
 def _running_tasks(app: Any) -> list[str]:
-    """Tasks that workers of this process have begun, or are about to."""
+    """Describe the tasks that workers in this process are running or are about to run."""
     return [
         f"task {request.name}[{request.id}] runs in a worker"
         for request in list(state.reserved_requests)
@@ -228,13 +240,17 @@ def _running_tasks(app: Any) -> list[str]:
 def _wait_for_tasks(
     app: Any, broker: TestBroker, waiting: WaitingTasks, timeout: float | None
 ) -> bool:
-    """Return when no task is under way but those that wait for their time; whether there was one.
+    """Block until the only remaining tasks are those scheduled for later.
 
-    Raises NotSettled after `timeout` seconds, with what they are.
+    Returns:
+        Whether it was necessary to wait.
+
+    Raises:
+        NotSettled: Tasks were still in progress after `timeout` seconds.
     """
     deadline, waited = Deadline(timeout), False
     while True:
-        before = broker.recorder.changes  # a task may go on, or send another, between the looks
+        before = broker.recorder.changes  # a task may start or be sent between the checks
         reasons = _unacked(broker, waiting) + _running_tasks(app) + unread_by(broker.hosted)
         if not reasons and (broker.recorder.changes == before or not deadline.left):
             return waited

@@ -1,4 +1,4 @@
-"""Consumers of the code under test, each run in a thread for as long as a test lasts."""
+"""Runs the consumers of the code under test in threads for the duration of a test."""
 
 from __future__ import annotations
 
@@ -20,27 +20,30 @@ CLIENTS = frozenset({
     "aio_pika", "aiormq", "amqp", "amqpstorm", "kombu", "minibroker", "minibroker_client", "pamqp",
     "pika", "rabbitpy",
 })  # fmt: skip
-"""Packages whose errors are what a consumer gets when its connection is ended."""
+"""Client packages. An exception from one of these is expected when a connection is closed."""
 
 
 class Clients(Protocol):
-    """The connections of a broker, or of one virtual host, as a test sees them."""
+    """The test's view of the client connections of a broker or of one virtual host."""
 
     def connections(self) -> dict[Hashable, bool]:
-        """Those that are open, and whether each has a consumer."""
+        """Return the open connections, each mapped to whether it has a consumer."""
         ...
 
     def unconsumed(self, queues: Collection[str]) -> list[str]:
-        """Which of these queues nobody consumes."""
+        """Return the names in `queues` that have no consumer."""
         ...
 
     def end(self, connections: Collection[Hashable]) -> None:
-        """Close these, as a broker does that is shut down."""
+        """Close the given connections, as a broker does when it shuts down."""
         ...
 
 
 class OwnClients:
-    """The clients of a virtual host of a `TestBroker`, by its name: a restart makes it anew."""
+    """The clients of one virtual host of a `TestBroker`.
+
+    The virtual host is looked up by name on each call, because a restart replaces the object.
+    """
 
     def __init__(self, model: BrokerModel, vhost: str) -> None:
         self._model = model
@@ -50,18 +53,18 @@ class OwnClients:
         return [each for each in self._model.connections() if each.vhost.name == self._vhost]
 
     def connections(self) -> dict[Hashable, bool]:
-        """The connections that are open, and whether each has a consumer."""
+        """Return the open connections, each mapped to whether it has a consumer."""
         with self._model.guard:
             return {each: any(one.consumers for one in each.channels) for each in self._open()}
 
     def unconsumed(self, queues: Collection[str]) -> list[str]:
-        """Which of these queues nobody consumes."""
+        """Return the names in `queues` that have no consumer."""
         with self._model.guard:
             there = self._model.vhosts[self._vhost].queues
             return [name for name in queues if name not in there or not there[name].consumers]
 
     def end(self, connections: Collection[Hashable]) -> None:
-        """Close these with 320."""
+        """Close the given connections with 320 CONNECTION_FORCED."""
         with self._model.guard:
             ending = [each for each in self._open() if each in connections]
             gone = ConnectionForced("the test has stopped its consumer")
@@ -69,7 +72,15 @@ class OwnClients:
 
 
 class Consumers:
-    """Runs consumers of one test; `with` stops all of them, and raises what one of them raised."""
+    """A context manager that runs consumers in background threads.
+
+    Get an instance from `broker.consumers()` or the `broker_consumer` fixture, and call it to start
+    a consumer. On exit it stops all consumers and re-raises their exceptions, as an exception group
+    if there are several.
+
+    Args:
+        clients: Access to the broker's client connections.
+    """
 
     def __init__(self, clients: Clients) -> None:
         self._clients = clients
@@ -82,18 +93,26 @@ class Consumers:
         stop: Callable[[], object] | None = None,
         consumes: Collection[str] | bool = True,
     ) -> ConsumerThread:
-        """Call `run(*arguments)` in a thread, and return when it consumes.
+        """Call `run(*arguments)` in a new thread, and return once it is consuming.
+
+        If `run` raises before then, the exception is re-raised here.
 
         Args:
-            run: a function that works until it is stopped, or a coroutine function.
-            arguments: what it is called with.
-            stop: makes `run` return. Without it a coroutine is cancelled, and a function loses its
-                connections, with 320; one that goes on without them needs `stop`.
-            consumes: the names of the queues that have to be consumed before this returns. True is
-                any queue, and False does not wait: for one that asks for messages by `basic.get`.
+            run: A function or coroutine function that runs until it is stopped.
+            *arguments: Positional arguments for `run`.
+            stop: A function that makes `run` return. By default a coroutine is cancelled, and a
+                plain function has its connections closed with reply code 320. A function that
+                survives the loss of its connections requires `stop`.
+            consumes: The queues that must have a consumer before this call returns. `True` waits
+                for a consumer on any queue. `False` does not wait, which suits code that polls with
+                `basic.get`.
 
-        Raises TimeoutError if it does not consume in time, RuntimeError if it has ended instead,
-        and what it raises meanwhile.
+        Returns:
+            A handle with `stop()` and `join()` methods.
+
+        Raises:
+            TimeoutError: `run` did not start consuming within the default timeout.
+            RuntimeError: `run` returned before it was seen consuming.
         """
         queues = () if isinstance(consumes, bool) else a_list("consumes", consumes)
         started = ConsumerThread(self._clients, run, arguments, stop)
@@ -106,7 +125,7 @@ class Consumers:
         deadline = Deadline(None)
         while not any(started.connections().values()) or self._clients.unconsumed(queues):
             if not started.is_alive():
-                started.join()  # raises its error
+                started.join()  # re-raises the consumer's exception, if any
                 raise RuntimeError(
                     f"{started} has ended, and nobody saw it consume; consumes=False does not wait"
                 )
@@ -126,7 +145,7 @@ class Consumers:
         while self._running:
             try:
                 self._running.pop().stop()
-            except BaseException as wrong:  # noqa: BLE001 -- all are stopped, and all is raised
+            except BaseException as wrong:  # noqa: BLE001 -- stop the rest, then re-raise
                 errors.append(wrong)
         if len(errors) == 1:
             raise errors[0]
@@ -135,7 +154,7 @@ class Consumers:
 
 
 class ConsumerThread:
-    """One consumer, in its thread. Thread-safe."""
+    """A consumer that runs in its own thread. Thread-safe."""
 
     def __init__(
         self,
@@ -146,11 +165,11 @@ class ConsumerThread:
     ) -> None:
         self.name = getattr(run, "__qualname__", None) or repr(run)
         self.error: BaseException | None = None
-        """What it raised, until `stop` has raised it."""
+        """The exception that the consumer raised, until `stop` or `join` re-raises it."""
         self._clients = clients
         self._before = set(clients.connections())
         self._own: set[Hashable] | None = None
-        """Its connections, when they are known."""
+        """The consumer's connections, once `claim_connections` has identified them."""
         self._stop = stop
         self._ending = False
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -167,7 +186,7 @@ class ConsumerThread:
                 asyncio.run(self._follow(outcome))
         except asyncio.CancelledError as error:
             self.error = None if self._ending else error
-        except BaseException as error:  # noqa: BLE001 -- `stop` raises it in the test's thread
+        except BaseException as error:  # noqa: BLE001 -- `stop` re-raises it in the test's thread
             self.error = None if self._ending and self._stop is None and _is_lost(error) else error
 
     async def _follow(self, work: Coroutine[Any, Any, object]) -> None:
@@ -175,30 +194,37 @@ class ConsumerThread:
         await work
 
     def connections(self) -> dict[Hashable, bool]:
-        """Those that came since it began, and whether each has a consumer."""
+        """Return the connections opened since the start, each mapped to whether it has
+        a consumer.
+        """
         there = self._clients.connections()
         return {each: consumes for each, consumes in there.items() if each not in self._before}
 
     def keep_connections(self) -> None:
-        """Those that came so far are its own, and those that come from now on are not."""
+        """Attribute the connections opened since the start, but no later ones, to this consumer."""
         self._own = set(self.connections())
 
     def is_alive(self) -> bool:
-        """Whether it is still at work."""
+        """Return whether the consumer's thread is still running."""
         return self._thread.is_alive()
 
     def join(self, timeout: float | None = None) -> None:
-        """Return when it has ended by itself. Raises what it raised, once.
+        """Wait for the consumer to return, and re-raise its exception (only once).
 
-        Raises TimeoutError, with where it stands, if it goes on; None is the time of all waits.
+        Args:
+            timeout: Maximum time to wait, in seconds. `None` uses the default timeout.
+
+        Raises:
+            TimeoutError: The consumer is still running. The message includes its stack.
         """
         deadline = Deadline(timeout)
         self._await_end(deadline, f"after {deadline.seconds:g} seconds")
 
     def stop(self) -> None:
-        """Stop it, and return when it has ended. Raises what it raised, once.
+        """Stop the consumer, wait for it to exit, and re-raise its exception (only once).
 
-        Raises TimeoutError, with where it stands, if it goes on.
+        Raises:
+            TimeoutError: The consumer is still running. The message includes its stack.
         """
         deadline = Deadline(None)
         if not self._ending:
@@ -227,7 +253,7 @@ class ConsumerThread:
             loop.call_soon_threadsafe(task.cancel)
 
     def stands(self) -> str:
-        """Where it is in its code just now."""
+        """Format the innermost three frames of the consumer's current stack."""
         frame = current_frames().get(self._thread.ident or 0)
         return "" if frame is None else "".join(traceback.format_stack(frame)[-3:])
 
@@ -236,5 +262,5 @@ class ConsumerThread:
 
 
 def _is_lost(error: BaseException) -> bool:
-    """Whether this is how a client tells that its connection is gone."""
+    """Return whether an exception could be a client's report of a lost connection."""
     return isinstance(error, OSError) or type(error).__module__.partition(".")[0] in CLIENTS

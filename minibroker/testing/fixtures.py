@@ -1,4 +1,4 @@
-"""Makes the fixtures of the plugin; `real.pytest_option` does the same for a real broker."""
+"""Implements the plugin's fixtures. `real.pytest_option` is the equivalent for a real broker."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ CLOCKS = ("manual", "shared", "system")
 
 
 def fresh_clock() -> ManualClock:
-    """The clock of one test."""
+    """Create the clock for one test."""
     return ManualClock()
 
 
@@ -35,7 +35,7 @@ def fresh_clock() -> ManualClock:
 def fresh_broker(
     request: pytest.FixtureRequest, clock: ManualClock, topology: Topology | None
 ) -> Iterator[TestBroker]:
-    """The broker of one test, as its marker and the options want it."""
+    """Create the broker for one test, configured by its markers and the pytest options."""
     settings = {**_settings(request.config), **marked(request)}
     kind = settings.pop("clock", "manual")
     if kind not in CLOCKS:
@@ -64,7 +64,7 @@ def _refuse_to_move() -> None:
 
 
 def _state(topology: Topology, config: pytest.Config, settings: dict[str, Any]) -> Snapshot:
-    """What a topology leads to, which is made once in a run."""
+    """Return the snapshot that a topology function produces, cached for the test session."""
     states = config.stash.setdefault(STATES, {})
     like = {name: settings[name] for name in ("profile", "strict", "plugins")}
     key = topology, get_profile(like["profile"]).name, bool(like["strict"]), tuple(like["plugins"])
@@ -76,9 +76,9 @@ def _state(topology: Topology, config: pytest.Config, settings: dict[str, Any]) 
 
 
 def marked(request: pytest.FixtureRequest) -> dict[str, Any]:
-    """What the markers of a test say of its broker. Raises UsageError for what there is not."""
+    """Return the settings from a test's `broker` markers. Raises UsageError for unknown ones."""
     settings: dict[str, Any] = {}
-    for marker in reversed(list(request.node.iter_markers("broker"))):  # the closest one counts
+    for marker in reversed(list(request.node.iter_markers("broker"))):  # the closest marker wins
         if marker.args:
             raise pytest.UsageError("@pytest.mark.broker takes names: broker(profile='...')")
         settings.update(marker.kwargs)
@@ -90,7 +90,7 @@ def marked(request: pytest.FixtureRequest) -> dict[str, Any]:
 
 
 def _settings(config: pytest.Config) -> dict[str, Any]:
-    """What the options of the run say of each broker."""
+    """Return the broker settings from the command line and the pytest configuration."""
     profile: str = config.getoption("--minibroker-profile") or DEFAULT
     try:
         get_profile(profile)
@@ -108,19 +108,20 @@ def _listed(config: pytest.Config, name: str) -> list[str]:
 
 
 def shared_broker(request: pytest.FixtureRequest) -> TestBroker:
-    """The broker of all tests of a run. Each process of pytest-xdist has one of its own."""
+    """Create the session-wide broker. Each pytest-xdist worker has its own."""
     return TestBroker(**_settings(request.config))
 
 
 def fresh_vhost(_: pytest.FixtureRequest, broker: TestBroker) -> AbstractContextManager[TestVHost]:
-    """A virtual host of the shared broker, for one test."""
+    """Create a virtual host on the shared broker for one test."""
     return broker.fresh_vhost()
 
 
 def judge(request: pytest.FixtureRequest, asked: Questions, has_passed: bool) -> None:
-    """Fail a test that has passed, for findings of the lint and for faults that never happened.
+    """Fail a passing test if it has lint findings or, in strict mode, unused faults.
 
-    A test that has failed already is left alone: its failure explains what it left behind.
+    A test that has already failed is not checked, because the failure explains the state that it
+    left behind.
     """
     broker = asked._broker
     unused = broker.faults.take_unused()
@@ -136,7 +137,7 @@ def judge(request: pytest.FixtureRequest, asked: Questions, has_passed: bool) ->
 
 
 def _lint(request: pytest.FixtureRequest, asked: Questions) -> str:
-    """What is wrong with how the broker was used, where the test or the run asks for that."""
+    """Return the formatted lint findings, or "" if lint is not enabled for this test."""
     marker = request.node.get_closest_marker("broker_lint")
     config = request.config
     if marker is None and not config.getoption("--minibroker-lint"):

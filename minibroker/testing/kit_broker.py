@@ -1,4 +1,4 @@
-"""A broker for a test: it remembers what happened, answers questions, and is served on demand."""
+"""`TestBroker`: a broker that records its activity and starts a server on demand."""
 
 from __future__ import annotations
 
@@ -49,44 +49,62 @@ if TYPE_CHECKING:
     import ssl
 
 AMQP_PORT = 5672
-"""Where a URL without a port leads."""
+"""The port for a URL that does not specify one."""
 FOREVER = 10**9
-"""Seconds: more than a test's clock is ever moved."""
+"""A timeout, in seconds, that is longer than any test advances its clock."""
 PATIENCE = 0.005
-"""Seconds that clients have to say goodbye when a test ends.
+"""Seconds that clients get to complete the close handshake when a test ends.
 
-One that a thread serves takes a millisecond or two. One that nobody serves any more says nothing,
-and reads that it was closed whenever it looks.
+A client with its own I/O thread needs a millisecond or two. A client whose I/O loop no longer runs
+never replies, and sees the close the next time it reads.
 """
 
 
 class TestBroker(Broker, Questions):
-    """A broker in memory whose clock stands still, with what a test wants to know of it.
+    """An in-memory broker with a manual clock, assertions and fault injection, for tests.
 
-    Thread-safe; `with` closes it. Its questions and assertions are about the virtual host "/";
-    those of another one are at `at(name)`.
+    Thread-safe. Use it as a context manager to close it automatically. Its queries and assertions
+    apply to the virtual host "/"; use `at` for other virtual hosts.
 
     Args:
-        clock: a `ManualClock` of its own where none is given.
-        profile: as of `Broker`.
-        memory_limit: as of `Broker`.
-        blocked_timeout: as of `Broker`.
-        data: a directory for a log, as of `Broker`; its commits then do not wait for the disk.
-        state: what another one has saved: it begins with that, and with its profile. 100 queues
-            take less than a millisecond. Raises ValueError together with `data`.
-        strict: whether it refuses what a RabbitMQ has only with a plugin, and `close` raises
-            AssertionError for a fault that was asked for and never happened.
-        plugins: those that your RabbitMQ has, such as "rabbitmq_delayed_message_exchange".
+        clock: The broker's clock. The default is a new `ManualClock`, which only moves when the
+            test advances it.
+        profile: The RabbitMQ version to emulate, as for `Broker`.
+        memory_limit: The memory limit at which publishers are blocked, as for `Broker`.
+        blocked_timeout: How long a blocked publisher waits, in seconds, as for `Broker`.
+        data: A data directory, as for `Broker`. Commits do not wait for fsync.
+        state: A snapshot from `save` to start from, which also provides the default profile.
+            Loading 100 queues takes less than a millisecond.
+        strict: Reject exchange types that require a RabbitMQ plugin not listed in `plugins`, and
+            make `close` raise `AssertionError` if a fault never fired.
+        plugins: The plugins enabled on your RabbitMQ, such as
+            `"rabbitmq_delayed_message_exchange"`.
+
+    Raises:
+        ValueError: `state` was combined with `data`, or with a different profile.
+
+    Example:
+        ```python
+        from minibroker.testing import TestBroker
+
+        with TestBroker() as broker, broker.connect() as connection:
+            channel = connection.channel()
+            channel.declare_queue("codes", arguments={"x-message-ttl": 60_000})
+            channel.publish("", "codes", b"1234")
+            broker.assert_queue("codes", bodies=[b"1234"])
+            broker.clock.advance("1m")
+            assert broker.messages("codes") == []
+        ```
     """
 
-    __test__ = False  # pytest: no class of tests
+    __test__ = False  # tells pytest that this is not a test class
 
-    clock: ManualClock  # pyright: ignore[reportIncompatibleVariableOverride]  # nobody sets it
-    """What the test moves; where it gave the broker a clock that goes by itself, that one."""
+    clock: ManualClock  # pyright: ignore[reportIncompatibleVariableOverride]  # never reassigned
+    """The broker's clock: a `ManualClock`, unless another kind was passed to the constructor."""
     log_is_open = False
-    """Whether it was killed, and its log is still as it was before."""
+    """Whether the broker was killed and has not yet recovered from its data directory."""
 
-    def __init__(  # noqa: PLR0913 -- settings, each by its name
+    def __init__(  # noqa: PLR0913 -- keyword-only settings
         self,
         *,
         clock: Clock | None = None,
@@ -109,10 +127,10 @@ class TestBroker(Broker, Questions):
         self.strict = strict
         self.plugins = frozenset(a_list("plugins", plugins))
         self.hosted: list[HostedServer] = []
-        """The servers of this broker that can be asked from here."""
+        """The broker's servers that run in background threads."""
         clock = ManualClock() if clock is None else clock
         self.excuses = isinstance(clock, ManualClock)
-        """Whether no client is late with its heartbeats, however far the clock leaps."""
+        """Whether clients count as alive regardless of how far the clock jumps."""
         super().__init__(
             clock=clock,
             profile=profile,
@@ -131,17 +149,31 @@ class TestBroker(Broker, Questions):
         self.recorder = Recorder(self.clock.now, self._lock)
         self.model.watcher = RecordingWatcher(self.recorder)
         self.life = threading.RLock()
-        """Held by whoever kills it, or starts it again."""
+        """Held while the broker is being killed or restarted."""
         self.kept_ports: list[socket.socket] = []
-        """What keeps the ports of its servers while it is killed."""
+        """The sockets that reserve the servers' ports while the broker is killed."""
         self.faults = Faults(self)
-        """What goes wrong on purpose, and what has gone wrong so far."""
+        """The broker's fault injection interface and fault history."""
         self.model.users = RefusingUsers(self.faults.refuses)
 
     # -- connections
 
     def connect(self, vhost: str = "/", user: str = "guest") -> LocalConnection:
-        """As of `Broker`. Raises, too, what a fault answers a login or a connection with."""
+        """Open an in-process connection, like `Broker.connect`, subject to login and connect
+        faults.
+
+        Args:
+            vhost: The virtual host to connect to.
+            user: The user whose permissions apply.
+
+        Returns:
+            The new connection.
+
+        Raises:
+            AccessRefused: `faults.refuse_logins` rejected the login.
+            ConnectionForced: The broker is killed.
+            AMQPError: A `connect` fault closed the connection, or `Broker.connect` failed.
+        """
         with self._lock:
             if self.faults.refuses(user):
                 raise AccessRefused(f"the login of user '{user}' is refused by {TEXT}")
@@ -161,8 +193,9 @@ class TestBroker(Broker, Questions):
         super()._enter(connection)
 
     def check_stock(self, kind: str, arguments: Mapping[str, object]) -> None:
-        """Refuse an exchange that needs a plugin, where it is strict. Raises the profile's error
-        for an exchange type that there is not.
+        """In strict mode, reject an exchange type that requires a plugin not listed in `plugins`.
+
+        Raises the profile's error for an unknown exchange type.
         """
         missing = missing_plugin(kind, arguments, self.plugins) if self.strict else None
         if missing is not None:
@@ -172,15 +205,19 @@ class TestBroker(Broker, Questions):
             )
 
     def new_socket(self, server: Server) -> FaultySocket:
-        """The socket of a new client: one that faults can cut."""
+        """Create a socket for a new client that supports fault injection."""
         return FaultySocket(server, self.faults.clients, self.recorder.errors)
 
-    # -- its virtual hosts
+    # -- virtual hosts
 
     def at(self, vhost: str) -> TestVHost:
-        """The same questions and assertions about another virtual host, which is made if it is new.
+        """Return the queries and assertions for a virtual host, creating it if necessary.
 
-        It is deleted by its `close`, or `with`.
+        Args:
+            vhost: The name of the virtual host.
+
+        Returns:
+            A `TestVHost`. Closing it, or leaving its `with` block, deletes the virtual host.
         """
         if vhost not in self.vhosts:
             self.add_vhost(vhost)
@@ -188,13 +225,17 @@ class TestBroker(Broker, Questions):
 
     @contextmanager
     def fresh_vhost(self) -> Iterator[TestVHost]:
-        """A virtual host that nobody has used, for as long as the context lasts."""
+        """Create a new, uniquely named virtual host for the duration of a `with` block.
+
+        Yields:
+            The `TestVHost`.
+        """
         with self.at(f"test-{next(self._numbers)}") as vhost:
             yield vhost
 
-    # -- serving
+    # -- servers
 
-    def listen(  # noqa: PLR0913 -- as `Broker.listen`
+    def listen(  # noqa: PLR0913 -- same parameters as `Broker.listen`
         self,
         host: str = "127.0.0.1",
         port: int = 0,
@@ -205,9 +246,27 @@ class TestBroker(Broker, Questions):
         management: int | None = None,
         mqtt: int | None = None,
     ) -> HostedServer:
-        """As `Broker.listen`; by a `ManualClock` no client is late where no settings are given."""
+        """Start a server in a background thread, like `Broker.listen`.
+
+        Args:
+            host: The address to listen on.
+            port: The TCP port; 0 picks a free one.
+            unix: The path of a Unix socket to listen on instead of `host` and `port`.
+            tls: The TLS context for the listener.
+            settings: The server settings. With a `ManualClock`, the default proposes no heartbeats
+                and has no handshake or close timeout, so advancing the clock disconnects no client.
+            management: The port for the HTTP API and web UI; 0 picks a free one.
+            mqtt: The port for MQTT; 0 picks a free one.
+
+        Returns:
+            The running server.
+
+        Raises:
+            OSError: The server cannot listen on the address.
+            ImportError: A required optional dependency is not installed.
+        """
         if settings is None and isinstance(self.clock, ManualClock):
-            # A leap of half an hour must not make a client late that is just connecting.
+            # Advancing by half an hour must not time out a client that is in its handshake.
             settings = ServerSettings(heartbeat=0, handshake_timeout=FOREVER, close_timeout=FOREVER)
         server = super().listen(
             host, port, unix=unix, tls=tls, settings=settings, management=management, mqtt=mqtt
@@ -218,7 +277,7 @@ class TestBroker(Broker, Questions):
 
     @property
     def server(self) -> HostedServer:
-        """The server behind `url`, on a free port of 127.0.0.1; it begins with the first look."""
+        """The server that `url` points to, started on first access on a free port of 127.0.0.1."""
         track_connections()
         with self._lock:
             if not self.hosted:
@@ -227,12 +286,18 @@ class TestBroker(Broker, Questions):
 
     @contextmanager
     def instead_of(self, url: str = "amqp://localhost") -> Iterator[None]:
-        """Let connections of this process to a URL reach this broker, for as long as it lasts.
+        """Redirect this process's connections for `url` to this broker, within a `with` block.
 
-        For code with an address in it that no test can set. The port need not be free, and who
-        listens there hears nothing. The virtual host and the user of the URL are made if they are
-        new. Child processes, and clients that connect without Python, are not led here: they need
-        `url`. Raises ValueError for another scheme than `amqp://`.
+        Use this for code with a hard-coded broker address. The original port does not have to be
+        free, and a server that listens on it is never contacted. The URL's virtual host and user
+        are created if necessary. Child processes and clients that bypass Python's sockets are not
+        redirected; give them the broker's `url` instead.
+
+        Args:
+            url: The `amqp://` URL that the code under test connects to.
+
+        Raises:
+            ValueError: The URL's scheme is not `amqp`.
         """
         parts = read_url(url)
         if parts.scheme != "amqp":
@@ -250,7 +315,7 @@ class TestBroker(Broker, Questions):
             yield
 
     def _let_in(self, user: str, password: str, vhost: str) -> None:
-        """Add a user. Guest, who may do everything as long as there is nobody else, still may."""
+        """Add a user, and preserve the full access that guest has while no users are defined."""
         if not self.users.by_name:
             self.add_user(GUEST, password=GUEST)
             for each in self.vhosts:
@@ -261,58 +326,77 @@ class TestBroker(Broker, Questions):
     # -- time
 
     def next_deadline(self) -> int | None:
-        """As of `Broker`; the clock asks before each of its steps.
+        """Return the time of the broker's next deadline. The clock calls this before each step.
 
-        Clients beat in real time: whoever is connected counts as heard, however far it leaps. By
-        the system's clock those who miss their heartbeats are gone.
+        Clients send heartbeats in real time, so with a `ManualClock` this also marks every
+        connected client as alive. With the system clock, clients that miss heartbeats are
+        disconnected as usual.
         """
         for server in self.hosted if self.excuses else ():
             hear_all(server)
         return super().next_deadline()
 
-    # -- its state
+    # -- snapshots
 
     def save(self) -> Snapshot:
-        """Everything that is in the broker now, but for its connections.
+        """Take a snapshot of the broker's state, excluding connections.
 
-        What is unacked is in it as if its connection had been lost.
+        Unacked messages are saved as if their connections had been lost.
+
+        Returns:
+            A snapshot for `restore` or `TestBroker(state=...)`.
         """
         self.settler.catch_up()
         return take(self)
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Become what was saved, here or of another broker, any number of times.
+        """Replace the broker's state with a snapshot, and close all connections.
 
-        Connections are closed. What had ten seconds to live has ten seconds from now. What happened
-        is remembered all the same: `reset` before it forgets that. Raises ValueError for a snapshot
-        of another profile, and where there is a log.
+        Deadlines are relative: a message that had ten seconds to live when it was saved expires ten
+        seconds from now. The recorded history is kept; call `reset` first to clear it.
+
+        Args:
+            snapshot: The result of `save` on this or another broker. It can be restored any number
+                of times.
+
+        Raises:
+            ValueError: The snapshot has a different profile, or the broker has a data directory.
         """
         with self._lock, set_back(self, self.recorder, "the test restored a snapshot"):
             apply(self, snapshot)
 
     def fork(self) -> TestBroker:
-        """Another broker with everything that is in this one, and a clock that shows the same."""
+        """Create an independent copy of the broker, without its connections.
+
+        Returns:
+            A new broker with the same state, `strict` and `plugins`, and its own `ManualClock` set
+            to the same time.
+        """
         clock = ManualClock(self.clock.now())
         return TestBroker(clock=clock, state=self.save(), strict=self.strict, plugins=self.plugins)
 
-    # -- its process
+    # -- kill and restart
 
     @property
     def killed(self) -> bool:
-        """Whether it was killed, and not started again."""
+        """Whether the broker has been killed and not restarted."""
         return self.faults.clients.down
 
     def kill(self, keep: bool = True) -> None:
-        """End as a process that is killed: sockets are cut without a goodbye, and connecting is
-        refused until `restart`. Twice does nothing.
+        """Simulate `kill -9`: drop all sockets, and refuse connections until `restart`.
 
-        With `keep` everything durable is there again afterwards: durable queues, exchanges and
-        bindings, and persistent messages, those that were unacked as redelivered; without, only
-        virtual hosts and users are. It can be looked at at once. A server in the loop of the test,
-        by `broker.serve()`, goes on listening and cuts whoever comes.
+        The surviving state can be inspected immediately. Killing a broker that is already killed
+        has no effect. A server started with `broker.serve()` in the test's event loop keeps
+        listening, but drops every new connection.
 
-        Raises ValueError without `keep` for a broker with a log, and RuntimeError in a function
-        that a fault calls: for that there is `Fault.kill`.
+        Args:
+            keep: If true, durable queues, exchanges and bindings and persistent messages survive,
+                and unacked messages are marked as redelivered. If false, only virtual hosts, users,
+                permissions, policies and limits survive.
+
+        Raises:
+            ValueError: `keep` is false and the broker has a data directory.
+            RuntimeError: Called from a `Fault.call` callback. Use `Fault.kill` instead.
         """
         self._ensure_waiting_ends("kill")
         with self.life:
@@ -326,23 +410,27 @@ class TestBroker(Broker, Questions):
             )
 
     def restart(self) -> None:
-        """Listen again, on the same ports, after `kill`, which is called first if it was not.
+        """Restart the broker on the same ports, killing it first if it is running.
 
-        Raises OSError when somebody else listens there meanwhile: it stays killed then. Raises
-        RuntimeError in a function that a fault calls.
+        Raises:
+            OSError: Another program now listens on one of the ports. The broker stays killed.
+            RuntimeError: Called from a `Fault.call` callback.
         """
         self._ensure_waiting_ends("restart")
         with self.life:
             restart(self)
 
-    # -- the end
+    # -- reset and close
 
     def reset(self) -> None:
-        """Close all connections, delete everything, and forget what happened.
+        """Close all connections, delete the topology and all messages, and clear faults and
+        history.
 
-        What is predeclared is there afterwards, in the virtual host "/" alone. Users stay, and its
-        policies. A broker that was killed is started again. Tells of faults that never happened, as
-        `close` does.
+        Only the virtual host "/" remains, with its predeclared exchanges and its policies. Users
+        are kept. A killed broker is restarted. Each fault that never fired causes a warning.
+
+        Raises:
+            AssertionError: In strict mode, a fault never fired.
         """
         if self.killed:
             self.restart()
@@ -371,9 +459,12 @@ class TestBroker(Broker, Questions):
                 vhost.unbind(exchange, binding.destination, binding.routing_key, binding.arguments)
 
     def close(self) -> None:
-        """Close the servers, all connections, and stop keeping time. Twice does nothing.
+        """Close the broker with its servers and connections. Calling this again has no effect.
 
-        Warns of faults that never happened; raises AssertionError for them where it is strict.
+        Each fault that never fired causes a warning.
+
+        Raises:
+            AssertionError: In strict mode, a fault never fired.
         """
         if self._waits is not None:
             self._waits.close()
@@ -386,7 +477,7 @@ class TestBroker(Broker, Questions):
         self.report_unused(unused)
 
     def report_unused(self, unused: list[UnusedFault]) -> None:
-        """Warn of faults that never happened. Raises AssertionError for them where it is strict."""
+        """Warn about faults that never fired, or raise AssertionError in strict mode."""
         __tracebackhide__ = True
         if unused and self.strict:
             raise AssertionError(describe_unused(unused))
@@ -400,5 +491,5 @@ class TestBroker(Broker, Questions):
         traceback: TracebackType | None,
     ) -> None:
         if kind is not None:
-            self.faults.take_unused()  # it did not get that far
+            self.faults.take_unused()  # the test failed before it could trigger them
         super().__exit__(kind, error, traceback)

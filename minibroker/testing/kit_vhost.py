@@ -1,4 +1,4 @@
-"""Everything that a test asks of one virtual host: assertions, waiting, and why things are so."""
+"""The test API of one virtual host: assertions, waiting and diagnostics."""
 
 from __future__ import annotations
 
@@ -34,19 +34,23 @@ if TYPE_CHECKING:
 
 
 class Questions(Assertions):
-    """What a test can ask and assert about one virtual host. Thread-safe."""
+    """The queries, assertions and diagnostics for one virtual host. Thread-safe.
+
+    This is the base class of `TestBroker` and `TestVHost`. An expected value can be anything that
+    compares equal (`unittest.mock.ANY`, `pytest.approx`, dirty-equals) or a predicate.
+    """
 
     _broker: TestBroker
     _vhost_name: str
 
-    # -- where the answers come from
+    # -- data sources
 
     @contextmanager
     def _current(self) -> Iterator[VHost]:
-        """The virtual host, under the broker's lock. Raises KeyError if it is gone.
+        """Yield the virtual host with the broker's lock held. Raises KeyError if it was deleted.
 
-        The servers first read what clients sent: a publish has no answer, so it may still lie in a
-        socket when the test asks.
+        The servers first read pending client data: a publish has no reply, so it may still be in a
+        socket when the test makes its assertion.
         """
         self._broker.settler.catch_up()
         with self._broker.model.guard:
@@ -77,14 +81,26 @@ class Questions(Assertions):
             return QueueState(len(there), found.unacked, len(found.consumers), lambda: there)
 
     def unacked(self, queue: str) -> list[QueuedMessage]:
-        """What consumers of a queue hold and have not acked."""
+        """Return the messages of a queue that have been delivered but not acked.
+
+        Args:
+            queue: The queue name.
+
+        Returns:
+            The unacked messages of all channels.
+
+        Raises:
+            AssertionError: The queue does not exist.
+        """
         __tracebackhide__ = True
         with self._current() as vhost:
             found = self._looked_at(vhost, queue)
             return [self._queued(each) for each in vhost.handed_out() if each.queue is found]
 
     def _looked_at(self, vhost: VHost, name: str) -> BaseQueue:
-        """A queue that the test asks about; from now on the lint does not call it unread."""
+        """Return a queue and mark it as inspected, which exempts it from the
+        `unread-queue` rule.
+        """
         __tracebackhide__ = True
         if name not in vhost.queues:
             raise AssertionError(no_queue(name, vhost.queues))
@@ -96,16 +112,18 @@ class Questions(Assertions):
         requeued = None if trail is None else trail.count("requeued")
         return QueuedMessage(original_of(entry), entry.redelivered, entry.expires, requeued)
 
-    # -- where it is
+    # -- URLs
 
     @property
     def url(self) -> str:
-        """Its AMQP URL, on a free port of 127.0.0.1; no socket is open before this is asked."""
+        """The AMQP URL of the virtual host. First access starts a server on a free port of
+        127.0.0.1.
+        """
         return self._at(self._broker.server.url)
 
     @property
     def native_url(self) -> str:
-        """The same for MiniBroker's own client and protocol."""
+        """The URL of the virtual host for MiniBroker's native protocol."""
         return self._at(self._broker.server.native_url)
 
     def _at(self, url: str) -> str:
@@ -121,28 +139,41 @@ class Questions(Assertions):
         drive: Callable[[], object] | None = None,
         consumed: Collection[str] = (),
     ) -> None:
-        """Return when nothing is in flight any more: every message is acked, dead-lettered, or lies
-        in a queue where no consumer can take it, and nothing is due.
+        """Block until no messages are in flight.
+
+        The virtual host is settled when every message has been acked or dead-lettered or is in a
+        queue where no consumer can receive it, and no deadline is due.
 
         Args:
-            timeout: seconds to wait for that; None for what `set_patience` says, which is 5.
-            drive: called again and again meanwhile, for a consumer that runs in this very thread:
-                `lambda: connection.drain_events(timeout=0)`.
-            consumed: names of queues that somebody has to consume: for a worker that is still
-                connecting, or comes back after a lost connection.
+            timeout: Maximum time to wait, in seconds. `None` uses the default timeout, which is 5
+                seconds unless changed with `set_default_timeout`.
+            drive: A function to call repeatedly while waiting, for a consumer that runs in the
+                calling thread: `lambda: connection.drain_events(timeout=0)`.
+            consumed: Queues that must also have a consumer. Use this for a worker that is still
+                connecting or reconnecting.
 
-        Raises NotSettled, which is an AssertionError and a TimeoutError, with who holds what.
+        Raises:
+            NotSettled: The timeout expired first. The message lists the deliveries in flight and
+                their consumers.
         """
         __tracebackhide__ = True
         self._broker.settler.settle(self._settling, timeout, drive, a_list("consumed", consumed))
 
     async def settle_async(
         self,
-        timeout: float | None = None,  # noqa: ASYNC109 -- as `settle`
+        timeout: float | None = None,  # noqa: ASYNC109 -- same parameter as `settle`
         *,
         consumed: Collection[str] = (),
     ) -> None:
-        """As `settle`, in a coroutine: the loop goes on meanwhile."""
+        """Wait until no messages are in flight, like `settle`, without blocking the event loop.
+
+        Args:
+            timeout: Maximum time to wait, in seconds. `None` uses the default timeout.
+            consumed: Queues that must also have a consumer.
+
+        Raises:
+            NotSettled: The timeout expired first.
+        """
         consumed = a_list("consumed", consumed)
         await self._broker.settler.settle_async(self._settling, timeout, consumed)
 
@@ -153,21 +184,35 @@ class Questions(Assertions):
     # -- consumers of the code under test
 
     def consumers(self) -> Consumers:
-        """Runs consumers in threads for as long as its context lasts: `with broker.consumers() as
-        run: run(work, url)`. The fixture `broker_consumer` is that; see there.
+        """Create a context manager that runs consumers in background threads.
+
+        Use it as `with broker.consumers() as run: run(work, url)`. The `broker_consumer` fixture
+        provides the same object.
+
+        Returns:
+            A `Consumers` object for this virtual host.
         """
         return Consumers(OwnClients(self._broker.model, self._vhost_name))
 
-    # -- between two tests
+    # -- between tests
 
     def empty(self, timeout: float | None = None) -> None:
-        """Remove all messages, take faults back, and forget what happened; clients stay connected.
+        """Remove all messages, faults and history, but leave clients connected.
 
-        For an application that is started once for many tests: its consumers, queues, exchanges and
-        bindings are left alone, and the clock stays where it is. What consumers are at work with
-        they may finish within `timeout` seconds, as of `settle`; raises NotSettled, with who holds
-        what, if they do not. Warns of faults that never happened; those that name another virtual
-        host stay. Messages that a worker of Celery keeps for their time stay with it.
+        Use this between tests that share a running application. Consumers, queues, exchanges,
+        bindings and the clock are not changed. Consumers first get to finish the messages that they
+        are processing. Tasks that a Celery worker holds for a later ETA stay with the worker.
+
+        Each fault that never fired causes a warning. Faults whose filter names another virtual host
+        are kept.
+
+        Args:
+            timeout: Maximum time to wait for consumers, in seconds. `None` uses the default
+                timeout.
+
+        Raises:
+            NotSettled: Consumers did not finish in time.
+            AssertionError: In strict mode, a fault never fired.
         """
         __tracebackhide__ = True
         broker = self._broker
@@ -175,7 +220,7 @@ class Questions(Assertions):
         broker.faults.clear(self._vhost_name)
         self._purge()
         self.settle(timeout)
-        self._purge()  # what they have published meanwhile
+        self._purge()  # consumers may have published while they finished
         broker.faults.forget(self._vhost_name)
         with broker.model.guard:
             broker.recorder.forget(self._vhost_name)
@@ -185,17 +230,23 @@ class Questions(Assertions):
         with self._current() as vhost, self._broker.recorder.aside():
             for exchange in vhost.exchanges.values():
                 if isinstance(exchange, DelayedExchange):
-                    exchange.delete()  # what it holds: it stays
+                    exchange.delete()  # only drops the delayed messages; the exchange remains
             for queue in vhost.queues.values():
                 queue.purge()
 
-    # -- why
+    # -- diagnostics
 
     def errors(self, code: object = ANYTHING) -> list[SentError]:
-        """The errors that clients got, oldest first: `errors(404)`, or all of them.
+        """Return the errors that the broker sent to clients, oldest first.
 
-        Each has `code`, `text` and `to`, the channel or connection that was closed. What a test
-        asked for is no finding of the lint any more.
+        The returned errors count as expected, so `lint` no longer reports them.
+
+        Args:
+            code: Return only errors with this reply code, such as 404.
+
+        Returns:
+            Objects with the attributes `code`, `text` and `to` (the channel or connection that
+            received the error).
         """
         with self._current() as vhost:
             sent = self._broker.recorder.errors.of(vhost.name)
@@ -211,29 +262,54 @@ class Questions(Assertions):
         headers: Table | None = None,
         properties: Properties = PLAIN,
     ) -> Explanation:
-        """Where a message would go, and why: every binding on the way, matched or not.
+        """Explain how a message would be routed, without publishing it.
 
-        Nothing is published. `str` of the result is for reading; what would be refused is told in
-        it, too.
+        Args:
+            exchange: The exchange name; `""` is the default exchange.
+            routing_key: The routing key.
+            headers: The message headers.
+            properties: Other message properties that affect the result, such as `expiration`.
+
+        Returns:
+            An explanation of every binding on the route, whether it matches or not, or of why the
+            publish would be rejected. Print it, or use its `queues`, `unroutable` and `as_dict()`.
         """
         with self._current() as vhost:
             return explain(vhost, exchange, routing_key, headers, properties)
 
     def lint(self, ignore: Iterable[str] = (), also: Iterable[str] = ()) -> list[Finding]:
-        """What is wrong with the topology, or was wrong with how it was used, so far.
+        """Check the topology and the recorded activity for common mistakes.
 
-        `ignore` are codes of rules that are not asked, as `unread-queue` or `unread-queue:audit*`
-        for some queues; `also` codes of rules that are asked only then. Raises ValueError for a
-        code that there is not. What clients have sent is read before.
+        Pending client data is read first.
+
+        Args:
+            ignore: Rules to silence, either entirely (`"unread-queue"`) or for names that match a
+                pattern (`"unread-queue:audit*"`).
+            also: Optional rules to enable.
+
+        Returns:
+            The findings, each with the attributes `code`, `subject` and `text`.
+
+        Raises:
+            ValueError: A rule is unknown.
+            TypeError: An argument is a single string instead of a list.
         """
         with self._current() as vhost:
             return lint(vhost, self._broker.recorder, ignore, also, self._broker.plugins)
 
     def journey(self, message_id: object, **properties: object) -> Journey:
-        """What became of the messages with this `message_id`: every step, in order.
+        """Return the step-by-step history of the messages with a given `message_id`.
 
-        Other properties find messages, too: `journey(ANY, correlation_id="7")`. `str` of the
-        result is for reading. Raises LookupError when there is no such message.
+        Args:
+            message_id: The `message_id` property to search for.
+            **properties: Other properties to search for: `journey(ANY, correlation_id="7")`.
+
+        Returns:
+            The journey, including dead letters. Print it, or use its `steps` and `what`.
+
+        Raises:
+            LookupError: No matching message was published.
+            TypeError: A property name is unknown.
         """
         asked = {"message_id": message_id, **properties}
         found = self._published_as(description(ANYTHING, ANYTHING, ANYTHING, None, asked))
@@ -242,9 +318,17 @@ class Questions(Assertions):
 
 
 class TestVHost(Questions):
-    """A virtual host of a `TestBroker`. Thread-safe; `with` deletes it at the end."""
+    """A virtual host of a `TestBroker`, with the same queries and assertions. Thread-safe.
 
-    __test__ = False  # pytest: no class of tests
+    Get one from `TestBroker.at` or `TestBroker.fresh_vhost`. As a context manager, it deletes the
+    virtual host on exit.
+
+    Args:
+        broker: The broker that owns the virtual host.
+        name: The name of the virtual host.
+    """
+
+    __test__ = False  # tells pytest that this is not a test class
 
     def __init__(self, broker: TestBroker, name: str) -> None:
         self.broker = self._broker = broker
@@ -252,17 +336,24 @@ class TestVHost(Questions):
 
     @property
     def faults(self) -> Faults:
-        """Those of the whole broker; they are taken back when the virtual host is deleted, but for
-        those that name another one.
+        """The faults of the whole broker. Closing this virtual host removes them, unless their
+        filter names another virtual host.
         """
         return self.broker.faults
 
     def connect(self, user: str = "guest") -> LocalConnection:
-        """Open a connection within this process; see `Broker.connect`."""
+        """Open an in-process connection to this virtual host; see `TestBroker.connect`.
+
+        Args:
+            user: The user whose permissions apply.
+
+        Returns:
+            The new connection.
+        """
         return self.broker.connect(self.name, user)
 
     def close(self) -> None:
-        """Delete the virtual host with all that is in it; its connections are closed."""
+        """Delete the virtual host and its contents, and close its connections."""
         self.faults.clear(self.name)
         with suppress(KeyError):
             self.broker.delete_vhost(self.name)

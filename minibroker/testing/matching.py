@@ -1,7 +1,7 @@
-"""Whether a value is what a test expects, and how it differs.
+"""Compares actual values with a test's expectations, and formats the differences.
 
-Anything that compares equal will do: plain values, `unittest.mock.ANY`, `pytest.approx`,
-dirty-equals. A function is called with the value, and accepts it by returning true.
+An expected value can be anything that compares equal: a plain value, `unittest.mock.ANY`,
+`pytest.approx` or dirty-equals. It can also be a predicate, which is called with the actual value.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ from typing import Final, TypeVar
 
 Many = TypeVar("Many", bound=Iterable[str])
 WIDTH = 88
-"""Of the lines in which a value is shown."""
+"""The line width for pretty-printing values."""
 BLOCK = 10
-"""Lines in a row that a difference shows."""
+"""Maximum number of consecutive lines that a diff shows."""
 
 
 class Anything:
-    """Nothing is expected: everything will do."""
+    """The type of `ANYTHING`, the default expectation, which matches every value."""
 
     def __repr__(self) -> str:
         return "anything"
@@ -29,13 +29,13 @@ ANYTHING: Final = Anything()
 
 
 def matches(expected: object, actual: object) -> bool:
-    """Whether a value is as expected.
+    """Return whether a value matches an expectation.
 
-    Of a mapping every key of `expected` counts, and no other; see `differs` for bodies.
+    Mappings must have exactly the same keys. Use `mismatched_keys` to allow additional keys.
     """
     if expected is ANYTHING:
         return True
-    # Part by part, as == would take True for 1 in there.
+    # Compare element by element, because == would treat a nested True as equal to 1.
     if isinstance(expected, Mapping) and isinstance(actual, Mapping):
         return expected.keys() == actual.keys() and all(
             matches(wanted, actual[name]) for name, wanted in expected.items()
@@ -50,19 +50,21 @@ def matches(expected: object, actual: object) -> bool:
 
 
 def _equal(expected: object, actual: object) -> bool:
-    # AMQP and JSON tell True from 1, Python's == does not.
+    # AMQP and JSON distinguish True from 1, but Python's == does not.
     if isinstance(expected, bool) != isinstance(actual, bool) and isinstance(actual, int | float):
         return not isinstance(expected, bool | int | float) and bool(expected == actual)
     return bool(expected == actual)
 
 
 def _is_predicate(expected: object) -> bool:
-    """Whether this is a function to call. A class is not: those of dirty-equals compare."""
+    """Return whether `expected` is a predicate. Classes are not: dirty-equals
+    compares with them.
+    """
     return callable(expected) and not isinstance(expected, type)
 
 
 def differs(expected: Mapping[str, object], actual: Mapping[str, object]) -> list[str]:
-    """The names in `expected` whose values are not matched in `actual`, where others may be."""
+    """Return the keys of `expected` that are missing or do not match in `actual`."""
     return [
         name
         for name, wanted in expected.items()
@@ -71,19 +73,21 @@ def differs(expected: Mapping[str, object], actual: Mapping[str, object]) -> lis
 
 
 def a_list(name: str, given: Many) -> Many:
-    """An argument that is a list of texts. Raises TypeError for one text, whose letters it is."""
+    """Return a collection argument unchanged. Raises TypeError if it is a single string."""
     if isinstance(given, str | bytes):
         raise TypeError(f"{name}={given!r} is one text where a list is wanted: {name}=[{given!r}]")
     return given
 
 
 def between_commas(text: str) -> list[str]:
-    """The entries of a list as people type it."""
+    """Split a comma-separated list, removing whitespace and empty items."""
     return [each.strip() for each in text.split(",") if each.strip()]
 
 
 def difference(expected: object, actual: object, indent: str = "     ") -> list[str]:
-    """The lines by which two values differ: `-` was expected, `+` was there, `?` points at it."""
+    """Return a diff of two values: `-` marks expected lines, `+` actual lines and `?`
+    the changes.
+    """
     if _is_predicate(expected):
         return [f"{indent}{expected!r} did not accept {actual!r}"]
     left, right = _lines(_aligned(expected, actual)), _lines(actual)
@@ -93,7 +97,10 @@ def difference(expected: object, actual: object, indent: str = "     ") -> list[
 
 
 def _changes(left: list[str], right: list[str]) -> Iterator[str]:
-    """As `ndiff`, which takes minutes for some hundred lines that differ, but only their first."""
+    """Yield an `ndiff` of only the first lines of each differing block.
+
+    A full `ndiff` takes minutes when a few hundred lines differ.
+    """
     for group in difflib.SequenceMatcher(None, left, right).get_grouped_opcodes(BLOCK // 2):
         if group[0][1]:
             yield "..."
@@ -105,7 +112,9 @@ def _changes(left: list[str], right: list[str]) -> Iterator[str]:
 
 
 def _aligned(expected: object, actual: object) -> object:
-    """What is expected, with the parts that are matched shown as they are."""
+    """Return `expected` with its matching parts replaced by the actual values, for a
+    minimal diff.
+    """
     if matches(expected, actual):
         return actual
     if isinstance(expected, Mapping) and isinstance(actual, Mapping):

@@ -1,7 +1,7 @@
 """The pytest plugin: fixtures, options and markers.
 
-It is loaded by every run of pytest where MiniBroker is installed, so nothing else of MiniBroker is
-imported before a test asks for a fixture: `--collect-only` costs 2 ms more.
+Every pytest run loads this module if MiniBroker is installed. The rest of MiniBroker is therefore
+imported only when a test requests a fixture, and the plugin adds just 2 ms to `--collect-only`.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ if TYPE_CHECKING:
 
 REAL = "--minibroker-real"
 FIXTURES = ("broker", "broker_vhost")
-"""Those that a report is about."""
+"""The fixtures whose activity is added to the report of a failed test."""
 HAS_PASSED = pytest.StashKey[bool]()
-"""Of a test: how it went, for what looks at it at its end."""
+"""Stores whether a test passed, for the checks that run during teardown."""
 MARKERS = (
     (
         "broker(profile=..., clock='system' or 'shared', memory_limit=..., blocked_timeout=..., "
@@ -39,7 +39,7 @@ MARKERS = (
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """The options of the command line."""
+    """Register the command-line and ini options."""
     group = parser.getgroup("minibroker", "MiniBroker: a broker for tests")
     group.addoption(
         "--minibroker-profile",
@@ -87,11 +87,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """The markers."""
+    """Register the markers and apply the configured default timeout."""
     for line in MARKERS:
         config.addinivalue_line("markers", line)
     if patience := config.getini("minibroker_patience"):
-        from .waiting.deadline import set_patience  # noqa: PLC0415 -- see above
+        from .waiting.deadline import set_patience  # noqa: PLC0415 -- lazy import
 
         try:
             set_patience(float(patience))
@@ -100,18 +100,18 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_sessionstart(session: pytest.Session) -> None:
-    """A real broker that is not there is told once, and not by each test."""
+    """Check the real broker up front, so that a failure is reported once and not by every test."""
     if _reaches_out(session.config) and not hasattr(session.config, "workerinput"):
-        from .real.pytest_option import begin  # noqa: PLC0415 -- see above
+        from .real.pytest_option import begin  # noqa: PLC0415 -- lazy import
 
         begin(session.config)
 
 
 def pytest_report_header(config: pytest.Config) -> str | None:
-    """Which broker the tests run on, where it is a real one."""
+    """Name the real broker in the report header, if the tests run against one."""
     if not _reaches_out(config):
         return None
-    from .real.pytest_option import header  # noqa: PLC0415 -- see above
+    from .real.pytest_option import header  # noqa: PLC0415 -- lazy import
 
     return header(config)
 
@@ -121,35 +121,37 @@ def _reaches_out(config: pytest.Config) -> bool:
 
 
 def _makers(config: pytest.Config) -> Any:
-    """The module that makes the fixtures: of our own broker, or of a real one."""
+    """Return the module that implements the fixtures, for MiniBroker or for a real broker."""
     if config.getoption(REAL):
-        from .real import pytest_option  # noqa: PLC0415 -- see above
+        from .real import pytest_option  # noqa: PLC0415 -- lazy import
 
         return pytest_option
-    from . import fixtures  # noqa: PLC0415 -- see above
+    from . import fixtures  # noqa: PLC0415 -- lazy import
 
     return fixtures
 
 
 def _judge(request: pytest.FixtureRequest, used: Any) -> None:
-    """Look for mistakes at the end of a test; a real broker does not tell enough for that."""
+    """Run the end-of-test checks, except on a real broker, which exposes too little for them."""
     if not request.config.getoption(REAL):
         _makers(request.config).judge(request, used, request.node.stash.get(HAS_PASSED, False))
 
 
 @pytest.fixture
 def broker_clock(request: pytest.FixtureRequest) -> ManualClock | RealClock:
-    """The clock of `broker`: it stands still until the test moves it with `advance("30m")`."""
+    """The clock of `broker`. It only moves when the test calls `advance`, as in
+    `advance("30m")`.
+    """
     made: ManualClock | RealClock = _makers(request.config).fresh_clock()
     return made
 
 
 @pytest.fixture(scope="session")
 def broker_topology() -> Callable[[Any], object] | None:
-    """For you to define: a function that declares what every `broker` begins with.
+    """Override this fixture to return a function that declares every `broker`'s initial topology.
 
-    It is called once in a run with a `TestBroker`, whose state all others then begin with; on a
-    real broker before each test.
+    The function is called once per session with a `TestBroker`, and each test's broker starts from
+    a copy of the result. On a real broker it is called before each test.
     """
     return None
 
@@ -160,7 +162,7 @@ def broker(
     broker_clock: ManualClock | RealClock,
     broker_topology: Callable[[Any], object] | None,
 ) -> Iterator[TestBroker | RealBroker]:
-    """A broker in memory that only this test has; see `minibroker.testing.TestBroker`."""
+    """An in-memory broker for this test only; see `minibroker.testing.TestBroker`."""
     with _makers(request.config).fresh_broker(request, broker_clock, broker_topology) as made:
         yield made
         _judge(request, made)
@@ -168,14 +170,16 @@ def broker(
 
 @pytest.fixture
 def broker_url(broker: TestBroker | RealBroker) -> str:
-    """The AMQP URL of `broker`, which is served from a thread on a free port of 127.0.0.1."""
+    """The AMQP URL of `broker`, which listens on a free port of 127.0.0.1 in a
+    background thread.
+    """
     return broker.url
 
 
 @pytest.fixture
 def broker_connection(request: pytest.FixtureRequest, broker: TestBroker) -> Iterator[Connection]:
-    """A connection of `minibroker_client` to `broker`, in this process; to a real one, by URL."""
-    from minibroker_client import Connection  # noqa: PLC0415 -- see above
+    """A `minibroker_client` connection to `broker`: in-process, or by URL for a real broker."""
+    from minibroker_client import Connection  # noqa: PLC0415 -- lazy import
 
     with Connection(broker.url if request.config.getoption(REAL) else broker) as connection:
         yield connection
@@ -183,7 +187,7 @@ def broker_connection(request: pytest.FixtureRequest, broker: TestBroker) -> Ite
 
 @pytest.fixture(scope="session")
 def broker_server(request: pytest.FixtureRequest) -> Iterator[TestBroker | RealBroker]:
-    """One broker for all tests of this run, served; a test takes a `broker_vhost` of it."""
+    """A broker shared by the whole test session. Use `broker_vhost` to isolate each test."""
     with _makers(request.config).shared_broker(request) as made:
         yield made
 
@@ -192,7 +196,7 @@ def broker_server(request: pytest.FixtureRequest) -> Iterator[TestBroker | RealB
 def broker_vhost(
     request: pytest.FixtureRequest, broker_server: TestBroker | RealBroker
 ) -> Iterator[TestVHost | RealBroker]:
-    """A virtual host of `broker_server` that only this test has: `broker_vhost.url`."""
+    """A virtual host on `broker_server` for this test only. Connect to `broker_vhost.url`."""
     with _makers(request.config).fresh_vhost(request, broker_server) as made:
         yield made
         _judge(request, made)
@@ -200,9 +204,9 @@ def broker_vhost(
 
 @pytest.fixture
 def broker_localhost(broker: TestBroker | RealBroker) -> Iterator[None]:
-    """While the test lasts, `amqp://localhost` is `broker` for the code of this process.
+    """Redirect this process's connections for `amqp://localhost` to `broker` during the test.
 
-    `with broker.instead_of("amqp://rabbitmq"):` is the same for another address.
+    For another address, use `with broker.instead_of("amqp://rabbitmq"):`.
     """
     with broker.instead_of("amqp://localhost"):
         yield
@@ -210,10 +214,10 @@ def broker_localhost(broker: TestBroker | RealBroker) -> Iterator[None]:
 
 @pytest.fixture
 def broker_consumer(request: pytest.FixtureRequest) -> Iterator[Consumers]:
-    """Runs a consumer in a thread until the test ends: `broker_consumer(work, broker_url)`.
+    """Run a consumer in a thread until the test ends: `broker_consumer(work, broker_url)`.
 
-    It returns when `work` consumes. What `work` raises, the test raises at its end, or by `stop()`
-    of what this returned. See `minibroker.testing.consumers.Consumers`.
+    The call returns once `work` is consuming. An exception from `work` is re-raised at the end of
+    the test, or by the `stop()` method of the returned handle. See `minibroker.testing.Consumers`.
     """
     used = request.fixturenames
     name = "broker_vhost" if "broker_vhost" in used and "broker" not in used else "broker"
@@ -223,16 +227,16 @@ def broker_consumer(request: pytest.FixtureRequest) -> Iterator[Consumers]:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item, call: Any) -> Any:
-    """What the broker of a test that failed had seen, as a section of the report."""
+    """Add a summary of the broker's activity to the report of a failed test."""
     report = yield
     if call.when == "call":
         item.stash[HAS_PASSED] = report.passed
     used: dict[str, Any] = getattr(item, "funcargs", {})
     if report.failed and call.when == "call" and any(name in used for name in FIXTURES):
-        from .assertions import Assertions  # noqa: PLC0415 -- see above
+        from .assertions import Assertions  # noqa: PLC0415 -- lazy import
 
         for name in FIXTURES:
-            # A project may have a fixture of its own with that name.
+            # A project may define its own fixture with the same name.
             if isinstance(asked := used.get(name), Assertions) and (text := asked._summary()):
                 report.sections.append((f"what {name} saw", text))
     return report

@@ -1,4 +1,4 @@
-"""What happened in a virtual host, for reading: the ways of messages, and a summary."""
+"""Human-readable reports about a virtual host: message journeys and the activity summary."""
 
 from __future__ import annotations
 
@@ -22,26 +22,26 @@ if TYPE_CHECKING:
     from .kit_broker import TestBroker
 
 MOST = 200
-"""Lines that are shown of one message, from both ends."""
+"""Maximum number of lines shown for one message, half from each end."""
 NAMES = 20
-"""How many messages are named where the one that is asked for is not there."""
+"""Maximum number of known message IDs to list when the requested one is not found."""
 
 
 @dataclass(slots=True, eq=False)
 class Journey:
-    """The ways of one or more messages, each with those of its dead letters."""
+    """The step-by-step history of one or more messages, including their dead letters."""
 
     trails: list[Trail]
 
     @property
     def steps(self) -> list[Step]:
-        """All steps, in the order in which they happened."""
+        """All steps, in chronological order."""
         steps = [step for trail in self.trails for step in trail.all_steps()]
         return sorted(steps, key=lambda step: step.number)
 
     @property
     def what(self) -> list[str]:
-        """What happened, in one word or two for each step: `published`, `entered`, ..."""
+        """The short name of each step: `published`, `entered` and so on."""
         return [step.what for step in self.steps]
 
     def __str__(self) -> str:
@@ -69,9 +69,10 @@ def journeys(
     found: Sequence[PublishedMessage],
     asked: Mapping[str, object],
 ) -> Journey:
-    """The journey of these messages. Called under the broker's lock.
+    """Return the journey of the messages in `found`. Call with the broker's lock held.
 
-    Raises LookupError that says what was `asked` for and names what there is, if there are none.
+    Raises:
+        LookupError: There are none. The message shows the `criteria` and the known message IDs.
     """
     known = [recorder.known(each.message) for each in found]
     trails = [trail for trail in known if trail is not None]
@@ -85,7 +86,7 @@ def journeys(
 
 
 def _known(recorder: Recorder, vhost: str, message_id: object) -> str:
-    """Which messages there are, and what may be forgotten."""
+    """List the known message IDs, with a note if old messages have been discarded."""
     ids = {each.message_id for each in recorder.publications(vhost)}
     names = sorted(name for name in ids if name is not None)
     near = suggestion(message_id, names) if isinstance(message_id, str) else ""
@@ -96,9 +97,9 @@ def _known(recorder: Recorder, vhost: str, message_id: object) -> str:
 
 
 def summary(broker: TestBroker, vhost: VHost) -> str:
-    """Queues, the latest publishes, what was given up and what is in flight; empty for nothing.
+    """Summarize recent publishes, dead letters, errors, queues, deliveries in flight and faults.
 
-    Called under the broker's lock.
+    Returns "" if there is nothing to report. Call with the broker's lock held.
     """
     recorder, faults = broker.recorder, broker.faults
     lines = latest_published(recorder.publications(vhost.name), lambda each: _route(each, recorder))
@@ -136,7 +137,7 @@ def _deadline(queue: BaseQueue) -> int | None:
 
 
 def _waits_for_time(vhost: VHost) -> bool:
-    """Whether a message would expire, or go on, later."""
+    """Return whether advancing the clock would expire a message or release a delayed one."""
     return any(_deadline(queue) is not None for queue in vhost.queues.values()) or any(
         isinstance(exchange, DelayedExchange) and exchange.held
         for exchange in vhost.exchanges.values()
@@ -144,7 +145,7 @@ def _waits_for_time(vhost: VHost) -> bool:
 
 
 def _route(message: PublishedMessage, recorder: Recorder) -> str:
-    """A message, where it went, and how often it came back."""
+    """Describe a message, the queues that it was routed to, and how often it was requeued."""
     taken = ", ".join(map(repr, message.queues))
     where = "; ".join(filter(None, [taken, *dict.fromkeys(message.refusals.values())]))
     nowhere = "no queue" if message.unroutable else "held by an exchange for later"

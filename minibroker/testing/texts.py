@@ -1,4 +1,4 @@
-"""The wording that reports and failed assertions share."""
+"""Formatting helpers for reports and assertion messages."""
 
 from __future__ import annotations
 
@@ -8,42 +8,42 @@ from typing import TypeVar
 
 T = TypeVar("T")
 MOST = 20
-"""How many things a numbered list shows."""
+"""Maximum number of items in a numbered list."""
 LATEST = 10
-"""How many of the latest publishes, errors or faults a report shows."""
+"""Maximum number of recent publishes, errors or faults in a report."""
 
 
 def shown_time(time: int) -> str:
-    """Date and time to the millisecond, in UTC."""
+    """Format milliseconds since the epoch as a UTC date and time with milliseconds."""
     moment = datetime.fromtimestamp(time // 1000, UTC)
     return f"{moment:%Y-%m-%d %H:%M:%S}.{time % 1000:03d}"
 
 
 def requeued_text(times: int) -> str:
-    """How often a message came back, for the end of its line; nothing for never."""
+    """Return a suffix such as " (requeued 2 times)", or "" for 0."""
     return f" (requeued {counted(times, 'time')})" if times else ""
 
 
 def samples(bodies: Sequence[object]) -> str:
-    """The first three of them, for the end of a line."""
+    """Return a suffix that shows the first three message bodies."""
     few = ", ".join(shown(each, 60) for each in bodies[:3])
     return f": {few}" + (", ..." if len(bodies) > 3 else "")
 
 
 def shown(value: object, most: int = 200) -> str:
-    """A value for a line of text, cut where it is long."""
+    """Return the `repr` of a value, truncated to `max_length` characters."""
     text = repr(value)
     return text if len(text) <= most else f"{text[:most]}... ({len(text)} characters)"
 
 
 def counted(things: Sequence[object] | int, one: str, many: str = "") -> str:
-    """How many there are, in words: "1 message", "3 messages"."""
+    """Format a count with its noun: "1 message", "3 messages"."""
     number = things if isinstance(things, int) else len(things)
     return f"{number} {one if number == 1 else many or f'{one}s'}"
 
 
 def listed(things: Sequence[object], indent: str = "  ") -> list[str]:
-    """Things in numbered lines, at most 20."""
+    """Format up to 20 items as numbered lines."""
     lines = [f"{indent}{number}. {thing}" for number, thing in enumerate(things[:MOST], 1)]
     if len(things) > MOST:
         lines.append(f"{indent}... and {len(things) - MOST} more")
@@ -51,13 +51,13 @@ def listed(things: Sequence[object], indent: str = "  ") -> list[str]:
 
 
 def section(title: str, things: Iterable[object]) -> list[str]:
-    """A title with things indented below it; no lines at all if there are no things."""
+    """Return a title line followed by indented items, or no lines if there are no items."""
     lines = [f"  {thing}" for thing in things]
     return [f"{title}:", *lines] if lines else []
 
 
 def latest_published(published: Sequence[T], line: Callable[[T], str] = str) -> list[str]:
-    """The section of a report with the last messages that were published."""
+    """Return the report section that lists the most recently published messages."""
     lines = [line(each) for each in published[-LATEST:]]
     if len(published) > LATEST:
         lines.insert(0, f"... {len(published) - LATEST} before these:")

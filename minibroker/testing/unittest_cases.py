@@ -1,4 +1,4 @@
-"""The test kit for `unittest`: a broker for each test, closed behind it."""
+"""`unittest` base classes that create a broker for each test and close it afterward."""
 
 from __future__ import annotations
 
@@ -14,11 +14,10 @@ from .kit_broker import TestBroker
 
 
 class BrokerTestCase(unittest.TestCase):
-    """A `unittest.TestCase` with `self.broker`, `self.broker_url`, `self.broker_clock` and
-    `self.broker_consumer`.
+    """A `unittest.TestCase` that provides a separate `TestBroker` for each test.
 
-    The broker is made when it is first used. `broker_settings` are arguments of `TestBroker`, for
-    all tests of the class.
+    The broker is created on first use. To configure it for all tests of a class, set the class
+    attribute `broker_settings` to a mapping of `TestBroker` arguments.
     """
 
     broker_settings: ClassVar[Mapping[str, Any]] = {}
@@ -27,7 +26,7 @@ class BrokerTestCase(unittest.TestCase):
 
     @property
     def broker(self) -> TestBroker:
-        """The broker of this test, in memory; see `TestBroker`."""
+        """The in-memory `TestBroker` of this test."""
         if self._broker is None:
             self._broker = self.enterContext(TestBroker(**self.broker_settings))
             self.addCleanup(setattr, self, "_broker", None)
@@ -35,14 +34,15 @@ class BrokerTestCase(unittest.TestCase):
 
     @property
     def broker_url(self) -> str:
-        """Its AMQP URL, on a free port of 127.0.0.1."""
+        """The broker's AMQP URL, on a free port of 127.0.0.1."""
         return self.broker.url
 
     @property
     def broker_clock(self) -> ManualClock:
-        """Its clock, which stands still until the test moves it.
+        """The broker's `ManualClock`, which only moves when the test advances it.
 
-        Raises ValueError where `broker_settings` has another kind of clock: see `broker.clock`.
+        Raises `ValueError` if `broker_settings` specifies another kind of clock; use `broker.clock`
+        in that case.
         """
         clock = self.broker.clock
         if not isinstance(clock, ManualClock):
@@ -50,14 +50,20 @@ class BrokerTestCase(unittest.TestCase):
         return clock
 
     def broker_connection(self) -> Connection:
-        """A new connection of `minibroker_client` in this process, closed behind the test."""
+        """Open an in-process `minibroker_client` connection that is closed after the test.
+
+        Returns:
+            The new connection.
+        """
         connection = Connection(self.broker)
         self.addCleanup(connection.close)
         return connection
 
     @property
     def broker_consumer(self) -> Consumers:
-        """Runs a consumer in a thread until the test ends: `self.broker_consumer(work, url)`."""
+        """A callable that runs a consumer in a thread until the test ends:
+        `self.broker_consumer(work, url)`.
+        """
         if self._consumers is None:
             self._consumers = self.enterContext(self.broker.consumers())
             self.addCleanup(setattr, self, "_consumers", None)
@@ -65,4 +71,4 @@ class BrokerTestCase(unittest.TestCase):
 
 
 class AsyncBrokerTestCase(BrokerTestCase, unittest.IsolatedAsyncioTestCase):
-    """A `BrokerTestCase` whose tests are coroutines."""
+    """A `BrokerTestCase` whose test methods can be coroutines."""

@@ -1,6 +1,6 @@
-"""Faults: what a broker under test does on purpose that a real one does at the worst moment.
+"""Fault injection: makes a test broker fail at a chosen moment, in the ways a real broker can.
 
-They work on the model and on the server's sockets.
+Faults act on the broker model and on the server's sockets.
 """
 
 from .case import Case
@@ -10,4 +10,4 @@ from .faults import FaultRecord, Faults
 __all__ = ["Case", "Fault", "FaultRecord", "Faults"]
 
 Happening = FaultRecord
-"""An earlier name."""
+"""An alias of `FaultRecord`, kept for backward compatibility."""

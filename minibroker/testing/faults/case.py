@@ -1,4 +1,4 @@
-"""One event that faults can hit, such as a publish, and what they do to it."""
+"""A single event that can trigger faults, such as a publish, and the actions applied to it."""
 
 from __future__ import annotations
 
@@ -22,16 +22,23 @@ from ...model.queues import Entry
 from ..watching import RecordingWatcher
 
 Kind: TypeAlias = Literal["publish", "delivery", "ack", "get", "declare", "requeue", "connect"]
-"""A message that was routed; one that a consumer is handed; an ack of a consumer, whether it is for
-one or for many; a `basic.get` that found something; a queue or exchange that was declared; messages
-that go back to a queue; a connection that is opened."""
+"""The kinds of event that can trigger a fault.
+
+- publish: A message is routed.
+- delivery: A message is delivered to a consumer.
+- ack: A consumer acks one or several deliveries.
+- get: A `basic.get` returns a message.
+- declare: A queue or exchange is declared.
+- requeue: Messages are requeued.
+- connect: A connection is opened.
+"""
 KINDS: tuple[Kind, ...] = get_args(Kind)
 TEXT = "a fault of the test"
-"""What clients are told where a test does not say anything else."""
+"""The reply text that clients receive unless the test specifies another."""
 
 
 class ConfirmOutcome(Enum):
-    """What becomes of a confirm."""
+    """The effect of a fault on a publisher confirm."""
 
     LOST = auto()
     NACKED = auto()
@@ -40,26 +47,30 @@ class ConfirmOutcome(Enum):
 
 @dataclass(slots=True, eq=False)
 class Action:
-    """Something that a fault does: before the thing that it is at happens, or afterwards."""
+    """One effect of a fault, with hooks that run before and after the triggering event."""
 
     text: str
-    """As it was asked for, such as `close_connection(320)`."""
+    """The call that added the action, such as `close_connection(320)`."""
     early: Callable[[Case], None] | None = None
     late: Callable[[Case], None] | None = None
     applies: Callable[[Case], bool] = lambda _: True
-    """Whether there is anything to do."""
+    """Returns whether the action has any effect on a given event."""
     needs: str = ""
-    """What there has to be for that, in words."""
+    """A description of the condition that `applies` checks, for use in warnings."""
 
     @property
     def what(self) -> str:
-        """Its name alone."""
+        """The action's name, without arguments."""
         return self.text.partition("(")[0]
 
 
 @dataclass(slots=True, eq=False)
 class Case:
-    """One thing that happens. `early` actions set the fields below `repeated`."""
+    """An event that can trigger faults, such as one publish.
+
+    The `before` hooks of its actions set the fields from `dropped` onward (except `is_duplicate`)
+    to change the outcome.
+    """
 
     kind: Kind
     connection: Connection
@@ -70,32 +81,33 @@ class Case:
     message: Message | None = None
     entry: Entry | None = None
     actions: list[Action] = field(default_factory=list)
-    """Of all the faults that hit it, in the order in which they were asked for."""
+    """The actions of all triggered faults, in the order in which they were added."""
     dropped: bool = False
-    """Whether it does not happen: a publish that reaches no queue, an ack that nobody reads."""
+    """Whether the event is suppressed: a publish reaches no queue, or an ack is ignored."""
     repeated: bool = False
-    """Whether a delivery is there because the one before was to be delivered twice."""
+    """Whether this delivery is itself a duplicate that `deliver_twice()` created."""
     twice: bool = False
     fate: ConfirmOutcome | None = None
-    """What becomes of the confirm of a publish; None: it is written."""
+    """The effect on the publisher confirm. `None` sends it normally."""
     delay: int | None = None
-    """Milliseconds by which the confirm is late; None: until it is released."""
+    """The confirm's delay in milliseconds. `None` holds it until it is released."""
     shuffle: Callable[[int], list[int]] | None = None
-    """In which order so many messages go back."""
+    """Given a number of requeued messages, returns their new order."""
     error: AMQPError | None = None
-    """What whoever speaks for the client closes the channel or the connection with."""
+    """The error with which to close the client's channel or connection."""
 
     def prepare(self) -> Case:
-        """Let actions say what becomes of the thing that is about to happen."""
+        """Run the `before` hooks of the actions, which decide the outcome of the event."""
         for action in self.actions:
             if action.early is not None:
                 action.early(self)
         return self
 
     def finish(self) -> None:
-        """It has happened: carry out the rest. Raises the error that closes channel or connection.
+        """Run the `after` hooks of the actions, then raise any error that they set.
 
-        While a delivery is taken there is nobody to raise it to: the broker itself closes.
+        A delivery has no client call to raise the error from, so in that case the channel or
+        connection is closed directly.
         """
         for action in self.actions:
             if action.late is not None:

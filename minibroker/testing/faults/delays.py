@@ -1,4 +1,4 @@
-"""What a fault holds back: confirms that are told later, and publishers that wait."""
+"""Faults that hold something up: delayed publisher confirms and blocked publishers."""
 
 from __future__ import annotations
 
@@ -15,22 +15,24 @@ from ..texts import shown_time
 
 
 class LateConfirms:
-    """The held confirms of one broker. Called under its lock."""
+    """The publisher confirms that faults are holding back. Call with the broker's lock held."""
 
     def __init__(self, model: BrokerModel) -> None:
         self._model = model
         self._held: dict[Timer, Confirmed] = {}
-        """Each by its timer, which is not set for one that waits for `release`."""
+        """Confirms by timer. The timer is not set if the confirm waits for `release`."""
 
     def hold(self, event: Confirmed, delay: int | None) -> None:
-        """Tell a confirm after so many milliseconds of the broker's clock; None: at `release`."""
+        """Send a confirm after `delay` milliseconds on the broker's clock, or on `release` if
+        `None`.
+        """
         timer: Timer = self._model.timers.new(lambda _: self._tell(timer))
         self._held[timer] = event
         if delay is not None:
             timer.set(self._model.now() + delay)
 
     def release(self, but: Container[str] = ()) -> None:
-        """Tell them in the order of their publishes, `but` for those of these virtual hosts."""
+        """Send the held confirms in publish order, except for those in `except_vhosts`."""
         for timer, event in list(self._held.items()):
             if event.channel.connection.vhost.name not in but:
                 timer.clear()
@@ -42,7 +44,7 @@ class LateConfirms:
             event.channel.connection.send(event)
 
     def reasons(self, vhosts: Container[VHost]) -> list[str]:
-        """Which are held for an open channel of these virtual hosts, each in a sentence."""
+        """Describe each confirm that is held for an open channel in these virtual hosts."""
         return [
             _shown(event, timer)
             for timer, event in self._held.items()
@@ -58,7 +60,7 @@ def _shown(event: Confirmed, timer: Timer) -> str:
 
 
 class Block:
-    """A reason to wait at the gate of a broker. Called under its lock."""
+    """A simulated resource alarm that blocks publishers. Call with the broker's lock held."""
 
     def __init__(self, model: BrokerModel) -> None:
         self._model = model
@@ -67,12 +69,13 @@ class Block:
 
     @property
     def reason(self) -> str:
-        """One that the broker itself does not have: it would open the gate."""
+        """The alarm to simulate: one that the broker does not manage, or it would clear it."""
         return MEMORY if self._model.alarm is None else DISK
 
     def begin(self, duration: Duration | None) -> None:
-        """Shut the gate for so long, by the broker's clock, also if it was to open before; None:
-        until `end`. Raises ValueError for what is no duration.
+        """Block publishers for `duration` on the broker's clock, or until `end` if it is `None`.
+
+        This replaces the end time of an earlier call. Raises ValueError for an invalid duration.
         """
         milliseconds = None if duration is None else parse_duration(duration)
         self._end.clear()
@@ -82,7 +85,7 @@ class Block:
         self._model.gate.shut(self.reason, lambda: "a fault of the test blocks publishers")
 
     def end(self) -> None:
-        """Open the gate, if it was shut here."""
+        """Clear the simulated alarm, if it is active."""
         self._end.clear()
         if self.on:
             self.on = False

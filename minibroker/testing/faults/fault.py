@@ -1,4 +1,4 @@
-"""A fault: a trigger and what is done when it is hit."""
+"""A fault: a trigger and the actions that run when it fires."""
 
 from __future__ import annotations
 
@@ -24,12 +24,14 @@ ERRORS = {
     what: {each.reply_code: each for each in KINDS_OF_ERRORS if issubclass(each, base)}
     for what, base in (("connection", ConnectionException), ("channel", ChannelException))
 }
-"""Those that close each of the two, by their reply codes."""
+"""The exception classes that close a "connection" or a "channel", by reply code."""
 
 
 def error_of(what: str, code: int, text: str = "") -> AMQPError:
-    """The error that closes a "connection" or a "channel" with this code. Raises ValueError for any
-    other one.
+    """Return the error that closes a "connection" or "channel" (`scope`) with a reply code.
+
+    Raises:
+        ValueError: The code does not close that scope.
     """
     these = ERRORS[what]
     if code in these:
@@ -45,7 +47,7 @@ def error_of(what: str, code: int, text: str = "") -> AMQPError:
 
 
 def _lose_confirm(case: Case) -> None:
-    """A publisher whose channel ends gets no confirm, unless another fault has decided that."""
+    """Suppress the confirm, unless another action has already decided its outcome."""
     case.fate = case.fate or ConfirmOutcome.LOST
 
 
@@ -54,7 +56,7 @@ def _drop(case: Case) -> None:
 
 
 def _on_confirm(text: str, early: Callable[[Case], None]) -> Action:
-    """An action that does nothing to a publisher who does not wait for confirms."""
+    """Return an action that only applies to channels in confirm mode."""
     return Action(
         text,
         early,
@@ -64,32 +66,48 @@ def _on_confirm(text: str, early: Callable[[Case], None]) -> Action:
 
 
 ANY: tuple[Kind, ...] = ("publish", "delivery", "ack", "get", "declare", "connect")
-"""What can be answered with the end of a connection."""
+"""The kinds of event at which a connection can be closed."""
 ON_A_CHANNEL = ANY[:-1]
 
 
 class Fault:
-    """What happens when its trigger is hit. Thread-safe.
+    """A trigger together with the actions that run when it fires. Thread-safe.
 
-    Each of its methods adds something to do and returns the fault, so that they can be chained:
-    `faults.after(publish=3).lose_confirm().abort()`. All raise ValueError for what cannot be at
-    such a trigger, and then nothing was added.
+    Create one with `Faults.after`, `Faults.on` or `Faults.randomly`. Every method returns the
+    fault, so calls can be chained: `faults.after(publish=3).lose_confirm().abort()`. If an action
+    does not apply to the trigger's kind of event, its method raises `ValueError` and adds nothing.
 
-    A connection or a channel that is closed at a publish is closed before its confirm: the message
-    is in its queues, and its publisher is not told.
+    When a fault closes a connection or channel at a publish, it does so before the confirm is sent.
+    The message is in its queues, but the publisher does not learn that.
+
+    Args:
+        trigger: Selects the events at which the fault fires.
+        faults: The collection that the fault belongs to.
     """
 
     def __init__(self, trigger: Trigger, faults: Faults) -> None:
         self.trigger = trigger
         self.actions: list[Action] = []
         self.line = line_of_caller()
-        """Where it was asked for."""
+        """The file name and line number where the fault was created."""
         self.raised = ""
-        """What a function of `call` has raised where no test hears of it."""
+        """The `repr` of an exception from a `call` callback that could not reach the test."""
         self._faults = faults
 
     def times(self, count: int) -> Fault:
-        """Hit so many, one after the other from the first one on, and then none any more."""
+        """Fire a fixed number of times, and then no more.
+
+        With `after(publish=3)`, `times(2)` fires at the third and fourth publish.
+
+        Args:
+            count: The number of times to fire.
+
+        Returns:
+            This fault.
+
+        Raises:
+            ValueError: `count` is less than 1.
+        """
         if count < 1:
             raise ValueError(f"times({count}): a fault happens at least once")
         with self._faults.guard:
@@ -98,17 +116,32 @@ class Fault:
         return self
 
     def optional(self) -> Fault:
-        """It is as well if this never happens: a test whose fault does not happen gets a warning
-        else, and fails where the kit is strict.
+        """Allow the fault never to fire.
+
+        By default an unused fault causes a warning, or fails the test in strict mode.
+
+        Returns:
+            This fault.
         """
         with self._faults.guard:
             self._faults.awaited.pop(self, None)
         return self
 
-    # -- the end of something
+    # -- connection and broker failures
 
     def close_connection(self, code: int = ConnectionForced.reply_code, text: str = "") -> Fault:
-        """Close the connection with a reply code such as 320; `text` is what its client is told."""
+        """Close the client's connection with an error.
+
+        Args:
+            code: The AMQP reply code. The default is 320 CONNECTION_FORCED.
+            text: The reply text that the client receives.
+
+        Returns:
+            This fault.
+
+        Raises:
+            ValueError: `code` is not a connection error, or the trigger is a requeue.
+        """
         error_of("connection", code, text)
 
         def late(case: Case) -> None:
@@ -117,7 +150,18 @@ class Fault:
         return self._do(Action(f"close_connection({code})", _lose_confirm, late), ANY)
 
     def close_channel(self, code: int, text: str = "") -> Fault:
-        """Close the channel with a reply code such as 406; `text` is what its client is told."""
+        """Close the client's channel with an error.
+
+        Args:
+            code: The AMQP reply code, such as 406.
+            text: The reply text that the client receives.
+
+        Returns:
+            This fault.
+
+        Raises:
+            ValueError: `code` is not a channel error, or the trigger is a requeue or a connect.
+        """
         error_of("channel", code, text)
 
         def late(case: Case) -> None:
@@ -126,7 +170,16 @@ class Fault:
         return self._do(Action(f"close_channel({code})", _lose_confirm, late), ON_A_CHANNEL)
 
     def abort(self) -> Fault:
-        """Cut the socket without a goodbye; a connection within this process is lost as well."""
+        """Drop the client's socket without a close handshake.
+
+        An in-process connection is closed with an error instead.
+
+        Returns:
+            This fault.
+
+        Raises:
+            ValueError: The trigger is a requeue.
+        """
 
         def late(case: Case) -> None:
             cut(case.connection)
@@ -135,19 +188,35 @@ class Fault:
         return self._do(Action("abort()", _lose_confirm, late), ANY)
 
     def half_open(self) -> Fault:
-        """From now on nothing is read from the socket and nothing is written to it, but it stays
-        open. What it had taken still arrives. With the clock moved on the broker misses heartbeats,
-        where its client has some.
+        """Stop reading from and writing to the client's socket, but leave it open.
 
-        Raises ValueError, when it is hit, for a connection without a socket.
+        Data that was already written still arrives. If the connection uses heartbeats, the broker
+        misses them once its clock advances.
+
+        Returns:
+            This fault.
+
+        Raises:
+            ValueError: The trigger is a requeue. Also raised when the fault fires on an in-process
+                connection, which has no socket.
         """
         freeze = self._faults.clients.freeze
         return self._do(Action("half_open()", late=lambda case: freeze(case.connection)), ANY)
 
     def kill(self, keep: bool = True) -> Fault:
-        """Kill the broker, as `TestBroker.kill` does; the test starts it again with `restart`.
+        """Kill the broker, like `TestBroker.kill`. Call `TestBroker.restart` to start it again.
 
-        With a log, what is not durable is there until then.
+        If the broker has a data directory, non-durable state remains visible until the restart.
+
+        Args:
+            keep: Whether durable state survives.
+
+        Returns:
+            This fault.
+
+        Raises:
+            ValueError: The trigger is a requeue, or `keep` is false and the broker has a data
+                directory.
         """
         check_kill(self._faults.broker, keep)
 
@@ -159,7 +228,17 @@ class Fault:
         return self._do(Action(text, _lose_confirm, late), ANY)
 
     def block(self, duration: Duration) -> Fault:
-        """Let publishers wait for so long, by the broker's clock; see `Faults.block`."""
+        """Block all publishers for a time; see `Faults.block`.
+
+        Args:
+            duration: How long to block on the broker's clock, such as `"5s"`.
+
+        Returns:
+            This fault.
+
+        Raises:
+            ValueError: `duration` is invalid.
+        """
         parse_duration(duration)
         action = Action(f"block({duration!r})", late=lambda _: self._faults.block(duration))
         return self._do(action, KINDS)
@@ -167,7 +246,14 @@ class Fault:
     # -- publishes
 
     def nack(self) -> Fault:
-        """Put the message into no queue, and nack it where its publisher wants confirms."""
+        """Discard the published message, and nack it if the channel is in confirm mode.
+
+        Returns:
+            This fault.
+
+        Raises:
+            ValueError: The trigger is not a publish.
+        """
 
         def early(case: Case) -> None:
             case.dropped, case.fate = True, ConfirmOutcome.NACKED
@@ -175,11 +261,25 @@ class Fault:
         return self._do(Action("nack()", early), ("publish",))
 
     def drop_message(self) -> Fault:
-        """Put the message into no queue, and confirm it all the same."""
+        """Discard the published message, but confirm it anyway.
+
+        Returns:
+            This fault.
+
+        Raises:
+            ValueError: The trigger is not a publish.
+        """
         return self._do(Action("drop_message()", _drop), ("publish",))
 
     def lose_confirm(self) -> Fault:
-        """Put the message into its queues, and never confirm it."""
+        """Enqueue the published message, but never confirm it.
+
+        Returns:
+            This fault.
+
+        Raises:
+            ValueError: The trigger is not a publish.
+        """
 
         def early(case: Case) -> None:
             case.fate = ConfirmOutcome.LOST
@@ -187,7 +287,18 @@ class Fault:
         return self._do(_on_confirm("lose_confirm()", early), ("publish",))
 
     def delay_confirm(self, duration: Duration | None = None) -> Fault:
-        """Confirm the message so much later, by the broker's clock; None: at `Faults.release`."""
+        """Enqueue the published message, but delay its confirm.
+
+        Args:
+            duration: The delay on the broker's clock, such as `"5s"`. `None` holds the confirm
+                until `Faults.release` is called.
+
+        Returns:
+            This fault.
+
+        Raises:
+            ValueError: The trigger is not a publish, or `duration` is invalid.
+        """
         delay = None if duration is None else parse_duration(duration)
 
         def early(case: Case) -> None:
@@ -199,27 +310,51 @@ class Fault:
     # -- deliveries
 
     def deliver_twice(self) -> Fault:
-        """At a publish: put the message into its queues twice, as a publisher does that tries again
-        without need. At a delivery: let it come once more, redelivered, when it is acked, as if the
-        ack had been lost; one that need not be acked goes into its queue again.
+        """Duplicate the message.
+
+        At a publish, the message is enqueued twice, as if the publisher had retried unnecessarily.
+        At a delivery, the message is redelivered after it has been acked, as if the ack had been
+        lost. An auto-ack delivery is put into its queue again.
+
+        Returns:
+            This fault.
+
+        Raises:
+            ValueError: The trigger is neither a publish nor a delivery.
         """
 
         def early(case: Case) -> None:
             case.twice = True
 
-        # There is no third time.
+        # A duplicate is not duplicated again.
         action = Action("deliver_twice()", early, applies=lambda case: not case.repeated)
         return self._do(action, ("publish", "delivery"))
 
     def lose_ack(self) -> Fault:
-        """Do not read the ack: the delivery stays unacked until its channel ends."""
+        """Ignore the ack, so that the delivery stays unacked until its channel closes.
+
+        Returns:
+            This fault.
+
+        Raises:
+            ValueError: The trigger is not an ack.
+        """
         return self._do(Action("lose_ack()", _drop), ("ack",))
 
     def out_of_order(self, seed: int = 0) -> Fault:
-        """Let messages that go back come again in another order: several in one that `seed` says,
-        a single one behind the next that is ready.
+        """Change the order of requeued messages.
 
-        Raises ValueError for a broker with a log.
+        Messages that are requeued together are shuffled. A single message is placed behind the next
+        ready message.
+
+        Args:
+            seed: The seed for shuffling.
+
+        Returns:
+            This fault.
+
+        Raises:
+            ValueError: The trigger is not a requeue, or the broker has a data directory.
         """
         if self._faults.broker.model.journal is not None:
             raise ValueError(
@@ -233,11 +368,21 @@ class Fault:
 
         return self._do(Action("out_of_order()", early), ("requeue",))
 
-    # -- anything
+    # -- callbacks
 
     def call(self, function: Callable[[Case], object]) -> Fault:
-        """Call a function with what was hit. It runs under the broker's lock, maybe in the thread
-        of a server: it must not wait for anything.
+        """Call a function each time the fault fires.
+
+        The function runs with the broker's lock held, possibly in a server thread, so it must not
+        block. If it raises in a server thread, the exception is reported as a warning, or fails the
+        test in strict mode.
+
+        Args:
+            function: Receives a `Case` with the attributes `kind`, `connection`, `message` and
+                `queues`.
+
+        Returns:
+            This fault.
         """
 
         def late(case: Case) -> None:
@@ -246,7 +391,7 @@ class Fault:
                 function(case)
             except Exception as error:
                 if not (isinstance(error, AMQPError) or case.connection.is_local):
-                    self.raised = repr(error)  # a server only logs it
+                    self.raised = repr(error)  # the server would only log it
                     self._faults.awaited[self] = None
                 raise
             finally:
@@ -272,7 +417,7 @@ class Fault:
 
 
 def _another_order(count: int, generator: random.Random) -> list[int]:
-    """The numbers below `count` in an order that is not the usual one, if there is another."""
+    """Return a permutation of `range(count)` that is not the identity, if one exists."""
     usual = list(range(count))
     order = usual.copy()
     while count > 1 and order == usual:

@@ -1,4 +1,4 @@
-"""All faults of one broker: what is to happen when, and what has happened."""
+"""The faults of one broker: pending faults, and a history of those that fired."""
 
 from __future__ import annotations
 
@@ -29,21 +29,21 @@ if TYPE_CHECKING:
     from ..kit_broker import TestBroker
 
 KEPT = 10_000
-"""How much of what happened is remembered: a fault may happen at each publish, for days."""
+"""Maximum length of the history. A fault may fire on every publish for days."""
 
 
 @dataclass(slots=True)
 class FaultRecord:
-    """One thing that a fault did."""
+    """A record of one action that a fault performed."""
 
     time: int
-    """Milliseconds since the epoch, of the broker's clock."""
+    """Milliseconds since the epoch, on the broker's clock."""
     what: str
-    """The name of what was asked for, such as `close_connection`."""
+    """The name of the action, such as `close_connection`."""
     text: str
-    """The same with its arguments, and what it was done at."""
+    """The action with its arguments, and the event that triggered it."""
     vhost: str | None = None
-    """Where; None for what was done to the whole broker."""
+    """The affected virtual host, or `None` for an action on the whole broker."""
 
     def __str__(self) -> str:
         return f"{shown_time(self.time)}  {self.text}"
@@ -51,14 +51,14 @@ class FaultRecord:
 
 @dataclass(slots=True, eq=False)
 class Refusal:
-    """Logins that are to be refused."""
+    """A pending `Faults.refuse_logins` request."""
 
     user: object
-    """Whose."""
+    """The filter for the user name."""
     left: int | None
-    """How many; None: all."""
+    """The number of logins still to reject, or `None` for all."""
     line: tuple[str, int]
-    """Where it was asked for."""
+    """The file name and line number of the request."""
 
     def __str__(self) -> str:
         whose = "" if self.user is ANYTHING else f"user={self.user!r}"
@@ -66,41 +66,47 @@ class Refusal:
 
 
 class Faults:
-    """All faults of one broker: what is to happen when, and what has happened. Thread-safe.
+    """Fault injection for one test broker, available as `broker.faults`. Thread-safe.
 
-    The broker's clock says when anything is.
+    A trigger counts events across the whole broker, starting when it is created. Filters restrict
+    the events that count. A filter can be a value, an object that compares equal, or a predicate.
+    All times and durations use the broker's clock.
 
-    A trigger counts what happens from the moment on at which it was made, in the whole broker,
-    and its filters say what of it counts; see `Filters`.
+    Args:
+        broker: The broker to inject faults into.
     """
 
     def __init__(self, broker: TestBroker) -> None:
         self.broker = broker
         self.guard = broker.model.guard
         self.at: dict[Kind, list[Fault]] = {kind: [] for kind in KINDS}
-        """Those that may still happen."""
+        """The faults that can still fire, by kind of event."""
         self.clients = ClientSockets()
         self.late_confirms = LateConfirms(broker.model)
         self.copies: set[tuple[BaseQueue, Message]] = set()
-        """Messages that are there because they were to be delivered twice."""
+        """The duplicates that `deliver_twice()` created, with their queues."""
         self.caller: int | None = None
-        """The thread in which a fault calls a function just now."""
+        """The ID of the thread that is running a `Fault.call` callback, if any."""
         self._happened: deque[FaultRecord] = deque(maxlen=KEPT)
         self.count = 0
-        """How many things faults did so far."""
+        """The number of actions recorded so far, including any no longer in `happened`."""
         self.awaited: dict[Fault | Refusal, None] = {}
-        """Those that were asked for, and have not happened."""
+        """The faults that are expected to fire and have not fired yet."""
         self._refusals: list[Refusal] = []
         self._block = Block(broker.model)
 
     def _by_now(self) -> Guard:
-        """The lock, once the broker has what the test has sent: a publish or ack has no answer."""
+        """Read pending client data, then return the broker's lock.
+
+        A publish or ack has no reply, so it may still be in a socket after the client's call has
+        returned.
+        """
         self.broker.settler.take_in()
         return self.guard
 
-    # -- when
+    # -- triggers
 
-    def after(  # noqa: PLR0913 -- one of each kind, and the filters
+    def after(  # noqa: PLR0913 -- one parameter per kind of event and per filter
         self,
         *,
         publish: int | None = None,
@@ -117,26 +123,32 @@ class Faults:
         vhost: object = ANYTHING,
         every: bool = False,
     ) -> Fault:
-        """A fault at the k-th of something from now on: `after(publish=3, queue="orders")`.
+        """Create a fault that fires at the nth matching event from now.
+
+        Give exactly one kind of event, and optionally filters: `after(publish=3, queue="orders")`.
 
         Args:
-            publish: of the messages that are routed. With a transaction they count at its commit.
-            delivery: of what is handed to consumers.
-            ack: of the acks of consumers, whether they are for one delivery or for many.
-            get: of the `basic.get` that find something.
-            declare: of the queues and exchanges that are declared, passively or not.
-            requeue: of the times at which a channel gives messages back to a queue.
-            connect: of the connections that are opened.
-            exchange: which of them count, as for all of the filters.
-            queue: the name of one of the queues that it is about.
-            routing_key: that of the message.
-            connection: a name, such as "connection 2" or the one that a client gave it, or a
-                connection of `broker.connect()`.
-            vhost: the name of its virtual host, such as that of a test on a shared broker.
-            every: each k-th, not only the first one.
+            publish: Fire at the nth routed message. In a transaction, messages count at commit.
+            delivery: Fire at the nth delivery to a consumer.
+            ack: Fire at the nth ack. An ack with `multiple` counts once.
+            get: Fire at the nth `basic.get` that returns a message.
+            declare: Fire at the nth queue or exchange declaration, including passive ones.
+            requeue: Fire the nth time that a channel requeues messages to a queue.
+            connect: Fire at the nth new connection.
+            exchange: Count only events for this exchange.
+            queue: Count only events that involve this queue.
+            routing_key: Count only messages with this routing key.
+            connection: Count only events on this connection: a name such as `"connection 2"`, the
+                client-provided name, or a connection from `broker.connect()`.
+            vhost: Count only events in this virtual host, which is useful on a shared broker.
+            every: Fire at every nth event instead of only once.
 
-        Raises ValueError unless there is exactly one kind, with a number of at least 1; and for a
-        filter by what such a thing does not have.
+        Returns:
+            The new fault. Call its methods to add actions.
+
+        Raises:
+            ValueError: Not exactly one kind of event was given, its number is less than 1, or a
+                filter does not apply to that kind.
         """
         kind, number = _only_one(publish, delivery, ack, get, declare, requeue, connect)
         filters = Filters(exchange, queue, routing_key, connection, vhost)
@@ -153,14 +165,27 @@ class Faults:
         connection: object = ANYTHING,
         vhost: object = ANYTHING,
     ) -> Fault:
-        """A fault at each of something from now on: `on("publish", queue="orders")`.
+        """Create a fault that fires at every matching event: `on("publish", queue="orders")`.
 
-        Raises as `after`.
+        Args:
+            kind: `"publish"`, `"delivery"`, `"ack"`, `"get"`, `"declare"`, `"requeue"` or
+                `"connect"`.
+            exchange: Match only events for this exchange.
+            queue: Match only events that involve this queue.
+            routing_key: Match only messages with this routing key.
+            connection: Match only events on this connection, given by name or as an object.
+            vhost: Match only events in this virtual host.
+
+        Returns:
+            The new fault. Call its methods to add actions.
+
+        Raises:
+            ValueError: `kind` is unknown, or a filter does not apply to it.
         """
         filters = Filters(exchange, queue, routing_key, connection, vhost)
         return self._add(Trigger(checked_kind(kind), filters, every=1), f"on({kind!r}{filters})")
 
-    def randomly(  # noqa: PLR0913 -- as `on`
+    def randomly(  # noqa: PLR0913 -- one parameter per filter
         self,
         kind: Kind,
         *,
@@ -172,8 +197,25 @@ class Faults:
         connection: object = ANYTHING,
         vhost: object = ANYTHING,
     ) -> Fault:
-        """A fault at some of them: each is hit with this chance (0 to 1), in the same way for the
-        same `seed` and the same order of things. Raises as `after`, and for another chance.
+        """Create a fault that fires at each matching event with a given probability.
+
+        Args:
+            kind: The kind of event, as for `on`.
+            chance: The probability, from 0 to 1.
+            seed: The random seed. The same seed and the same sequence of events give the same
+                result.
+            exchange: Match only events for this exchange.
+            queue: Match only events that involve this queue.
+            routing_key: Match only messages with this routing key.
+            connection: Match only events on this connection, given by name or as an object.
+            vhost: Match only events in this virtual host.
+
+        Returns:
+            The new fault. Call its methods to add actions.
+
+        Raises:
+            ValueError: `kind` is unknown, a filter does not apply to it, or `chance` is out of
+                range.
         """
         if not 0 <= chance <= 1:
             raise ValueError(f"chance={chance}: a chance is between 0 and 1")
@@ -192,35 +234,52 @@ class Faults:
         return fault
 
     def now(self, connection: object = ANYTHING) -> ChosenConnections:
-        """What can be done to connections at once: `now("worker").close_connection(320)`.
+        """Select connections for an immediate fault: `now("worker").close_connection(320)`.
 
-        Without a filter to all of them. Raises LookupError where there is none.
+        Args:
+            connection: A connection or its name. The default selects all connections.
+
+        Returns:
+            An object with the methods `close_connection`, `abort` and `half_open`. They raise
+            `LookupError` if no open connection matches.
         """
         return ChosenConnections(self, connection)
 
-    # -- without a trigger
+    # -- faults without a trigger
 
     def block(self, duration: Duration | None = None) -> None:
-        """Let publishers wait, as over a limit of memory: `connection.blocked` tells those who
-        publish, and `connection.unblocked` when it is over.
+        """Block all publishers, as a memory alarm does.
 
-        It is all connections of the broker, as with RabbitMQ, for so long by the broker's clock;
-        None: until `release`. Raises ValueError for what is no duration.
+        As in RabbitMQ, this affects the whole broker. Connections that publish receive
+        `connection.blocked`, and `connection.unblocked` when the block ends.
+
+        Args:
+            duration: How long to block on the broker's clock, such as `"5s"`. `None` blocks until
+                `release` is called.
+
+        Raises:
+            ValueError: `duration` is invalid.
         """
         with self._by_now():
             self._block.begin(duration)
 
     def release(self) -> None:
-        """Tell all confirms that are late, and let blocked publishers go on."""
+        """Send all delayed confirms and unblock publishers."""
         with self._by_now():
             self.late_confirms.release()
             self._block.end()
 
     def refuse_logins(self, times: int | None = None, user: object = ANYTHING) -> None:
-        """Refuse the next logins with 403 ACCESS_REFUSED, whatever the password; None: all.
+        """Reject the next logins with 403 ACCESS_REFUSED, regardless of the password.
 
-        `user` is the name of those that count. A connection within this process is refused, too.
-        Raises ValueError for less than 1.
+        This also applies to in-process connections.
+
+        Args:
+            times: The number of logins to reject. `None` rejects all of them.
+            user: Reject only logins of this user.
+
+        Raises:
+            ValueError: `times` is less than 1.
         """
         if times is not None and times < 1:
             raise ValueError(f"refuse_logins(times={times}): at least one, or None for all")
@@ -230,10 +289,16 @@ class Faults:
             self.awaited[refusal] = None
 
     def split_writes(self, size: int | None = None, *, seed: int | None = None) -> None:
-        """Cut everything that is written to sockets into pieces, each of which is sent by itself:
-        of `size` bytes, or at random places that `seed` says. A client may read several at a time.
+        """Split all socket writes into small pieces that are sent separately.
 
-        Raises ValueError unless exactly one is given, and for a size below 1.
+        A client may still read several pieces at once.
+
+        Args:
+            size: The size of each piece, in bytes.
+            seed: A seed for splitting at random positions instead.
+
+        Raises:
+            ValueError: Both or neither of the arguments were given, or `size` is less than 1.
         """
         if (size is None) == (seed is None):
             raise ValueError("split_writes takes a size in bytes, or a seed: one of them")
@@ -243,10 +308,13 @@ class Faults:
             self.clients.split = Split(size, seed)
 
     def clear(self, vhost: str | None = None) -> None:
-        """Take all faults back, and release what is held. What has happened stays in `happened`;
-        what is half open stays so.
+        """Remove all faults, send delayed confirms and unblock publishers.
 
-        With `vhost` the other virtual hosts keep their late confirms, and faults that name them.
+        `happened` is not cleared, and half-open sockets stay half-open.
+
+        Args:
+            vhost: If given, other virtual hosts keep their delayed confirms and the faults whose
+                `vhost` filter names them.
         """
         with self._by_now():
             others = self._others(vhost)
@@ -261,26 +329,26 @@ class Faults:
     def _others(self, vhost: str | None) -> set[str]:
         return set() if vhost is None else self.broker.vhosts.keys() - {vhost}
 
-    # -- what has happened
+    # -- history
 
     @property
     def happened(self) -> list[FaultRecord]:
-        """What faults did, oldest first: the last 10,000 things."""
+        """The last 10,000 actions that faults performed, oldest first."""
         with self._by_now():
             return list(self._happened)
 
     @property
     def not_happened(self) -> list[str]:
-        """Faults that were asked for and have not happened so far, each with what came nearest;
-        also those that have been taken back since.
+        """A description of each fault that has not fired yet, with the closest matching event.
+        Includes faults that `clear` has removed.
         """
         with self._by_now():
             return [text for each in self.awaited if (text := self._why(each))]
 
     def take_unused(self, vhost: str | None = None) -> list[UnusedFault]:
-        """The same with where they were asked for; from now on they are not told of any more.
+        """Return the faults that never fired, and stop tracking them.
 
-        With `vhost` without those that name another virtual host.
+        If `vhost` is given, faults whose filter names another virtual host are left alone.
         """
         with self._by_now():
             others = self._others(vhost)
@@ -301,18 +369,18 @@ class Faults:
         if trigger.seen >= trigger.first and needs:
             return f"{awaited} changed nothing: it needs {needs[0]}"
         if trigger.chance < 1 and trigger.seen:
-            return ""  # it had its chances
+            return ""  # a random fault is allowed to miss every time
         return f"{awaited} never happened: {why_unused(trigger, self.broker.model.vhosts)}"
 
     def forget(self, vhost: str | None = None) -> None:
-        """Empty `happened`; with `vhost` the other virtual hosts keep what happened in them."""
+        """Clear `happened`. If `vhost` is given, keep the records of other virtual hosts."""
         with self.guard:
             others = self._others(vhost)
             self._happened = deque([each for each in self._happened if each.vhost in others], KEPT)
             self.count = len(self._happened)
 
     def note(self, what: str, text: str, vhost: str | None = None) -> None:
-        """Add to `happened`. Called under the broker's lock."""
+        """Append a record to `happened`. Call with the broker's lock held."""
         self._happened.append(FaultRecord(self.broker.model.now(), what, text, vhost))
         self.count += 1
 
@@ -323,12 +391,12 @@ class Faults:
             happened.insert(0, f"({forgotten} before that)")
         return "\n".join(happened) or "no fault has happened"
 
-    # -- what channels, outboxes and actions ask
+    # -- hooks for channels, delivery queues and actions
 
     def hit(self, case: Case) -> Case:
-        """Something is about to happen: it gets the actions of all faults that hit it.
+        """Apply the actions of all triggered faults to an event that is about to happen.
 
-        While the broker is being killed none does any more. Called under the broker's lock.
+        No fault fires while the broker is killed. Call with the broker's lock held.
         """
         if self.clients.down:
             return case
@@ -350,21 +418,21 @@ class Faults:
         return case.prepare()
 
     def died(self, keep: bool) -> None:
-        """The broker was killed: nobody is told anything any more. Under the broker's lock."""
+        """Discard duplicates and delays after a kill, and record it. Call with the lock held."""
         self.copies.clear()
         self.release()
         data = "with" if keep else "without"
         self.note("kill", f"killed the broker, {data} its data kept")
 
     def opened(self, connection: Connection) -> None:
-        """A connection is about to be there. Called under the broker's lock.
+        """Apply faults to a new connection, and raise the error that they produce, if any.
 
-        Raises what a fault answers it with.
+        Call with the broker's lock held.
         """
         self.hit(Case("connect", connection)).finish()
 
     def refuses(self, user: str) -> bool:
-        """Whether a login is to be refused; it counts. Called under the broker's lock."""
+        """Return whether a fault rejects this login, and count it. Call with the lock held."""
         for refusal in self._refusals:
             if matches(refusal.user, user):
                 if refusal.left is not None:
@@ -378,10 +446,9 @@ class Faults:
 
 
 class ChosenConnections:
-    """Some connections of a broker, or all of them. Thread-safe.
+    """The connections that `Faults.now` selected. Thread-safe.
 
-    Each method raises LookupError, with the names of those that there are, if there is none of
-    that name.
+    Every method raises `LookupError`, listing the open connections, if no connection matches.
     """
 
     def __init__(self, faults: Faults, connection: object) -> None:
@@ -389,22 +456,23 @@ class ChosenConnections:
         self._wanted = connection
 
     def close_connection(self, code: int = 320, text: str = "") -> None:
-        """Close them with a reply code. Raises ValueError for a code that closes no connection."""
+        """Close the connections with a reply code, which must be that of a connection error."""
         error = error_of("connection", code, text)
         with self._faults._by_now():
             chosen = self._connections(f"close_connection({code})")
             self._faults.broker.model.close_connections(chosen, error)
 
     def abort(self) -> None:
-        """Cut their sockets without a goodbye."""
+        """Drop the connections' sockets without a close handshake."""
         with self._faults._by_now():
             for each in self._faults.broker.model.stop_deliveries(self._connections("abort()")):
                 cut(each)
 
     def half_open(self) -> None:
-        """Let nothing through their sockets any more, which stay open.
+        """Stop all traffic on the connections' sockets, but leave them open.
 
-        Raises ValueError for a connection within this process.
+        Raises:
+            ValueError: A connection is in-process and has no socket.
         """
         with self._faults._by_now():
             for each in self._connections("half_open()"):
@@ -423,25 +491,28 @@ class ChosenConnections:
 
 
 class RefusingUsers(Users):
-    """Users whose logins on a socket fail, whatever the password, where `refuses` says so."""
+    """A user database that fails network logins for which `refuses` returns true."""
 
     def __init__(self, refuses: Callable[[str], bool]) -> None:
         super().__init__()
         self._refuses = refuses
 
     def verify(self, name: str, password: bytes) -> bool:
-        """Whether somebody may log in with this name and password."""
+        """Return whether the credentials are valid and no fault rejects the login."""
         return not self._refuses(name) and super().verify(name, password)
 
 
 def _vhost_of(asked: Fault | Refusal) -> str | None:
-    """The virtual host that it names, if it names one."""
+    """Return the virtual host that a fault's filter names, or `None`."""
     wanted = asked.trigger.filters.vhost if isinstance(asked, Fault) else None
     return wanted if isinstance(wanted, str) else None
 
 
 def _only_one(*numbers: int | None) -> tuple[Kind, int]:
-    """The one kind that has a number, and that; they are in the order of `KINDS`."""
+    """Return the only kind of event that has a number, and that number.
+
+    `numbers` are in the order of `KINDS`.
+    """
     asked: dict[Kind, int] = {
         kind: each for kind, each in zip(KINDS, numbers, strict=True) if each is not None
     }

@@ -1,6 +1,6 @@
-"""The channels and the outbox of a connection to a broker under test.
+"""The channel and delivery queue classes of a test broker's connections.
 
-They tell its recorder what is done, and faults happen there.
+They report activity to the recorder, and they are where faults are applied.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ from .faulty_socket import socket_of
 
 
 def reordered(queue: Queue, entries: Sequence[Entry], order: Sequence[int]) -> list[Entry]:
-    """Copies of entries that were handed out, which go back in that order; a single one goes
-    behind the next one that is ready.
+    """Return copies of delivered entries, renumbered so that they are requeued in `order`.
 
-    Copies, because an entry that was handed out does not change any more. Queues go by the number
-    of an entry, by its delivery tag or by the order in which they get them.
+    A single entry swaps places with the next ready entry. Copies are needed because an entry must
+    not change after it has been delivered. Queues sort by sequence number, by delivery tag or by
+    arrival, so all three are rearranged.
     """
     made = [copy(entries[number]) for number in order]
     places = sorted((entry.seq, entry.tag) for entry in entries)
@@ -46,7 +46,10 @@ def reordered(queue: Queue, entries: Sequence[Entry], order: Sequence[int]) -> l
 
 @tells_errors
 class FaultyChannel(Channel):
-    """As `Channel`, on a connection with a `FaultyOutbox`."""
+    """A `Channel` that records its activity and applies faults.
+
+    Its connection must have a `FaultyDeliveryQueue`.
+    """
 
     __slots__ = ("again", "fates", "faults", "recorder", "unconfirmed", "watcher")
 
@@ -55,22 +58,22 @@ class FaultyChannel(Channel):
         self.watcher = cast("RecordingWatcher", connection.vhost.watcher)
         self.recorder = self.watcher.recorder
         self.fates: dict[int, Case] = {}
-        """Publishes whose confirms are not to be written as they are, by tag."""
+        """The publishes whose confirm a fault changes, by publish tag."""
         self.unconfirmed: set[int] = set()
-        """Tags that the log confirms later, many at one time."""
+        """The publish tags that storage will confirm later, possibly with `multiple`."""
         self.again: set[int] = set()
-        """Delivery tags of what comes once more when it is acked."""
+        """The tags of deliveries that are to be redelivered after their ack."""
         super().__init__(connection, number)
 
     def choose_path(self) -> None:
-        """The path that tells `put` of everything is not the fast one."""
+        """Disable the fast publish path, which would bypass `put`."""
         super().choose_path()
         self.plain = False
 
     # -- publishing
 
     def put(self, message: Message, queues: tuple[BaseQueue, ...], mandatory: bool) -> int:
-        """A message was checked and routed."""
+        """Record a validated and routed message, apply faults and enqueue it."""
         if self.confirms and self.journal is not None:
             self.unconfirmed.add(self.published + 1)
         case = self._published(message, queues, mandatory)
@@ -85,7 +88,9 @@ class FaultyChannel(Channel):
     def publish_all(
         self, transaction: Transaction, published: list[tuple[Message, Destinations]]
     ) -> bool:
-        """A transaction is committed: of each message is told just before it goes its way."""
+        """Commit a transaction's publishes, recording each and applying faults before it is
+        enqueued.
+        """
         accepted = True
         hit: list[tuple[Case, Message, tuple[BaseQueue, ...]]] = []
         for message, way in published:
@@ -103,7 +108,7 @@ class FaultyChannel(Channel):
     def _published(
         self, message: Message, queues: tuple[BaseQueue, ...], mandatory: bool
     ) -> Case | None:
-        """Tell of a message that is about to go its way, and of what a fault does to it."""
+        """Record a publish and trigger faults. Return `None` if there are no publish faults."""
         self.watcher.published(self, message, queues, mandatory)
         if not self.faults.at["publish"]:
             return None
@@ -124,7 +129,7 @@ class FaultyChannel(Channel):
         case.finish()
 
     def _copy_of(self, message: Message) -> Message:
-        """The same message once more, on the same trail."""
+        """Return a copy of a message that shares the original's trail."""
         again = copied(message)
         self.recorder.name(self.recorder.trail(message, self.vhost.name), again)
         return again
@@ -132,7 +137,7 @@ class FaultyChannel(Channel):
     # -- confirms
 
     def answers(self, event: Confirmed) -> list[Confirmed]:
-        """What is to be told now in place of a confirm."""
+        """Apply faults to a confirm, and return the confirms to send now in its place."""
         tags = [event.tag]
         if event.multiple:
             tags = sorted(tag for tag in self.unconfirmed if tag <= event.tag)
@@ -157,7 +162,7 @@ class FaultyChannel(Channel):
     # -- consuming
 
     def get(self, queue: str, no_ack: bool = False) -> GetOk | None:
-        """Take the head of a queue."""
+        """Fetch the next message from a queue, and apply `get` faults."""
         with self.guard:
             self.watcher.getter = self
             try:
@@ -173,13 +178,13 @@ class FaultyChannel(Channel):
         super()._cancel_overdue(consumer)
 
     def ack(self, tag: int, multiple: bool = False) -> None:
-        """Settle deliveries."""
+        """Ack one or several deliveries, and apply `ack` faults."""
         with self.guard:
             last = max(self.unacked, default=0) if multiple and not tag else tag
             self._ack_unless_lost(self.unacked.get(last), lambda: self._ack(tag, multiple))
 
     def accept(self, tags: Iterable[int]) -> None:
-        """Settle deliveries of a client of AMQP 1.0."""
+        """Accept deliveries for an AMQP 1.0 client, and apply `ack` faults."""
         with self.guard:
             there = [tag for tag in tags if tag in self.unacked]
             again = self.again.intersection(there)
@@ -192,7 +197,7 @@ class FaultyChannel(Channel):
             self._ack_unless_lost(self.unacked[there[-1]] if there else None, settle)
 
     def _ack_unless_lost(self, entry: Entry | None, settle: Callable[[], None]) -> None:
-        """A client acks this entry, and maybe others; a fault may see to it that nobody hears."""
+        """Trigger `ack` faults for `entry`, and call `settle` unless a fault drops the ack."""
         if entry is None or not self.faults.at["ack"]:
             settle()
             return
@@ -217,14 +222,16 @@ class FaultyChannel(Channel):
             self.watcher.answered(self, entry, "ack")
 
     def _come_again(self, tags: Collection[int]) -> None:
-        """Deliveries that are acked go back to their queues, as a fault wants them twice."""
+        """Mark deliveries as duplicates before they are requeued, so they are not
+        duplicated again.
+        """
         self.again.difference_update(tags)
         for each in tags:
             entry = self.unacked[each]
             self.faults.copies.add((entry.queue, original_of(entry)))
 
     def settle(self, settlement: Settlement) -> None:
-        """Deliveries are settled, but for single acks, or go back."""
+        """Record a settlement and apply `requeue` faults. Single acks do not pass through here."""
         cases: list[Case] = []
         if settlement.requeue and self.faults.at["requeue"]:
             back: dict[BaseQueue, list[Entry]] = {}
@@ -251,8 +258,8 @@ class FaultyChannel(Channel):
 
     # -- declaring
 
-    def declare_exchange(self, name: str, type: str = "direct", **fields: Any) -> None:  # noqa: A002 -- the name of the field in AMQP
-        """Make an exchange, or see that it is there."""
+    def declare_exchange(self, name: str, type: str = "direct", **fields: Any) -> None:  # noqa: A002 -- AMQP's field name
+        """Declare an exchange, checking for required plugins, and apply `declare` faults."""
         with self.guard:
             if not fields.get("passive"):
                 self.faults.broker.check_stock(type, fields.get("arguments") or {})
@@ -260,14 +267,14 @@ class FaultyChannel(Channel):
             self.faults.hit(Case("declare", self.connection, self, name)).finish()
 
     def declare_queue(self, name: str = "", **fields: Any) -> DeclareOk:
-        """Make a queue, or see that it is there."""
+        """Declare a queue, and apply `declare` faults."""
         with self.guard:
             done = super().declare_queue(name, **fields)
             self.faults.hit(Case("declare", self.connection, self, queues=(done.queue,))).finish()
             return done
 
     def delete_exchange(self, name: str, if_unused: bool = False) -> None:
-        """Delete an exchange, with what it holds."""
+        """Delete an exchange, and record the loss of any delayed messages that it holds."""
         with self.guard:
             exchange = self.exchanges.get(name)
             held = exchange.all_held() if isinstance(exchange, DelayedExchange) else []
@@ -276,11 +283,11 @@ class FaultyChannel(Channel):
 
 
 class FaultyOutbox(deque["Entry | Event"]):
-    """As the deque that it takes the place of. Filled under the broker's lock; `popleft` takes it
-    when it has to.
+    """A connection's delivery queue that records outgoing items and applies faults.
 
-    What a fault does at a delivery it does when the delivery is taken out: in the middle of what a
-    queue does nothing else may happen to it.
+    Items are appended with the broker's lock held; `popleft` acquires the lock when necessary. A
+    delivery fault takes effect when the delivery is popped rather than appended, because a queue
+    must not be modified while it is delivering.
     """
 
     def __init__(self, faults: Faults, connection: Connection) -> None:
@@ -289,17 +296,17 @@ class FaultyOutbox(deque["Entry | Event"]):
         self._watcher = cast("RecordingWatcher", connection.vhost.watcher)
         self._recorder = self._watcher.recorder
         self._hit: dict[Entry, Case] = {}
-        """Deliveries that have not been taken."""
+        """The faults to finish for deliveries that have not been popped yet."""
 
     def append(self, item: Any, /) -> None:
-        """A delivery or an event for the client."""
+        """Record a delivery or event for the client and append it."""
         channel: Any = item.channel if type(item) is Confirmed else None
         for each in (item,) if channel is None else channel.answers(item):
             self._recorder.told += 1
             if isinstance(each, Entry):
                 self._watcher.delivered(each)
                 if self.faults.at["delivery"]:
-                    self._delivered(each)  # first: it is taken out without the lock
+                    self._delivered(each)  # before appending: items are popped without the lock
             elif type(each) is Returned:
                 self._watcher.returned(each)
             else:
@@ -320,7 +327,7 @@ class FaultyOutbox(deque["Entry | Event"]):
             self._hit[entry] = case
 
     def popleft(self) -> Entry | Event:
-        """The next delivery or event. Raises IndexError when there is none."""
+        """Pop the next delivery or event and finish its faults. Raises IndexError if empty."""
         item = super().popleft()
         if self._hit and isinstance(item, Entry) and (case := self._hit.pop(item, None)):
             self._taken(case, item)
@@ -334,4 +341,4 @@ class FaultyOutbox(deque["Entry | Event"]):
                 entry.queue.push(again)
             case.finish()
             if case.connection.closed and (socket := socket_of(case.connection)) is not None:
-                socket.woken()  # its server was looking at it already
+                socket.woken()  # the server was already handling this socket's wake-up

@@ -1,4 +1,4 @@
-"""The sockets of a broker's clients, which faults can cut, leave half open, or write in pieces."""
+"""Client sockets that faults can abort, leave half-open, or write to in small pieces."""
 
 from __future__ import annotations
 
@@ -19,20 +19,20 @@ from ..watching.client_errors import ErrorLog
 from .case import TEXT
 
 SILENT = "missed heartbeats"
-"""Why a server gives up a client who may not know it."""
+"""The reason that the server gives when it drops a client without notifying it."""
 MOST = 40
-"""Bytes of the longest piece where pieces are cut at random."""
+"""Maximum size of a piece, in bytes, when writes are split at random."""
 
 
 @dataclass(slots=True)
 class Split:
-    """How writes are cut: into pieces of `size` bytes, or at random places that `seed` says."""
+    """How to split writes: into pieces of `size` bytes, or at random positions from `seed`."""
 
     size: int | None
     seed: int | None
 
     def pieces(self, data: bytes, generator: random.Random) -> Iterator[bytes]:
-        """The pieces of one write, in order."""
+        """Yield the pieces of one write, in order."""
         at = 0
         while at < len(data):
             size = self.size or generator.randint(1, MOST)
@@ -41,13 +41,15 @@ class Split:
 
 
 class FaultyTransport(asyncio.Transport):
-    """Stands in for the transport of the event loop, and is used there; `die` by any thread.
+    """A wrapper around an asyncio transport that can split writes or stop all traffic.
+
+    Use it only in the event loop's thread, except for `freeze`.
 
     Args:
-        inner: the transport of the event loop.
-        loop: that loop.
-        number: which of all the connections it is: each has random places of its own.
-        split: how writes are cut at the moment; None: not at all.
+        inner: The transport to wrap.
+        loop: The transport's event loop.
+        number: The connection's number, which gives each connection its own random splits.
+        split: Returns the current split setting, or `None` if writes are not split.
     """
 
     def __init__(
@@ -59,7 +61,7 @@ class FaultyTransport(asyncio.Transport):
     ) -> None:
         super().__init__()
         self.dead = False
-        """Whether nothing goes through any more."""
+        """Whether all traffic has been stopped."""
         self._inner = inner
         self._loop = loop
         self._number = number
@@ -70,9 +72,9 @@ class FaultyTransport(asyncio.Transport):
         self._closing = False
 
     def die(self) -> None:
-        """Let nothing through any more, in either direction, and leave the socket open.
+        """Stop all traffic in both directions, but leave the socket open. Thread-safe.
 
-        What the socket has taken already arrives.
+        Data that was already written still arrives.
         """
         self.dead = True
         self._loop.call_soon_threadsafe(self._stop_reading)
@@ -84,11 +86,11 @@ class FaultyTransport(asyncio.Transport):
     # -- writing
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        """Write at once, or in pieces, each in a turn of the loop of its own."""
+        """Write data immediately, or in pieces at one piece per event-loop iteration."""
         if self.dead:
             return
         split = self._split()
-        if self._pieces:  # they are being sent
+        if self._pieces:  # earlier pieces are still being sent
             self._pieces.extend(self._cut(bytes(data), split))
         elif split is None:
             self._inner.write(data)
@@ -115,52 +117,52 @@ class FaultyTransport(asyncio.Transport):
             self.close()
 
     def get_write_buffer_size(self) -> int:
-        """Bytes that wait, also those of pieces."""
+        """Return the number of buffered bytes, including unsent pieces."""
         return self._inner.get_write_buffer_size() + sum(map(len, self._pieces))
 
-    # -- the end
+    # -- closing
 
     def close(self) -> None:
-        """Close when everything is written. A dead one stays open."""
+        """Close the transport once all data is written. A frozen transport stays open."""
         self._closing = True
         if not self._pieces and not self.dead:
             self._inner.close()
 
     def abort(self) -> None:
-        """Close now."""
+        """Close the transport immediately, discarding buffered data."""
         self._pieces.clear()
         self._inner.abort()
 
     def is_closing(self) -> bool:
-        """Whether it is closed, or will be."""
+        """Return whether the transport is closing or closed."""
         return self._closing or self._inner.is_closing()
 
-    # -- the rest
+    # -- delegated methods
 
     def is_reading(self) -> bool:
-        """Whether it reads."""
+        """Return whether the transport is reading."""
         return self._inner.is_reading()
 
     def pause_reading(self) -> None:
-        """Stop reading."""
+        """Pause reading."""
         self._inner.pause_reading()
 
     def resume_reading(self) -> None:
-        """Read again, unless it is dead."""
+        """Resume reading, unless the transport is frozen."""
         if not self.dead:
             self._inner.resume_reading()
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        """Set when the protocol is told to pause writing."""
+        """Set the high- and low-water marks for write flow control."""
         self._inner.set_write_buffer_limits(high, low)
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """What the event loop knows of the socket."""
+        """Return information about the underlying transport, such as its socket."""
         return self._inner.get_extra_info(name, default)
 
 
 class FaultySocket(_Socket):
-    """A server's socket on a `FaultyTransport`, which records the errors that it sends."""
+    """A server socket that uses a `FaultyTransport` and records the errors that it sends."""
 
     wire: FaultyTransport
 
@@ -171,22 +173,22 @@ class FaultySocket(_Socket):
 
     @property
     def half_open(self) -> bool:
-        """Whether nothing is read and written any more."""
+        """Whether a fault has stopped all traffic on the socket."""
         return self.wire.dead
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """There is a client."""
+        """Wrap the transport of a newly accepted client."""
         clients = self._clients
         inner = cast("asyncio.Transport", transport)
         self.wire = FaultyTransport(
             inner, self.server.loop, next(clients.numbers), lambda: clients.split
         )
         super().connection_made(self.wire)
-        if clients.down:  # it was accepted just before the broker was killed
+        if clients.down:  # accepted just before the broker was killed
             self.wire.abort()
 
     def told(self, event: str, **fields: object) -> None:
-        """The protocol reports an event: one that closes a channel or a connection is recorded."""
+        """Handle a protocol event, recording it if an error closed a channel or connection."""
         connection, reason = self.protocol.model, str(fields.get("reason"))
         errors = self._errors
         if event == "channel closed" and connection is not None:
@@ -194,29 +196,30 @@ class FaultySocket(_Socket):
         elif event == "login refused":
             errors.told(None, f"ACCESS_REFUSED - {reason}", f"a client of user {fields['user']!r}")
         elif event == "closing" and (connection is None or connection.error is None):
-            # Else it was closed from within, by a fault or a reset, which tells of it.
+            # If the connection has an error, the broker closed it (by a fault or a reset), and that
+            # is recorded elsewhere.
             if connection is not None:
                 errors.told(connection, reason, connection.name)
-            elif not reason.startswith("ACCESS_REFUSED"):  # that login was told of
+            elif not reason.startswith("ACCESS_REFUSED"):  # already recorded as a refused login
                 errors.told(None, reason, f"a client of user {fields['user']!r}")
         elif event == "closed" and connection is not None and reason == SILENT:
             errors.lost(connection, reason, by_test=self.half_open)
         super().told(event, **fields)
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Bytes came."""
+        """Process received bytes, unless the socket is half-open."""
         if not self.half_open:
             super().buffer_updated(nbytes)
 
 
 def socket_of(connection: Connection) -> FaultySocket | None:
-    """The socket of a connection; None for one within this process."""
+    """Return a connection's socket, or `None` for an in-process connection."""
     outlet = None if connection.served is None else connection.served.outlet
     return outlet if isinstance(outlet, FaultySocket) else None
 
 
 def cut(connection: Connection, text: str = TEXT) -> None:
-    """Lose a connection without a goodbye. Called under the broker's lock."""
+    """Drop a connection without a close handshake. Call with the broker's lock held."""
     socket = socket_of(connection)
     if socket is not None:
         socket.protocol.abort(text)
@@ -224,19 +227,19 @@ def cut(connection: Connection, text: str = TEXT) -> None:
 
 
 class ClientSockets:
-    """What holds for the sockets of all clients of one broker. Called under its lock."""
+    """Fault state shared by all client sockets of a broker. Call with the broker's lock held."""
 
     def __init__(self) -> None:
         self.split: Split | None = None
-        """How writes are cut."""
+        """How writes are split, or `None` if they are not."""
         self.down = False
-        """Whether the broker is killed: whoever comes is cut."""
+        """Whether the broker is killed, in which case new connections are aborted."""
         self.numbers = count(1)
-        """One for each socket."""
+        """The source of socket numbers."""
         self._half_open: WeakSet[FaultySocket] = WeakSet()
 
     def freeze(self, connection: Connection) -> None:
-        """Make its socket half open. Raises ValueError for a connection without one."""
+        """Make a connection's socket half-open. Raises ValueError for an in-process connection."""
         socket = socket_of(connection)
         if socket is None:
             name = name_of_connection(connection)
@@ -245,7 +248,7 @@ class ClientSockets:
         self._half_open.add(socket)
 
     def cut_half_open(self) -> None:
-        """Lose those who cannot be told of anything any more."""
+        """Abort all half-open sockets, whose clients cannot receive a close frame."""
         for socket in list(self._half_open):
             socket.protocol.abort(TEXT)
         self._half_open.clear()

@@ -1,4 +1,4 @@
-"""Kills a broker under test as if its process had ended, and starts it again."""
+"""Simulates killing a test broker's process, and restarts the broker."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ if TYPE_CHECKING:
     from ..kit_broker import TestBroker
 
 OPTIONS = DurabilityOptions("never")
-"""Of the log of a broker under test."""
+"""The durability options for a test broker's data directory."""
 KILLED = "the broker was killed by its test"
 ANSWER = 5.0
-"""Seconds that a server has to answer: its loop may wait for a lock that the test holds."""
+"""Seconds to wait for a server's reply. Its loop may be waiting for a lock that the test holds."""
 
 
 def check_kill(broker: TestBroker, keep: bool) -> None:
-    """Raise ValueError for what cannot be forgotten."""
+    """Raise ValueError for `keep=False` on a broker with a data directory."""
     if broker.model.journal is not None and not keep:
         raise ValueError(
             "kill(keep=False) with a log (data=...): close the broker, and make another one on an "
@@ -35,23 +35,23 @@ def check_kill(broker: TestBroker, keep: bool) -> None:
 
 
 def kill(broker: TestBroker, keep: bool) -> None:
-    """Kill a broker, wait until its servers have let go of their clients, and keep its ports."""
+    """Kill a broker, wait until its servers have dropped their clients, and reserve its ports."""
     check_kill(broker, keep)
     broker.settler.take_in()
     die(broker, keep)
     for server in list(broker.hosted):
-        with suppress(RuntimeError):  # it was closed
+        with suppress(RuntimeError):  # the server is closed
             while server.ask(lambda asked: bool(asked.connections), ANSWER):
-                pass  # a transport says one turn later that it is gone
+                pass  # a transport reports its closure one loop iteration later
             broker.kept_ports += server.ask(_keep_ports, ANSWER)
     if broker.log_is_open:
         _reopen(broker)
 
 
 def die(broker: TestBroker, keep: bool) -> None:
-    """The part of `kill` that waits for nobody: any thread may call it, also that of a server.
+    """Perform the non-blocking part of `kill`. Safe in any thread, including a server's.
 
-    With a log, what is not durable is there until `kill` or `restart` does the rest.
+    With a data directory, non-durable state remains until `kill` or `restart` finishes the job.
     """
     with broker.model.guard:
         if broker.killed:
@@ -69,12 +69,12 @@ def die(broker: TestBroker, keep: bool) -> None:
                 apply(broker, snapshot)
         broker.log_is_open = logged
         for server in broker.hosted:
-            with suppress(RuntimeError):  # it was closed
+            with suppress(RuntimeError):  # the server is closed
                 server.tell(lambda asked: asked.hang_up())
 
 
 def restart(broker: TestBroker) -> None:
-    """Start a broker again, on the same ports. It is killed first if it was not."""
+    """Restart a broker on the same ports, killing it first if it is running."""
     kill(broker, keep=True)
     let_go_of_ports(broker)
     broker.faults.clients.down = False
@@ -89,13 +89,13 @@ def restart(broker: TestBroker) -> None:
 
 
 def _listen_again(hosted: HostedServer) -> None:
-    with suppress(RuntimeError):  # it was closed
+    with suppress(RuntimeError):  # the server is closed
         server = hosted.ask(lambda asked: asked, ANSWER)
         asyncio.run_coroutine_threadsafe(server.listen_again(), server.loop).result(ANSWER)
 
 
 def _reopen(broker: TestBroker) -> None:
-    """Close the log, and fill the broker from it, as its next process would."""
+    """Close the data directory and recover the broker from it, as a new process would."""
     assert broker._durability is not None
     assert broker.data is not None
     broker._durability.close()
@@ -103,16 +103,16 @@ def _reopen(broker: TestBroker) -> None:
     with model.guard, set_back(broker, broker.recorder, KILLED):
         model.journal = None
         for vhost in list(broker.vhosts.values()):
-            model.remove_vhost(vhost, ConnectionForced(KILLED))  # also a protected one
+            model.remove_vhost(vhost, ConnectionForced(KILLED))  # even if it is protected
         model.add_vhost("/")
         broker._open(broker.data, OPTIONS)
         broker.log_is_open = False
 
 
 def _keep_ports(server: Server) -> list[socket.socket]:
-    """Sockets on the ports of a server that listen to nobody.
+    """Bind non-listening sockets to a server's ports, and return them.
 
-    Who connects is refused, and no other program gets a port that the server comes back to.
+    Connections are then refused, and no other program can take a port before the restart.
     """
     kept: list[socket.socket] = []
     for address, family, *_ in server._places:
@@ -120,13 +120,13 @@ def _keep_ports(server: Server) -> list[socket.socket]:
             made = socket.socket(family, socket.SOCK_STREAM)
             kept.append(made)
             made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            with suppress(OSError):  # somebody was faster
+            with suppress(OSError):  # another socket already took the port
                 made.bind(address)
     return kept
 
 
 def let_go_of_ports(broker: TestBroker) -> None:
-    """Close the sockets that keep the ports of a killed broker."""
+    """Close the sockets that reserve a killed broker's ports."""
     kept, broker.kept_ports = broker.kept_ports, []
     for each in kept:
         each.close()

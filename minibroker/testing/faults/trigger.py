@@ -1,6 +1,6 @@
-"""When a fault happens: at what, of whom, and at which time of many; and why one never did.
+"""Triggers, which select the events at which a fault fires, and diagnostics for unused faults.
 
-A test whose fault never happened proves less than it seems to.
+A test whose fault never fired proves less than it appears to.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from ..matching import ANYTHING, matches
 from .case import KINDS, Case, Kind
 
 Miss: TypeAlias = tuple[tuple[str, tuple[str, ...]], ...]
-"""Names of filters, each with what a thing has that they do not accept."""
+"""The filters that an event failed, each with the event's actual values."""
 MOST = 1000
-"""How many different misses a trigger remembers."""
+"""Maximum number of distinct misses that a trigger stores."""
 
 
 def checked_kind(kind: str) -> Kind:
-    """A kind of thing that faults can be at. Raises ValueError for what is none."""
+    """Return `kind` as a `Kind`. Raises ValueError if it is not a known kind of event."""
     for each in KINDS:
         if kind == each:
             return each
@@ -33,21 +33,22 @@ def checked_kind(kind: str) -> Kind:
 
 @dataclass(slots=True)
 class Filters:
-    """Which things count. Each may be a value, a function that is asked, or anything that compares
-    equal, such as `unittest.mock.ANY`.
+    """The criteria that an event must meet to count toward a trigger.
+
+    Each can be a value, a predicate, or an object that compares equal, such as `unittest.mock.ANY`.
     """
 
     exchange: object = ANYTHING
     queue: object = ANYTHING
-    """One of the queues that it is about."""
+    """Must match at least one of the event's queues."""
     routing_key: object = ANYTHING
     connection: object = ANYTHING
-    """The model's `Connection`, or its name: "connection 2", or how its client calls itself."""
+    """The model's `Connection`, or its name: "connection 2" or the client-provided name."""
     vhost: object = ANYTHING
-    """The name of its virtual host."""
+    """The name of the virtual host."""
 
     def misses(self, case: Case) -> Miss:
-        """By which filters a thing does not count, each with what it has instead."""
+        """Return the filters that an event fails, each with the event's actual values."""
         connection, vhost = case.connection, case.connection.vhost.name
         missed: list[tuple[str, tuple[str, ...]]] = []
         if not matches(self.exchange, case.exchange):
@@ -63,7 +64,7 @@ class Filters:
         return tuple(missed)
 
     def given(self) -> list[tuple[str, object]]:
-        """Those that there are, by their names."""
+        """Return the name and value of each filter that is set."""
         all_of_them = ((each.name, getattr(self, each.name)) for each in fields(self))
         return [(name, wanted) for name, wanted in all_of_them if wanted is not ANYTHING]
 
@@ -71,7 +72,7 @@ class Filters:
         return "".join(f", {name}={wanted!r}" for name, wanted in self.given())
 
     def check(self, kind: Kind) -> None:
-        """Raise ValueError for a filter by what such a thing does not have."""
+        """Raise ValueError if a filter is set that does not apply to this kind of event."""
         for name in LACKS.get(kind, ()):
             if getattr(self, name) is not ANYTHING:
                 raise ValueError(f"a {kind} has no {name}, so it cannot be told by it")
@@ -82,11 +83,11 @@ LACKS: dict[Kind, tuple[str, ...]] = {
     "requeue": ("exchange", "routing_key"),
     "connect": ("exchange", "routing_key", "queue"),
 }
-"""The filters by which a kind cannot be told."""
+"""The filters that do not apply to each kind of event."""
 
 
 def is_of(wanted: object, connection: Connection) -> bool:
-    """Whether a connection is the one that is wanted."""
+    """Return whether a connection matches a filter, by identity or by name."""
     if wanted is ANYTHING or wanted is connection:
         return True
     if isinstance(wanted, Connection):
@@ -98,27 +99,27 @@ def is_of(wanted: object, connection: Connection) -> bool:
 
 @dataclass(slots=True, eq=False)
 class Trigger:
-    """Counts what it is asked about, and says which of it is hit. Not thread-safe."""
+    """Counts matching events and decides at which of them a fault fires. Not thread-safe."""
 
     kind: Kind
     filters: Filters
     first: int = 1
-    """Which of them is the first that is hit."""
+    """The number of the first matching event at which to fire, counting from 1."""
     every: int = 0
-    """Every how many there is another one; 0 for never, 1 for all."""
+    """The interval for firing again: 0 never repeats, and 1 fires at every later event."""
     left: int | None = None
-    """How many are to be hit; None: no end."""
+    """The number of times left to fire, or `None` for no limit."""
     chance: float = 1.0
     generator: random.Random = field(default_factory=lambda: random.Random(0))
     seen: int = 0
-    """How many were as the filters say."""
+    """The number of matching events so far."""
     missed: dict[Miss, None] = field(default_factory=dict)
-    """In what others were different, as long as none was so."""
+    """The filter mismatches of other events, collected until the first match."""
     text: str = ""
-    """As it was asked for, such as `after(publish=3)`."""
+    """The call that created the trigger, such as `after(publish=3)`."""
 
     def hits(self, case: Case) -> bool:
-        """Whether this one is hit; it is counted if it is one of those that count."""
+        """Count an event if it matches the filters, and return whether the fault fires."""
         if self.left == 0:
             return False
         miss = self.filters.misses(case)
@@ -138,27 +139,27 @@ class Trigger:
 
 
 FEW = 3
-"""How many things are named that were there instead."""
+"""Maximum number of actual values that a warning lists."""
 
 
 @dataclass(slots=True)
 class UnusedFault:
-    """A fault that never happened."""
+    """A fault that never fired."""
 
     text: str
-    """Which one, and what came nearest."""
+    """A description of the fault and of the closest matching event."""
     line: tuple[str, int]
-    """File and line that asked for it."""
+    """The file name and line number where the fault was created."""
 
 
 def describe_unused(unused: Iterable[UnusedFault]) -> str:
-    """All of them in a text, with what to do where it is meant to be so."""
+    """Format unused faults for a failure message, with a hint about `optional()`."""
     lines = [f"{each.line[0]}:{each.line[1]}: {each.text}" for each in unused]
     return "\n".join([*lines, "what need not happen: .optional()"] if lines else [])
 
 
 def why_unused(trigger: Trigger, vhosts: Mapping[str, VHost]) -> str:
-    """Why a trigger was not hit: what came instead."""
+    """Explain why a trigger never fired, naming the events that occurred instead."""
     if trigger.seen:
         return f"it was to be at number {trigger.first}, and only {trigger.seen} came"
     if not trigger.missed:
@@ -180,7 +181,7 @@ def why_unused(trigger: Trigger, vhosts: Mapping[str, VHost]) -> str:
 
 
 def _instead(name: str, wanted: object, there: list[str]) -> str:
-    """What was wanted, and which of the names that are there is most like it."""
+    """Describe a filter's expected value together with the most similar actual values."""
     near = nearest(wanted, there) if isinstance(wanted, str) else None
     if near is not None:
         return f"{name} {wanted!r}: there is {near!r}"
@@ -189,7 +190,7 @@ def _instead(name: str, wanted: object, there: list[str]) -> str:
 
 
 def _names(vhosts: Mapping[str, VHost], what: str) -> list[str]:
-    """The names that there are of what a filter is about."""
+    """Return the names of all existing virtual hosts, queues or exchanges, for a filter."""
     if what == "vhost":
         return list(vhosts)
     if what in {"queue", "exchange"}:

@@ -1,6 +1,6 @@
-"""What is wrong with a topology, or was wrong with how it was used, although no test failed.
+"""Lint: finds mistakes in a topology and in its use that did not make a test fail.
 
-`lint` asks a virtual host and what was recorded of it, and changes nothing.
+`lint` reads a virtual host and its recorded history, and changes nothing.
 """
 
 from .findings import Finding, describe, lint

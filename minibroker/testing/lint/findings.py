@@ -1,7 +1,7 @@
-"""Asks all rules, and words what they find.
+"""Runs the lint rules and formats their findings.
 
-Every rule is silenced by its code, or for one queue, exchange or connection by its code and a
-pattern for the name: `ignore=["unread-queue", "unroutable-publish:celeryev*"]`.
+A rule is silenced by its code. Adding a name pattern silences it only for matching queues,
+exchanges or connections: `ignore=["unread-queue", "unroutable-publish:celeryev*"]`.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from .rules import RULES, Usage
 
 @dataclass(slots=True)
 class Finding:
-    """One thing that is wrong."""
+    """One problem that a lint rule found."""
 
     code: str
-    """The rule that found it: `unread-queue`."""
+    """The rule's code, such as `unread-queue`."""
     subject: str
-    """The queue, exchange or connection that it is about, or the reply code of an error."""
+    """The name of the affected queue, exchange or connection, or an error's reply code."""
     text: str
-    """What is wrong, in a sentence with names and numbers."""
+    """A description of the problem."""
 
     def __str__(self) -> str:
         return f"{self.code}: {self.text}"
@@ -38,13 +38,14 @@ def lint(
     also: Iterable[str] = (),
     plugins: Collection[str] = (),
 ) -> list[Finding]:
-    """What is wrong in a virtual host now, and what went wrong in it. Changes nothing.
+    """Run the lint rules on a virtual host and its history. Call with the broker's lock held.
 
-    Called under the broker's lock. `ignore` and `also` are as of `Questions.lint`; `plugins` those
-    of the RabbitMQ that the broker stands for.
+    `ignore` and `also` are as for `VHostInspector.lint`. `plugins` lists the plugins of the
+    production RabbitMQ.
 
-    Raises ValueError for a code that there is not, and names those that there are; TypeError for a
-    text in place of a list.
+    Raises:
+        ValueError: A rule is unknown. The message lists the known rules.
+        TypeError: `ignore` or `also` is a single string instead of a list.
     """
     silenced = [_parsed(text) for text in a_list("ignore", ignore)]
     wanted = {_known(code) for code in a_list("also", also)}
@@ -59,7 +60,7 @@ def lint(
 
 
 def describe(findings: Sequence[Finding]) -> str:
-    """The findings as a text, with how to silence them; empty for none."""
+    """Format findings with instructions for silencing them. Return "" if there are none."""
     if not findings:
         return ""
     lines = [f"{number}. {finding}" for number, finding in enumerate(findings, 1)]
@@ -73,7 +74,7 @@ def describe(findings: Sequence[Finding]) -> str:
 
 
 def _parsed(text: str) -> tuple[str, str]:
-    """The code of a rule, and the pattern of names that it is silenced for."""
+    """Split an `ignore` entry into a rule code and a name pattern."""
     code, colon, pattern = text.partition(":")
     return _known(code), pattern if colon else "*"
 

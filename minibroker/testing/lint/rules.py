@@ -1,4 +1,4 @@
-"""The rules: about messages that are lost, what a test leaves behind, and odd declarations."""
+"""The lint rules, which find lost messages, leaked resources and questionable declarations."""
 
 from __future__ import annotations
 
@@ -25,15 +25,15 @@ from ..watching import Recorder, SentError
 from ..watching.messages import DeadMessage, PublishedMessage, original_of, ready_entries
 
 Findings = Iterator[tuple[str, str]]
-"""The subject and the sentence of each finding."""
+"""The subject and description of each finding of a rule."""
 FEW = 3
-"""How many reasons are told."""
+"""Maximum number of non-matching bindings that a finding explains."""
 MOST = 10
-"""How many routing keys of one exchange are explained: each takes a look at all its bindings."""
+"""Maximum number of routing keys to explain per exchange. Each requires a scan of its bindings."""
 
 
 class Usage:
-    """One virtual host at the end of a test, and what happened in it."""
+    """The input to the rules: a virtual host at the end of a test, and its recorded history."""
 
     def __init__(self, vhost: VHost, recorder: Recorder, plugins: Collection[str] = ()) -> None:
         self.vhost = vhost
@@ -41,10 +41,12 @@ class Usage:
         self.publications = recorder.publications(vhost.name)
         self.deaths = recorder.dead_letters(vhost.name)
         self.plugins = plugins
-        """Those that the RabbitMQ has for which the test stands."""
+        """The plugins that are enabled on the production RabbitMQ."""
 
     def was_read(self, queue: BaseQueue) -> bool:
-        """Whether anybody consumed or got from a queue, or is ready to, or the test looked."""
+        """Return whether a queue has a consumer, was read by a client or was inspected
+        by the test.
+        """
         place = self.vhost.name, queue.name
         recorder = self.recorder
         return bool(queue.consumers.all) or place in recorder.read or place in recorder.looked_at
@@ -55,24 +57,28 @@ Check = Callable[[Usage], Findings]
 
 @dataclass(slots=True)
 class Rule:
-    """One kind of mistake."""
+    """A lint rule."""
 
     code: str
     about: str
-    """What it finds, and why that is a mistake."""
+    """The problem that the rule finds, for the reference table."""
     remedy: str
-    """What to do, as a sentence goes on that begins with the mistake."""
+    """How to fix the problem, as a lowercase phrase."""
     check: Check
     optional: bool = False
-    """Whether it runs only where it is asked for, as many tests do so on purpose."""
+    """Whether the rule is off by default, because many tests do this on purpose."""
 
 
 RULES: dict[str, Rule] = {}
-"""All rules by their codes, in the order of a report."""
+"""All rules by code, in reporting order."""
 
 
 def rule(remedy: str, optional: bool = False) -> Callable[[Check], Check]:
-    """A rule that is called as its function, whose docstring says what it finds."""
+    """Return a decorator that registers a function as a lint rule.
+
+    The function's name becomes the rule's code. The first paragraph of its docstring becomes the
+    rule's description in the reference, so it states the problem rather than starting with a verb.
+    """
 
     def add(check: Check) -> Check:
         code = check.__name__.replace("_", "-")
@@ -85,11 +91,11 @@ def rule(remedy: str, optional: bool = False) -> Callable[[Check], Check]:
 
 @rule("start the consumer, or do not bind the queue")
 def unread_queue(usage: Usage) -> Findings:
-    """A queue has messages that nobody ever read, neither a client nor the test; they may wait
-    there for their time to go on to a dead-letter exchange.
+    """A queue has messages, but no client read from it and the test did not inspect it; messages
+    that are waiting to expire into a dead-letter exchange are exempt.
 
-    Dead letters are parked where they lie: where there is nothing else, nobody need read. Nor need
-    anybody where messages wait for their time, and then go on to a dead-letter exchange.
+    Dead letters are exempt, too: a queue that contains only dead letters is a parking lot and needs
+    no reader.
     """
     for queue in usage.vhost.queues.values():
         if not queue.message_count or usage.was_read(queue):
@@ -105,7 +111,7 @@ def unread_queue(usage: Usage) -> Findings:
 
 @rule("the reason is in the text; publish with `mandatory` to hear of it")
 def unroutable_publish(usage: Usage) -> Findings:
-    """A message that was not mandatory reached no queue: lost, and nobody knows."""
+    """A message that was not mandatory was routed to no queue and silently dropped."""
     unbound = {name for name, _ in unbound_exchange(usage)}
     groups: defaultdict[str, dict[str, list[PublishedMessage]]] = defaultdict(dict)
     for each in _unroutable(usage):
@@ -128,7 +134,7 @@ def unroutable_publish(usage: Usage) -> Findings:
 
 @rule("bind a queue before the first publish")
 def unbound_exchange(usage: Usage) -> Findings:
-    """An exchange was published to that leads nowhere."""
+    """A message was published to an exchange that has no bindings."""
     published: defaultdict[str, list[PublishedMessage]] = defaultdict(list)
     for each in usage.publications:
         published[each.message.exchange].append(each)
@@ -136,7 +142,7 @@ def unbound_exchange(usage: Usage) -> Findings:
         exchange = usage.vhost.exchanges.get(name)
         if not name or exchange is None or exchange.is_bound or exchange.alternate:
             continue
-        # What was bound once, to queues that are gone by now, did lead somewhere.
+        # Skip an exchange that did route messages to queues that have since been deleted.
         if all(each.unroutable for each in all_of_it):
             text = f"{counted(all_of_it, 'message')} {_was(len(all_of_it))} published to exchange"
             yield name, f"{text} {name!r}, and nothing is bound to it"
@@ -144,7 +150,7 @@ def unbound_exchange(usage: Usage) -> Findings:
 
 @rule("turn confirms on, and handle the nack")
 def refused_without_confirms(usage: Usage) -> Findings:
-    """A full queue refused a message, and the publisher did not ask for confirms."""
+    """A full queue rejected a message, and the publisher was not using confirms."""
     lost: Counter[str] = Counter()
     for each in usage.publications:
         if not each.heard and usage.recorder.count(each.message, "refused"):
@@ -156,7 +162,7 @@ def refused_without_confirms(usage: Usage) -> Findings:
 
 @rule("turn confirms on", optional=True)
 def unconfirmed_publish(usage: Usage) -> Findings:
-    """A persistent message for a durable queue was published without confirms."""
+    """A persistent message was published to a durable queue without confirms."""
     unconfirmed = Counter(
         each.by
         for each in usage.publications
@@ -169,13 +175,13 @@ def unconfirmed_publish(usage: Usage) -> Findings:
 
 @rule("publish with `delivery_mode=2`", optional=True)
 def transient_in_durable(usage: Usage) -> Findings:
-    """A durable queue got a message that a restart of the broker loses."""
+    """A durable queue received a transient message, which a broker restart would lose."""
     lost = Counter(
         queue.name
         for each in usage.publications
         if not each.message.persistent
         for queue in _durable_queues(usage, each)
-        if queue.kind == "classic"  # quorum queues and streams keep what is transient, too
+        if queue.kind == "classic"  # quorum queues and streams also persist transient messages
     )
     for name, number in lost.items():
         text = f"durable queue {name!r} got {counted(number, 'message')} without delivery_mode 2"
@@ -183,7 +189,10 @@ def transient_in_durable(usage: Usage) -> Findings:
 
 
 def _unroutable(usage: Usage) -> Iterator[PublishedMessage]:
-    """What is lost unseen. A reply to one who does not wait any more is lost on purpose."""
+    """Yield the messages that were silently dropped as unroutable.
+
+    Direct replies are excluded: dropping a reply whose requester is gone is intended.
+    """
     for each in usage.publications:
         message = each.message
         is_reply = not message.exchange and is_reply_address(message.routing_key)
@@ -192,7 +201,7 @@ def _unroutable(usage: Usage) -> Iterator[PublishedMessage]:
 
 
 def _why(told: Explanation) -> str:
-    """Why a message like that would go nowhere now, or what has changed since."""
+    """Explain why a message is unroutable, or how the topology has changed since the publish."""
     if told.refused is not None:
         return "the exchange is gone by now"
     if told.queues or told.later:
@@ -220,12 +229,13 @@ def _was(number: int) -> str:
 
 
 LOOP = 10
-"""How often a message goes back into its queue before that is called a loop."""
+"""The number of requeues of one message that counts as a loop."""
 
 
 def _without_dlx(usage: Usage, reason: str, what: str) -> Findings:
-    """Messages that were given up for a reason, by queues without a dead-letter exchange; `what`
-    says it in words.
+    """Yield a finding for each queue that dropped messages for lack of a dead-letter exchange.
+
+    `reason` is the `x-death` reason to report, and `phrase` describes it in the finding.
     """
     lost: Counter[str] = Counter(
         death.queue
@@ -239,35 +249,35 @@ def _without_dlx(usage: Usage, reason: str, what: str) -> Findings:
 
 @rule("set `x-dead-letter-exchange`, or ack what is to be dropped")
 def reject_without_dlx(usage: Usage) -> Findings:
-    """A consumer rejected a message without requeue, and its queue has no dead-letter exchange."""
+    """A consumer rejected a message without requeue, and the queue has no dead-letter exchange."""
     return _without_dlx(usage, "rejected", "rejected without requeue, out of")
 
 
 @rule("set `x-dead-letter-exchange`, or a longer time to live")
 def expired_without_dlx(usage: Usage) -> Findings:
-    """A message expired in a queue without a dead-letter exchange; queues that go away by
-    themselves (exclusive, auto-delete, x-expires) may do that.
+    """A message expired in a queue without a dead-letter exchange; temporary queues (exclusive,
+    auto-delete or `x-expires`) are exempt.
     """
     return _without_dlx(usage, "expired", "expired in")
 
 
 @rule("set `x-dead-letter-exchange`, or `x-overflow: reject-publish`")
 def overflow_without_dlx(usage: Usage) -> Findings:
-    """A full queue without a dead-letter exchange dropped a message to make room; queues that go
-    away by themselves may do that.
+    """A full queue without a dead-letter exchange dropped a message to make room; temporary queues
+    are exempt.
     """
     return _without_dlx(usage, "maxlen", "dropped to make room in")
 
 
 @rule("set `x-dead-letter-exchange`")
 def delivery_limit_without_dlx(usage: Usage) -> Findings:
-    """A message came back too often to a quorum queue without a dead-letter exchange."""
+    """A message exceeded the delivery limit of a quorum queue without a dead-letter exchange."""
     return _without_dlx(usage, "delivery_limit", "over the delivery limit dropped by")
 
 
 @rule("declare it before the queue")
 def dead_letter_exchange_missing(usage: Usage) -> Findings:
-    """A queue asks for a dead-letter exchange that does not exist, or did not when needed."""
+    """A queue's dead-letter exchange does not exist, or did not exist when it was needed."""
     lost = Counter(
         (death.queue, death.wanted)
         for death in usage.deaths
@@ -286,8 +296,8 @@ def dead_letter_exchange_missing(usage: Usage) -> Findings:
 
 @rule("bind a queue to the dead-letter exchange")
 def dead_letter_unroutable(usage: Usage) -> Findings:
-    """A dead letter reached no queue, or only one that it came from, where a broker ends the cycle:
-    lost.
+    """A dead letter was dropped because it was unroutable or would have formed a
+    dead-letter cycle.
     """
     groups: Counter[tuple[str, str, str, tuple[str, ...]]] = Counter()
     for death in usage.deaths:
@@ -312,7 +322,7 @@ def dead_letter_unroutable(usage: Usage) -> Findings:
 
 @rule("reject it without requeue, into a dead-letter exchange")
 def requeue_loop(usage: Usage) -> Findings:
-    """A message was requeued ten times or more."""
+    """A message was requeued ten or more times."""
     for each in usage.publications:
         times = usage.recorder.count(each.message, "requeued")
         if times >= LOOP:
@@ -327,7 +337,7 @@ def requeue_loop(usage: Usage) -> Findings:
 
 
 def _is_expendable(usage: Usage, death: DeadMessage) -> bool:
-    """Whether a queue that is made to go away by itself gave up a message that nobody rejected."""
+    """Return whether a temporary queue dropped the message for a reason other than rejection."""
     queue = usage.vhost.queues.get(death.queue)
     if queue is None or death.reason == "rejected":
         return False
@@ -340,7 +350,7 @@ SINCE = ", and its client has neither opened another channel nor connected anew 
 
 @rule("close it, with `with`")
 def leaked_connection(usage: Usage) -> Findings:
-    """A connection is open at the end of the test."""
+    """A connection is still open at the end of the test."""
     for connection in sorted(usage.vhost.connections, key=name_of_connection):
         name = name_of_connection(connection)
         there = counted(connection.channels, "channel")
@@ -350,7 +360,7 @@ def leaked_connection(usage: Usage) -> Findings:
 
 @rule("look at the channel, and open another one; `unhandled-error:404` is one reply code")
 def unhandled_error(usage: Usage) -> Findings:
-    """A client got an error while it waited for no answer, and did not go on after it."""
+    """A client received an asynchronous error, and did not open a new channel or reconnect."""
     for each in _errors(usage):
         if not each.awaited:
             text = f"{each.to} got {_error(each)}, while it waited for no answer{SINCE}"
@@ -359,7 +369,9 @@ def unhandled_error(usage: Usage) -> Findings:
 
 @rule("handle it; where the test provokes it, ask for it: `broker.errors(404)`", optional=True)
 def swallowed_error(usage: Usage) -> Findings:
-    """A call of a client was answered with an error, and the client did not go on after it."""
+    """A client's call failed with an error, and the client did not open a new channel
+    or reconnect.
+    """
     for each in _errors(usage):
         if each.awaited:
             yield _subject(each), f"{each.to} got {_error(each)}{SINCE}"
@@ -372,7 +384,7 @@ def _errors(usage: Usage) -> Iterator[SentError]:
 
 
 def _subject(error: SentError) -> str:
-    """By what it can be silenced: the reply code, which is the same in each run."""
+    """Return the subject for silencing an error: its reply code, which is stable across runs."""
     return str(error.code or "cancelled")
 
 
@@ -393,8 +405,8 @@ def leaked_unacked(usage: Usage) -> Findings:
 
 @rule("make it `exclusive`, or set `x-expires`")
 def leaked_queue(usage: Usage) -> Findings:
-    """A queue without consumers that was to go away stays: an auto-delete one that never had any,
-    or one that the broker named.
+    """A temporary queue was left behind without consumers: an auto-delete queue that never had a
+    consumer, or a server-named queue.
     """
     for queue in usage.vhost.queues.values():
         if queue.consumers.all or queue.owner is not None or queue.settings.expires is not None:
@@ -415,7 +427,7 @@ def leaked_queue(usage: Usage) -> Findings:
 
 @rule("ack, or leave it out", optional=True)
 def prefetch_without_ack(usage: Usage) -> Findings:
-    """A consumer that does not ack has a prefetch, which has no effect."""
+    """An auto-ack consumer has a prefetch limit, which has no effect."""
     for queue in usage.vhost.queues.values():
         for consumer in queue.consumers.all:
             if consumer.no_ack and consumer.prefetch:
@@ -428,7 +440,7 @@ def prefetch_without_ack(usage: Usage) -> Findings:
 
 @rule("set `x-overflow: reject-publish`")
 def priority_with_max_length(usage: Usage) -> Findings:
-    """A queue with priorities has a length limit, and drops the most important messages first."""
+    """A priority queue has a length limit and drops its highest-priority messages first."""
     for queue in usage.vhost.queues.values():
         settings = queue.settings
         limits = {"max-length": settings.max_length, "max-length-bytes": settings.max_length_bytes}
@@ -444,7 +456,7 @@ def priority_with_max_length(usage: Usage) -> Findings:
 
 @rule("declare it")
 def alternate_exchange_missing(usage: Usage) -> Findings:
-    """An exchange has an alternate exchange that does not exist."""
+    """An exchange's alternate exchange does not exist."""
     exchanges = usage.vhost.exchanges
     near = cache(partial(suggestion, names=[name for name in exchanges if name]))
     for exchange in exchanges.values():
@@ -458,13 +470,15 @@ PLUGINS = {
     "x-delayed-message": "rabbitmq_delayed_message_exchange",
     "x-consistent-hash": "rabbitmq_consistent_hash_exchange",
 }
-"""By the exchange type that it brings (RabbitMQ documentation, "Plugins")."""
+"""The plugin that provides each exchange type (RabbitMQ documentation, "Plugins")."""
 
 
 def missing_plugin(
     kind: str, arguments: Mapping[str, object], plugins: Collection[str]
 ) -> tuple[str, str] | None:
-    """The exchange type and its plugin that such an exchange needs besides those that are there."""
+    """Return the exchange type and plugin that a declaration requires and `plugins`
+    lacks, if any.
+    """
     for each in (kind, arguments.get("x-delayed-type")):
         plugin = PLUGINS.get(each) if isinstance(each, str) else None
         if isinstance(each, str) and plugin is not None and plugin not in plugins:
@@ -477,7 +491,7 @@ def missing_plugin(
     "in a queue with `x-message-ttl`"
 )
 def needs_plugin(usage: Usage) -> Findings:
-    """An exchange has a type that a RabbitMQ knows only with a plugin."""
+    """An exchange has a type that RabbitMQ only supports with a plugin."""
     for exchange in usage.vhost.exchanges.values():
         missing = missing_plugin(exchange.type, exchange.arguments, usage.plugins)
         if missing is not None:

@@ -1,1 +1,1 @@
-"""What the kit changes in the process of a test: the time, and where connections lead."""
+"""Patches that the test kit applies to the test process: the time and connection addresses."""

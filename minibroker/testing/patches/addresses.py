@@ -1,6 +1,6 @@
-"""Leads the connections of this process away from an address, to a broker under test.
+"""Redirects this process's connections from a given address to a test broker.
 
-Other processes are not affected, and whoever listens at that address is never contacted.
+Other processes are not affected, and a server at the original address is never contacted.
 """
 
 from __future__ import annotations
@@ -20,28 +20,31 @@ from weakref import WeakKeyDictionary
 Place: TypeAlias = tuple[str, int]
 HERE = "127.0.0.1"
 MAPPED = f"::ffff:{HERE}"
-"""The same for a socket of IPv6."""
+"""The loopback address for an IPv6 socket."""
 LOCAL = ("localhost", HERE, "::1")
 
-# No locks: a signal, a garbage collection or a fork may come while a thread is in here. Each of
-# these is changed in single steps of Python.
+# There are no locks, because a signal, garbage collection or fork can interrupt a thread in this
+# module. Each update to the following variables is a single atomic operation.
 _led: list[tuple[Place, int]] = []
-"""Places that connections are led away from, each to a port; the last one counts."""
+"""The active redirects, each from an address to a local port. The last matching one wins."""
 _moments = count()
 _ended: dict[Place, int] = {}
-"""Places that were led somewhere, and the moment since which they are no more."""
+"""The addresses whose redirect has ended, each with the sequence number at that time."""
 _threads: WeakKeyDictionary[threading.Thread, int] = WeakKeyDictionary()
-"""Those that were begun while something was redirected, and the moment of that; those that they
-have begun have the same. The system may give the port of an ended place to a later test."""
+"""The threads started during a redirect, each with the sequence number at that time.
+
+Threads that they start inherit the number. It distinguishes them from the threads of a later test,
+to which the operating system may assign a formerly redirected port.
+"""
 
 
 @contextmanager
 def redirected(host: str, port: int, target: int) -> Iterator[None]:
-    """Lead this process's connections to `host` and `port` to the port `target` of 127.0.0.1.
+    """Redirect this process's connections for `host` and `port` to 127.0.0.1, port `target`.
 
-    "localhost" means 127.0.0.1 and ::1, too. A thread that was begun meanwhile and goes on
-    afterwards is refused there, until somebody asks for the same place again: what a test has left
-    behind does not reach the server that may really be there.
+    "localhost" includes 127.0.0.1 and ::1. A thread that starts during the redirect and is still
+    running afterward has its connections to that address refused, unless the address is redirected
+    again. This keeps a test's leftover threads away from a real server at that address.
     """
     _install()
     names = LOCAL if host.lower() in LOCAL else (host.lower(),)
@@ -56,9 +59,10 @@ def redirected(host: str, port: int, target: int) -> Iterator[None]:
 
 
 def _target(host: object, port: object) -> int | None:
-    """The port of 127.0.0.1 that is meant; None for what is left alone.
+    """Return the local port to which an address is redirected, or `None` if it is not.
 
-    Raises ConnectionRefusedError for a thread that a test has left behind.
+    Raises:
+        ConnectionRefusedError: The calling thread is left over from a redirect that has ended.
     """
     if isinstance(host, bytes | bytearray):
         host = host.decode("ascii", "replace")
@@ -78,13 +82,13 @@ def _target(host: object, port: object) -> int | None:
 
 @cache
 def _install() -> None:
-    """Look at the connections of this process from now on. Twice does nothing."""
+    """Patch sockets, name resolution and thread start for this process. Runs only once."""
     kind: Any = socket.socket
     thread: Any = threading.Thread
     kind.connect, kind.connect_ex = _leading(kind.connect), _leading(kind.connect_ex)
     socket.getaddrinfo = _resolving(socket.getaddrinfo)
     thread.start = _noting(thread.start)
-    if find_spec("uvloop") is not None:  # it connects without Python's sockets
+    if find_spec("uvloop") is not None:  # uvloop bypasses Python's sockets
         loop: Any = import_module("uvloop").Loop
         loop.create_connection = _creating(loop.create_connection)
 

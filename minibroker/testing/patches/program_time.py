@@ -1,4 +1,4 @@
-"""Lets the program under test see the time of a `ManualClock`, by time-machine or freezegun."""
+"""Makes the code under test see the time of a `ManualClock`, using time-machine or freezegun."""
 
 from __future__ import annotations
 
@@ -14,15 +14,22 @@ from ...clock import ManualClock
 from ...wire.amqp.table import EPOCH
 
 TIMERS = ("monotonic", "monotonic_ns", "perf_counter", "perf_counter_ns")
-"""What timeouts go by. freezegun stops that, too: a client would never give up, or at each leap."""
+"""The clocks that timeouts use. freezegun freezes them, too, so they are restored: otherwise a
+client would never time out, or would time out at every jump.
+"""
 
 
 @contextmanager
 def move_program(clock: ManualClock) -> Iterator[None]:
-    """While this lasts `time.time()`, `datetime.now()` and the like tell the time of `clock`.
+    """Make `time.time()`, `datetime.now()` and similar functions follow `clock` in a `with` block.
 
-    In the whole process, in all threads. Timeouts and sleeps stay real. Raises ImportError where
-    neither time-machine nor freezegun is installed.
+    This affects all threads of the process. Timeouts and sleeps still use real time.
+
+    Args:
+        clock: The clock to follow, usually `broker.clock`.
+
+    Raises:
+        ImportError: Neither time-machine nor freezegun is installed.
     """
     with _frozen(clock.now()) as move_to:
         clock.followers.append(move_to)
@@ -34,7 +41,10 @@ def move_program(clock: ManualClock) -> Iterator[None]:
 
 @contextmanager
 def _frozen(now: int) -> Iterator[Callable[[int], None]]:
-    """Stop the time of the program, and give who moves it on; milliseconds since the epoch."""
+    """Freeze the process's time at `now`, and yield a function that sets a new time.
+
+    Times are in milliseconds since the epoch.
+    """
     if find_spec("time_machine") is not None:
         travel: Any = import_module("time_machine").travel
         with travel(as_datetime(now), tick=False) as traveller:
@@ -57,5 +67,5 @@ def _frozen(now: int) -> Iterator[Callable[[int], None]]:
 
 
 def as_datetime(now: int) -> datetime:
-    """Milliseconds since the epoch as a moment in UTC."""
+    """Convert milliseconds since the epoch to a UTC datetime."""
     return EPOCH + timedelta(milliseconds=now)

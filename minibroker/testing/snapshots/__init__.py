@@ -1,6 +1,6 @@
-"""What a broker holds in memory, taken once and given to any number of brokers.
+"""In-memory snapshots of a broker's state, which can be loaded into any number of brokers.
 
-For a log on a disk there is `Broker.snapshot`.
+To copy a data directory, use `Broker.snapshot` instead.
 """
 
 from .from_broker import take

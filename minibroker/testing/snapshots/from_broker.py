@@ -1,7 +1,7 @@
-"""From a broker to a snapshot, as if all its connections were lost. The broker is not changed.
+"""Takes a snapshot of a broker as if all its connections had been lost, without changing it.
 
-Auto-delete queues end with their consumers, exclusive ones with their connection, auto-delete
-exchanges with their last binding; what is unacked goes back.
+In the snapshot, auto-delete queues are deleted with their consumers, exclusive queues with their
+connection, and auto-delete exchanges with their last binding. Unacked messages are requeued.
 """
 
 from __future__ import annotations
@@ -35,13 +35,17 @@ from .images import (
 
 
 def take(broker: Broker, kept: Callable[[Message], Message] = lambda message: message) -> Snapshot:
-    """Everything that the broker holds, as if all its connections were lost at this moment.
+    """Take a snapshot of a broker as if all its connections had just been lost. Thread-safe.
 
-    What is unacked is ready again and redelivered; exclusive queues, and auto-delete ones that are
-    consumed from, are not in it. The broker itself goes on as it was. Thread-safe. A broker with a
-    log may be taken, too: then InternalError says that its log cannot be read.
+    Unacked messages become ready and are marked as redelivered. Exclusive queues, and auto-delete
+    queues that have consumers, are omitted. The broker itself is not changed.
 
-    `kept` gives the object that the snapshot has for a message.
+    Args:
+        broker: The broker, which may have a data directory.
+        map_message: Returns the object to store in the snapshot for each message.
+
+    Raises:
+        InternalError: The broker's data directory cannot be read.
     """
     model = broker.model
     with model.guard:
@@ -61,7 +65,7 @@ def take(broker: Broker, kept: Callable[[Message], Message] = lambda message: me
 
 
 class _SnapshotBuilder:
-    """One snapshot on its way."""
+    """Accumulates the parts of one snapshot."""
 
     def __init__(self, now: int, kept: Callable[[Message], Message]) -> None:
         self.now = now
@@ -71,7 +75,7 @@ class _SnapshotBuilder:
         self.returned: list[tuple[QueueImage, list[Row]]] = []
 
     def vhost(self, vhost: VHost) -> VHostImage:
-        """A virtual host, without what ends with its connections."""
+        """Return the image of a virtual host, omitting objects that are deleted on disconnect."""
         gone = _ending(vhost)
         exchanges = {
             each: self._exchange(each) for each in vhost.exchanges.values() if each not in gone
@@ -148,7 +152,7 @@ class _SnapshotBuilder:
 
 
 def _entries(queue: BaseQueue, piece: Piece) -> list[Entry]:
-    """What is in a piece of a queue; pages are read from the log, and stay pages."""
+    """Return the entries in a piece of a queue. A page is read from disk but stays paged out."""
     if not isinstance(piece, Page):
         return [piece]
     assert queue.place is not None
@@ -156,7 +160,7 @@ def _entries(queue: BaseQueue, piece: Piece) -> list[Entry]:
 
 
 def _ending(vhost: VHost) -> set[Destination]:
-    """The queues and exchanges that end with the connections."""
+    """Return the queues and exchanges that would be deleted if all connections closed."""
     gone: set[Destination] = {
         queue
         for queue in vhost.queues.values()
@@ -164,7 +168,7 @@ def _ending(vhost: VHost) -> set[Destination]:
     }
     bound = [each for each in vhost.exchanges.values() if each.auto_delete and each.is_bound]
     before = -1
-    while gone and before != len(gone):  # an exchange may end with one that ended
+    while gone and before != len(gone):  # deleting an exchange may auto-delete another one
         before = len(gone)
         gone.update(
             exchange
@@ -175,7 +179,7 @@ def _ending(vhost: VHost) -> set[Destination]:
 
 
 def _consumed(vhost: VHost) -> Iterable[BaseQueue]:
-    """The queues that have consumers, each once: they are unused from the moment of the loss."""
+    """Return the distinct queues that have consumers. Their `x-expires` starts on disconnect."""
     return dict.fromkeys(
         consumer.queue
         for connection in _in_order(vhost)
@@ -185,9 +189,10 @@ def _consumed(vhost: VHost) -> Iterable[BaseQueue]:
 
 
 def _coming_back(vhost: VHost) -> Iterator[tuple[BaseQueue, list[Entry]]]:
-    """What goes back to which queue, in the order in which a lost connection gives it back.
+    """Yield each queue with the entries that lost connections would requeue to it, in order.
 
-    Nothing goes back to a queue that only loses consumers, which looks at its entries then.
+    A queue that loses a consumer is yielded with no entries, because it rechecks its ready entries
+    at that point.
     """
     for connection in _in_order(vhost):
         for channel in connection.channels:
@@ -199,12 +204,12 @@ def _coming_back(vhost: VHost) -> Iterator[tuple[BaseQueue, list[Entry]]]:
 
 
 def _in_order(vhost: VHost) -> list[Connection]:
-    """The connections in an order that is the same every time, as far as it matters."""
+    """Return the connections in an order that makes requeueing deterministic."""
     return sorted(vhost.connections, key=_first_held)
 
 
 def _first_held(connection: Connection) -> list[tuple[str, int]]:
-    """The earliest entry that a connection holds of each queue."""
+    """Return the lowest sequence number that a connection has unacked, for each queue."""
     first: dict[str, int] = {}
     for channel in connection.channels:
         for entry in channel.handed_out():

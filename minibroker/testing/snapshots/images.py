@@ -1,10 +1,10 @@
-"""What a snapshot is made of.
+"""The data structures of a snapshot.
 
-Everything that never changes is shared with the broker it comes from: messages, declarations,
-settings, arguments, policies, permissions. No queue, exchange or entry is in here, so that a
-snapshot does not keep a broker alive.
+Immutable objects are shared with the source broker: messages, declarations, settings, arguments,
+policies and permissions. A snapshot contains no queue, exchange or entry objects, so it does not
+keep the broker alive.
 
-All times are milliseconds from the moment at which the snapshot was taken, and may be below 0.
+All times are in milliseconds relative to the moment of the snapshot, and may be negative.
 """
 
 from __future__ import annotations
@@ -25,68 +25,73 @@ from ...wire.fields import Table
 
 
 class Row(NamedTuple):
-    """An entry of a queue."""
+    """The image of a queue entry."""
 
     message: Message
-    """As it was published, without what delivering it added."""
+    """The message as it was published, without headers added on delivery."""
     seq: int
     time: int | None
-    """When it expires; of a stream when it was published."""
+    """The expiration time or, in a stream, the publish time."""
     redelivered: bool
     deliveries: int
-    """How often it came back, where the queue counts that."""
+    """The number of redeliveries, if the queue counts them."""
     acquired: int
 
 
 class HeldMessages(NamedTuple):
-    """What an exchange holds."""
+    """The messages held by a delayed-message exchange."""
 
     rows: list[tuple[int, int, Message]]
-    """Due time, arrival and message of each."""
+    """The due time, arrival number and message of each."""
     arrivals: int
-    """The number of the last one that ever arrived."""
+    """The arrival number of the most recent message that the exchange received."""
 
 
 Due: TypeAlias = Literal["head", "unused"] | Row | HeldMessages
-"""A queue looks whether its head expires; it was not used for too long; an entry that came back is
-ready again; an exchange lets go of what it holds."""
+"""The event at a deadline.
+
+- "head": A queue checks whether its first message has expired.
+- "unused": An unused queue expires.
+- `Row`: A requeued entry becomes ready again after its delay.
+- `HeldMessages`: An exchange releases its delayed messages.
+"""
 
 
 @dataclass(slots=True, eq=False)
 class ExchangeImage:
-    """An exchange, with the bindings that it is the source of."""
+    """The image of an exchange, including the bindings for which it is the source."""
 
     declaration: ExchangeDeclaration
     alternate: str | None
-    """The alternate exchange in force."""
+    """The effective alternate exchange."""
     bindings: list[tuple[QueueImage | ExchangeImage, str, Table]] = field(default_factory=list)
-    """Destination, routing key and arguments of each, in their order."""
+    """The destination, routing key and arguments of each binding, in order."""
 
 
 @dataclass(slots=True, eq=False)
 class QueueImage:
-    """A queue with its ready entries."""
+    """The image of a queue, including its ready entries."""
 
     declaration: QueueDeclaration
     declared: QueueSettings
-    """The settings of the arguments alone."""
+    """The settings from the queue's arguments alone."""
     settings: QueueSettings
-    """The settings in force."""
+    """The effective settings, with policies applied."""
     seq: int
-    """The number of the last entry."""
+    """The sequence number of the most recent entry."""
     levels: dict[int, list[Row]] = field(default_factory=dict)
-    """What never came back, by the priority of `Ready.level_of`, oldest first."""
+    """The entries that were never requeued, by priority level, oldest first."""
     came_back: list[Row] = field(default_factory=list)
     expiring: bool = False
     turn: int = 0
-    """Of a queue with two levels: where it is in its turns."""
+    """For a queue with two priority levels: its position in the cycle between them."""
     next_offset: int = 0
-    """Of a stream."""
+    """For a stream: the offset of the next message."""
 
 
 @dataclass(slots=True, eq=False)
 class VHostImage:
-    """A virtual host."""
+    """The image of a virtual host."""
 
     name: str
     limits: Limits
@@ -96,7 +101,7 @@ class VHostImage:
 
 
 class Deadline(NamedTuple):
-    """Something that falls due at a queue or an exchange."""
+    """A pending timer of a queue or exchange."""
 
     where: QueueImage | ExchangeImage
     when: int
@@ -105,28 +110,29 @@ class Deadline(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class Snapshot:
-    """All that a broker held at one moment, but its connections and what ends with them.
+    """A broker's state at one moment, without connections and the objects that depend on them.
 
-    Never changes; `apply` gives it to any number of brokers, in any thread.
+    A snapshot is never modified, so `apply` can load it into any number of brokers from any thread.
     """
 
     profile: Profile
     time: int
-    """When it was taken: milliseconds since the epoch, of that broker's clock."""
+    """When the snapshot was taken, in milliseconds since the epoch on the source broker's clock."""
     limits: Limits
     parameters: Parameters
     users: dict[str, User]
     vhosts: list[VHostImage]
     deadlines: list[Deadline]
-    """In the order in which they fall due, those of one time in the order of their setting."""
+    """The pending timers, sorted by due time and then by the order in which they were set."""
     left: list[QueueImage]
-    """Queues that expire unused from now on, as their consumers are gone."""
+    """The queues whose `x-expires` period starts now, because their consumers are gone."""
     returned: list[tuple[QueueImage, list[Row]]]
-    """What comes back to queues when the connections are gone, in the order in which it happens;
-    nothing to one that only loses consumers."""
+    """The entries that lost connections requeue, by queue and in order. The list of entries is
+    empty for a queue that only loses a consumer.
+    """
 
     def emptied(self) -> Snapshot:
-        """Only what an administrator has set up: virtual hosts, users, limits and policies."""
+        """Return a copy with only virtual hosts, users, limits and policies."""
         vhosts = []
         for vhost in self.vhosts:
             exchanges = [

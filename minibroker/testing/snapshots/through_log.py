@@ -1,7 +1,7 @@
-"""What a broker in memory has left after it was killed: the log decides, and nothing else.
+"""Computes the state of an in-memory broker after a kill, by using the real storage engine.
 
-Its snapshot is put into another broker, whose log lies in memory. That one is closed and opened
-again, and what it has then is the new snapshot.
+The broker's snapshot is loaded into a second broker whose data directory is simulated in memory.
+That broker is closed and reopened, and its recovered state becomes the new snapshot.
 """
 
 from __future__ import annotations
@@ -18,11 +18,14 @@ from .images import Snapshot
 from .to_broker import apply, fill
 
 SEGMENT = 256 << 10
-"""Bytes of one file of the log: small, because each is made in full."""
+"""The segment size in bytes. It is small because each segment is allocated in full."""
 
 
 def after_restart(snapshot: Snapshot) -> Snapshot:
-    """What a log keeps of a snapshot. Its messages are the same objects, so their trails go on."""
+    """Return the part of a snapshot that would survive a restart with a data directory.
+
+    The result refers to the same message objects, so their trails continue.
+    """
     files = MemoryFiles()
     originals: dict[Message, Message] = {}
 
@@ -31,16 +34,17 @@ def after_restart(snapshot: Snapshot) -> Snapshot:
         return Broker(clock=clock, profile=snapshot.profile, data=data, segment_size=SEGMENT)
 
     def for_the_log(message: Message) -> Message:
-        copy = copied(message)  # the log notes its position in it
+        copy = copied(message)  # storage writes its position into the message
         originals[copy] = message
         return copy
 
-    # First what was unacked comes back, and may be dead-lettered: a log wants each queue in order.
+    # Requeue unacked messages first, which may dead-letter some. Storage requires each queue's
+    # entries in order.
     with opened(None) as broker:
         apply(broker, snapshot)
         at_rest = take(broker, for_the_log)
     with opened(files) as broker, broker.model.guard:
-        broker.delete_vhost("/")  # a record: without one, closing would write no checkpoint
+        broker.delete_vhost("/")  # without a journal record, closing would write no checkpoint
         fill(broker.model, at_rest, {})
         for vhost in broker.vhosts.values():
             _write_messages(vhost, originals)
@@ -50,7 +54,7 @@ def after_restart(snapshot: Snapshot) -> Snapshot:
 
 
 def _write_messages(vhost: VHost, originals: dict[Message, Message]) -> None:
-    """Offer the log every message. All else is in the checkpoint that closing writes."""
+    """Pass every message to storage. All other state goes into the checkpoint written on close."""
     for exchange in vhost.exchanges.values():
         if isinstance(exchange, DelayedExchange) and exchange.place is not None:
             for due, arrival, message in sorted(exchange.all_held(), key=lambda held: held[1]):
@@ -62,60 +66,60 @@ def _write_messages(vhost: VHost, originals: dict[Message, Message]) -> None:
         for entry in sorted([*ready_entries(queue), *retries], key=lambda each: each.seq):
             message = entry.message
             queue.place.entered(entry)
-            originals[entry.message] = originals[message]  # the log may have made a copy
+            originals[entry.message] = originals[message]  # storage may have made a copy
 
 
 class MemoryFile:
-    """One file. Opening it again gives the same object."""
+    """An in-memory file. Reopening it returns the same object."""
 
     def __init__(self) -> None:
         self.data = bytearray()
 
     def read(self, offset: int, size: int) -> bytes:
-        """What is there."""
+        """Read up to `size` bytes at `offset`."""
         return bytes(self.data[offset : offset + size])
 
     def write(self, offset: int, data: bytes) -> None:
-        """Write all of it, also behind the end."""
+        """Write all of `data` at `offset`, extending the file if necessary."""
         self.resize(max(offset, len(self.data)))
         self.data[offset : offset + len(data)] = data
 
     def resize(self, size: int) -> None:
-        """Cut the file, or fill it up with zeros."""
+        """Truncate the file or pad it with zeros."""
         self.data[size:] = bytes(max(size - len(self.data), 0))
 
     def sync(self) -> None:
-        """Nothing: there is no disk."""
+        """Do nothing, because there is no disk."""
 
     def close(self) -> None:
-        """Nothing: the bytes stay."""
+        """Do nothing; the contents stay available."""
 
 
 class MemoryFiles:
-    """A `FileSystem` for a log that lies in memory."""
+    """An in-memory `FileSystem`."""
 
     def __init__(self) -> None:
         self._files: dict[str, MemoryFile] = {}
 
     def list(self) -> dict[str, int]:
-        """The files, with their sizes."""
+        """Return the size of each file, by name."""
         return {name: len(file.data) for name, file in self._files.items()}
 
     def open(self, name: str) -> MemoryFile:
-        """A file that is there. Raises FileNotFoundError."""
+        """Open an existing file, or raise FileNotFoundError."""
         if name not in self._files:
             raise FileNotFoundError(name)
         return self._files[name]
 
     def create(self, name: str) -> MemoryFile:
-        """An empty file, in place of one with this name."""
+        """Create an empty file, replacing any file with the same name."""
         file = self._files[name] = MemoryFile()
         return file
 
     def rename(self, old: str, new: str) -> None:
-        """Give a file another name, in place of one with that name."""
+        """Rename a file, replacing any file with the new name."""
         self._files[new] = self._files.pop(old)
 
     def delete(self, name: str) -> None:
-        """Remove a file, if it is there."""
+        """Delete a file if it exists."""
         self._files.pop(name, None)

@@ -1,4 +1,4 @@
-"""From a snapshot to a broker."""
+"""Loads a snapshot into a broker."""
 
 from __future__ import annotations
 
@@ -22,15 +22,16 @@ from .images import Deadline, ExchangeImage, HeldMessages, QueueImage, Row, Snap
 
 
 def apply(broker: Broker, snapshot: Snapshot) -> None:
-    """Let a broker hold what the snapshot does, and nothing else. Thread-safe.
+    """Replace a broker's state with a snapshot. Thread-safe.
 
-    Its connections are closed (ConnectionForced). What had so long to live when the snapshot was
-    taken has as long from now on, by the broker's own clock; so have queues that expire unused.
-    What a message says of times past, such as `x-death`, stays as it is.
+    The broker's connections are closed with ConnectionForced. The remaining message TTLs and queue
+    expiry periods start now, on the broker's own clock. Past timestamps in messages, such as those
+    in `x-death`, are not changed.
 
-    Raises ValueError, and changes nothing, for a broker of another profile than the snapshot's, and
-    for one with a log, which nobody could bring to agree with it; ConnectionForced for one that is
-    closed.
+    Raises:
+        ValueError: The broker has a different profile, or it has a data directory, which could not
+            be kept consistent with the snapshot. Nothing is changed.
+        ConnectionForced: The broker is closed.
     """
     with broker.model.guard:
         if broker.closed:
@@ -40,10 +41,10 @@ def apply(broker: Broker, snapshot: Snapshot) -> None:
 
 
 def fill(model: BrokerModel, snapshot: Snapshot, unused: dict[str, VHost]) -> None:
-    """Put a snapshot into a broker without virtual hosts, under its lock.
+    """Load a snapshot into a broker that has no virtual hosts. Call with its lock held.
 
-    A log is not told of the messages. `unused` are virtual hosts that are as good as new, and need
-    not be made again.
+    The messages are not written to storage. `unused` contains pristine virtual hosts that can be
+    reused instead of being created again.
     """
     model.limits = replace(snapshot.limits)
     model.parameters = dict(snapshot.parameters)
@@ -70,13 +71,13 @@ def _check_fit(broker: Broker, snapshot: Snapshot) -> None:
 
 
 def _clear(broker: Broker) -> dict[str, VHost]:
-    """Delete everything. Returns the virtual hosts that are as good as new."""
+    """Delete all virtual hosts, and return the pristine ones for reuse."""
     gone = ConnectionForced("the broker is set back to a snapshot")
     close_all(broker.model, gone)
     vhosts = broker.model.vhosts
     unused = {name: vhosts.pop(name) for name in list(vhosts) if _is_new(vhosts[name])}
     for vhost in list(vhosts.values()):
-        broker.model.remove_vhost(vhost, gone)  # also a protected one
+        broker.model.remove_vhost(vhost, gone)  # even if it is protected
     return unused
 
 
@@ -90,7 +91,7 @@ def _is_new(vhost: VHost) -> bool:
 
 
 class _BrokerBuilder:
-    """One broker that becomes what a snapshot is."""
+    """Builds a broker's objects from the images in a snapshot."""
 
     def __init__(self, model: BrokerModel) -> None:
         self.model = model
@@ -100,7 +101,7 @@ class _BrokerBuilder:
     # -- virtual hosts
 
     def add_vhost(self, vhost: VHost, image: VHostImage) -> None:
-        """Give a new virtual host everything but deadlines."""
+        """Add a pristine virtual host and fill it from its image, except for deadlines."""
         self.model.vhosts[image.name] = vhost
         vhost.limits = replace(image.limits)
         exchanges = {each: self._add_exchange(vhost, each) for each in image.exchanges}
@@ -109,11 +110,12 @@ class _BrokerBuilder:
         for each, source in exchanges.items():
             if each.bindings:
                 vhost.bind_later(source, self._bindings(source, each))
-        # Not before: all settings are merged with them already.
+        # Set the policies last, because the saved settings already include them.
         vhost.policies = image.policies.copy()
 
     def _add_exchange(self, vhost: VHost, image: ExchangeImage) -> Exchange:
-        exchange = vhost.exchanges.get(image.declaration.name)  # a predeclared one
+        # exists already if it is predeclared
+        exchange = vhost.exchanges.get(image.declaration.name)
         if exchange is None:
             exchange = vhost.add_exchange(image.declaration)
         exchange.alternate = image.alternate
@@ -154,7 +156,7 @@ class _BrokerBuilder:
     def _entries(self, queue: Queue, rows: list[Row]) -> list[Entry]:
         now = self.now
         entries: list[Entry]
-        if type(queue) is Queue:  # `isinstance` of an abstract class takes as long as an entry
+        if type(queue) is Queue:  # `isinstance` on an ABC costs as much as creating an entry
             entries = [
                 MarkedEntry(queue, message, seq, None if time is None else time + now, redelivered)
                 for message, seq, time, redelivered, _, _ in rows
@@ -175,16 +177,18 @@ class _BrokerBuilder:
         stream.restore([], image.next_offset, size, entries)
 
     def _count(self, entries: Sequence[Entry]) -> None:
-        """The entries are held in memory. Who watches a test is not told: nobody published."""
+        """Count entries toward the memory alarm. They are not recorded, as this is
+        not a publish.
+        """
         alarm = self.model.alarm
         if alarm is not None:
             for entry in entries:
                 alarm.entered(entry)
 
-    # -- deadlines, and what the connections leave behind
+    # -- deadlines and lost connections
 
     def set_deadline(self, deadline: Deadline) -> None:
-        """Let something fall due as it would have where the snapshot was taken."""
+        """Set a timer with the time that remained when the snapshot was taken."""
         where, when = self.made[deadline.where], deadline.when + self.now
         match where, deadline.what:
             case DelayedExchange() as exchange, HeldMessages(rows, arrivals):
@@ -197,11 +201,13 @@ class _BrokerBuilder:
             case Queue() as queue, "head":
                 queue.look_at(when)
             case BaseQueue(expiry=Timer() as timer), "unused":
-                timer.clear()  # behind all that were set before, also if it is set for this time
+                timer.clear()  # so that it runs after earlier timers with the same due time
                 timer.set(when)
 
     def lose_connections(self, snapshot: Snapshot) -> None:
-        """What was unacked comes back, as from a connection that is lost now."""
+        """Requeue unacked messages and start queue expiry, as if the connections had just been
+        lost.
+        """
         for image in snapshot.left:
             assert image.settings.expires is not None
             self.set_deadline(Deadline(image, image.settings.expires, "unused"))
@@ -221,7 +227,7 @@ def _quorum_entry(queue: QuorumQueue, row: Row, now: int) -> QuorumEntry:
 
 
 def close_all(model: BrokerModel, gone: ConnectionForced) -> None:
-    """Close all connections. What their ends leave in queues, such as wills, is there at once."""
+    """Close all connections and process the effects immediately, such as MQTT will messages."""
     for connection in model.stop_deliveries(model.connections()):
         connection.close(gone)
         if connection.served is not None:

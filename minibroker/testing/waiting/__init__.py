@@ -1,1 +1,1 @@
-"""Waiting for clients without sleeping: how long, for what, and how the clock waits for them."""
+"""Waiting for clients without fixed sleeps: timeouts, settling and clock synchronization."""

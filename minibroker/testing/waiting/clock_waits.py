@@ -1,8 +1,8 @@
-"""The clock of a test waits for the consumers that work by it.
+"""Makes a test's clock wait for consumers at each step.
 
-What falls due at one moment is delivered, and handled by consumers in other threads or behind
-sockets, before the clock moves on. It does not wait for a consumer that only holds a delivery, or
-that runs in the thread that moves the clock.
+Messages that become due at one moment are delivered, and processed by consumers in other threads or
+behind sockets, before the clock moves on. The clock does not wait for a consumer that merely holds
+a delivery, or for one that runs in the thread that advances the clock.
 """
 
 from __future__ import annotations
@@ -24,38 +24,40 @@ if TYPE_CHECKING:
     from ..kit_broker import TestBroker
 
 BUSY = 0.25
-"""Seconds in one `advance` for threads that are busy though nobody holds a delivery."""
+"""Seconds that one `advance` waits for busy threads when no delivery is unacked."""
 GRACE = 0.25
-"""Seconds for the consumers of other processes, into which nobody can look."""
+"""Seconds to wait for consumers in other processes, whose threads cannot be inspected."""
 LIKELY, MOST = 0.5, 0.002
-"""The part of the time that was needed last which is waited before a first look; seconds."""
+"""The delay before the first check, as a fraction of the last wait, and its maximum in seconds."""
 ADVANCE = 6
-"""How many calls below the test that advances a warning is made."""
+"""The `stacklevel` that attributes a warning to the test's call of `advance`."""
 
 
 class ClockWaits:
-    """Lets the `ManualClock` of a broker wait before it moves, and after each of its steps."""
+    """Hooks that make a broker's `ManualClock` wait before it advances and after each step."""
 
     def __init__(self, broker: TestBroker) -> None:
         self._broker = broker
         self._settler = broker.settler
         self._told: int | None = None
-        """How much clients had been told when all of them had acted on it."""
+        """The value of `Recorder.sent_to_clients` when all clients had last caught up."""
         self._busy = BUSY
         self._likely = 0.0
-        """Seconds that clients need at least, judging by the last time."""
+        """Seconds to sleep before the first check, estimated from the last wait."""
         self._usual: set[Place] = busy_places()
-        """Where other threads stand while nobody has a delivery: that is no work to wait for."""
+        """The stack positions of other threads while no delivery is unacked. These
+        count as idle.
+        """
         self._left: dict[Channel, Entry] = {}
-        """Channels that are not waited for until they have settled this delivery."""
+        """Channels that are not waited for until they have settled the given delivery."""
         self._looked: int | None = None
-        """How much clients had been told at the last search for event loops that stand still."""
+        """The value of `Recorder.sent_to_clients` at the last check for a blocked event loop."""
         broker.clock.before.append(self._begin)
         broker.clock.pauses.append(self._follow)
         broker.clock.followers.append(self._look_back)
 
     def close(self) -> None:
-        """The clock does not wait any more. Twice does nothing."""
+        """Remove the hooks from the clock. Calling this again has no effect."""
         clock = self._broker.clock
         with suppress(ValueError):
             clock.before.remove(self._begin)
@@ -63,7 +65,7 @@ class ClockWaits:
             clock.followers.remove(self._look_back)
 
     def _begin(self) -> None:
-        """The clock is about to be moved: clients may have sent something, or be at work."""
+        """Read pending client data before the clock advances, and note whether clients are idle."""
         if self._settler.holds_lock():
             return
         resting = self._settler.catch_up()
@@ -76,7 +78,9 @@ class ClockWaits:
             self._told = self._broker.recorder.told
 
     def _follow(self) -> bool:
-        """Return when clients have acted on what they were told; whether there was anything."""
+        """Wait until clients have processed their deliveries and events. Return whether there were
+        any.
+        """
         if self._told == self._broker.recorder.told or self._settler.holds_lock():
             return False
         self._wait()
@@ -84,7 +88,7 @@ class ClockWaits:
         return True
 
     def _look_back(self, _: int) -> None:
-        """The time has moved on: tell of consumers whose event loop stands still meanwhile."""
+        """Warn if the clock advanced while it was blocking the event loop of a consumer."""
         told = self._broker.recorder.told
         if self._looked == told:
             return
@@ -93,7 +97,7 @@ class ClockWaits:
         if not hint:
             return
         unread = unread_by_clients(self._broker.hosted)
-        begins = has_unstarted_task()  # with what was read
+        begins = has_unstarted_task()  # a task may be about to process data that was read
         held = [each for each in self._held() if begins or each.connection in unread]
         if held:
             lines = [hint, "the clock went on without:", *self._settler.holders(held)]
@@ -107,7 +111,7 @@ class ClockWaits:
             self._likely = min(LIKELY * (monotonic() - began), MOST)
             held = self._held()
             if not resting and not held:
-                self._busy = 0.0  # with something else
+                self._busy = 0.0  # the threads are busy with unrelated work
                 return
             if resting and not self._is_worked_at(held, grace):
                 if not self._is_driven(deadline):
@@ -119,7 +123,7 @@ class ClockWaits:
             self._settler.wait_for_change()
 
     def _held(self) -> dict[Channel, Entry]:
-        """Channels with deliveries that are to be settled, and one of each."""
+        """Return the channels to wait for, each with one of its unacked deliveries."""
         held = self._settler.held()
         for channel, entry in list(self._left.items()):
             if channel.unacked.get(entry.tag) is entry and not channel.closed:
@@ -129,7 +133,7 @@ class ClockWaits:
         return held
 
     def _is_worked_at(self, held: dict[Channel, Entry], grace: Deadline) -> bool:
-        """Whether these may yet be settled by somebody, although all threads are at rest."""
+        """Return whether deliveries may still be in progress even though all threads are idle."""
         if not held:
             return False
         outside = outsiders(self._broker.hosted)
@@ -141,7 +145,7 @@ class ClockWaits:
         return bool(busy_places() - self._usual)
 
     def _is_driven(self, deadline: Deadline) -> bool:
-        """Let consumers in this thread act, for as long as they do; whether they did."""
+        """Call the clock's `drive` function until it has no effect. Return whether it had any."""
         drive, recorder = self._broker.clock.drive, self._broker.recorder
         if drive is None:
             return False
@@ -154,7 +158,7 @@ class ClockWaits:
         return recorder.changes != before
 
     def _leave(self, held: dict[Channel, Entry]) -> None:
-        """Stop waiting for consumers that take too long, with a warning."""
+        """Stop waiting for consumers that take too long, and emit a warning."""
         self._left.update(held)
         lines = ["the clock goes on without who is still at work:", *self._settler.holders(held)]
         warnings.warn("\n  ".join(lines), stacklevel=ADVANCE)

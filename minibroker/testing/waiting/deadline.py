@@ -1,4 +1,4 @@
-"""How long the test kit waits, by a clock that no test freezes."""
+"""The test kit's timeouts, measured with a real clock that tests cannot freeze."""
 
 from __future__ import annotations
 
@@ -9,25 +9,32 @@ from ...common.real_time import monotonic
 from .threads import callers, current_frames, module_of
 
 PATIENCE = 5.0
-"""Seconds that each wait may last where its call says nothing."""
+"""The initial default timeout, in seconds."""
 PAUSE = 0.005
-"""Seconds between two looks."""
+"""Seconds between checks."""
 MOMENT = 0.001
-"""Seconds that are left for the last look."""
+"""Seconds allowed for one last check after the deadline."""
 AGAIN = 1.0
-"""Seconds that are always left while somebody debugs."""
+"""Seconds that always remain while a debugger is attached."""
 DEBUGGERS = frozenset({
     "bdb", "pdb", "_pydevd_bundle", "_pydevd_frame_eval", "pydevd", "pydevd_frame_evaluator",
 })  # fmt: skip
-"""Packages whose code runs in a thread, or traces it, when somebody looks at it step by step."""
+"""Packages that run in a thread, or trace it, while it is being debugged."""
 
 _patience = [PATIENCE]
 
 
 def set_patience(seconds: float) -> None:
-    """How long `settle`, `advance` and all other waits of the kit may last, from now on.
+    """Set the default timeout for `settle`, `advance` and all other waits in the test kit.
 
-    Those that are told how long are not changed. Raises ValueError for less than 0.
+    Calls with an explicit timeout are not affected. The default timeout is disabled while a
+    debugger is attached.
+
+    Args:
+        seconds: The new default, in seconds of real time. The initial value is 5.
+
+    Raises:
+        ValueError: `seconds` is negative.
     """
     if not seconds >= 0:
         raise ValueError(f"a wait of {seconds!r} seconds: 0 or more are wanted")
@@ -35,10 +42,10 @@ def set_patience(seconds: float) -> None:
 
 
 class Deadline:
-    """The end of one wait, in `timeout` seconds.
+    """The deadline of one wait, `timeout` seconds from now.
 
-    None for the setting: then there is no end as long as somebody debugs. Raises TypeError for what
-    is no number, as `advance` takes it for the time of the broker.
+    `None` uses the default timeout, which does not expire while a debugger is attached. Any other
+    non-numeric value raises TypeError, including the durations that `advance` accepts.
     """
 
     def __init__(self, timeout: float | None) -> None:
@@ -51,10 +58,10 @@ class Deadline:
 
     @property
     def left(self) -> float:
-        """Seconds until then; 0 when it is over.
+        """The remaining time in seconds, or 0 once the deadline has passed.
 
-        The first call after the end still gives a moment: the caller may have had no processor
-        since its last look, and gets one more.
+        The first access after the deadline still returns a small positive value. The caller may not
+        have been scheduled since its last check, so it gets one more.
         """
         left = self._end - monotonic()
         if left > 0:
@@ -65,7 +72,9 @@ class Deadline:
         return 0.0 if was_over else MOMENT
 
     def pause(self, seconds: float = PAUSE) -> bool:
-        """Sleep until the next look; False, at once, when there is none any more."""
+        """Sleep until the next check and return True, or return False if the deadline
+        has passed.
+        """
         if not self.left:
             return False
         time.sleep(seconds)
@@ -73,7 +82,7 @@ class Deadline:
 
 
 def is_debugged() -> bool:
-    """Whether a debugger follows this thread, or has stopped another one."""
+    """Return whether a debugger is tracing this thread or has stopped another one."""
     monitoring = getattr(sys, "monitoring", None)
     if monitoring is not None and monitoring.get_tool(monitoring.DEBUGGER_ID) is not None:
         return True

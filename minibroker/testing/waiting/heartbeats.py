@@ -1,7 +1,7 @@
-"""Heartbeats of a broker under test, which follow real time whatever its clock does.
+"""Heartbeats of a test broker, which follow real time regardless of the broker's clock.
 
-A client wants to hear something although the clock stands still, and cannot be heard often enough
-while the clock leaps by half an hour.
+A client expects heartbeats even while the clock is stopped, and it cannot send its own fast enough
+when the clock jumps by half an hour.
 """
 
 from __future__ import annotations
@@ -13,19 +13,20 @@ from ...server import HostedServer, Server
 from .unread_bytes import clients_of, is_half_open
 
 ANSWER = 5.0
-"""Seconds that a server has to answer."""
+"""Seconds to wait for a server's reply."""
 EVERY = 0.1
-"""Real seconds between two heartbeats. No client can ask for more than one in a second, but Celery
-looks only when something comes, or after up to ten seconds, whether it has an ack to send or is to
-end.
+"""Seconds of real time between heartbeats.
+
+No client can request more than one per second. However, Celery only checks for pending acks and for
+shutdown when data arrives, or else after up to ten seconds.
 """
 
 
 def keep_beating(server: Server, every: float = EVERY) -> None:
-    """Send heartbeats to all who asked for some, now and again and again in real time.
+    """Send heartbeats now, and periodically in real time, to all clients that requested them.
 
-    But not before a connection is open: aiormq takes nothing else for an answer. Called in the loop
-    of the server.
+    Connections that are still in the handshake are skipped, because aiormq accepts only the
+    expected reply there. Call in the server's event loop.
     """
     with server.broker.model.guard:
         for each in server.connections:
@@ -35,7 +36,7 @@ def keep_beating(server: Server, every: float = EVERY) -> None:
 
 
 def hear_all(server: HostedServer) -> None:
-    """Take every client for heard just now, but those behind half-open sockets. By any thread."""
+    """Treat all clients, except half-open ones, as having just sent a heartbeat. Thread-safe."""
     for each in clients_of([server]):
         if not is_half_open(each):
             each.protocol.heartbeats.heard = True
@@ -43,7 +44,7 @@ def hear_all(server: HostedServer) -> None:
 
 @contextmanager
 def excused(server: HostedServer) -> Iterator[None]:
-    """Nobody is taken for gone meanwhile who is not heard. Not to be called in the loop."""
+    """Suspend heartbeat timeouts within a `with` block. Do not call in the server's event loop."""
     connections = server.ask(lambda asked: list(asked.connections), ANSWER)
     protocols = [each.protocol for each in connections if not is_half_open(each)]
     those = [each for each in protocols if not each.heartbeats.excused]
@@ -53,5 +54,5 @@ def excused(server: HostedServer) -> Iterator[None]:
         yield
     finally:
         for each in those:
-            # One from which nothing is read any more is excused for that reason.
+            # A connection stays exempt while the server is not reading from it.
             each.heartbeats.excused = each.held is not None

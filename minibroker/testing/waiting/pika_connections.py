@@ -1,8 +1,8 @@
-"""Keeps track of each `pika.Connection`, which since pika 1.5 sends from a thread of its own.
+"""Tracks every `pika.Connection`, which sends from its own thread since pika 1.5.
 
-Right after a publish that thread may not have written anything yet, so the kit waits for it before
-it answers a question. The kit also closes the two sockets that wake the thread: pika leaves them to
-the garbage collector, which can cause a ResourceWarning at any time.
+Right after a publish, that thread may not have written anything yet, so the test kit waits for it
+before it answers a query. The test kit also closes the two sockets that wake the thread. pika
+leaves them to the garbage collector, which can cause a ResourceWarning at any time.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from .deadline import Deadline
 
 MODULE = "pika.adapters.thread_safe_connection"
 TURNS = 2
-"""Of a connection's loop: in the first it takes what it is to send, in the next it writes that."""
+"""The loop iterations needed to send: the first picks up the data, and the second writes it."""
 
 _made: list[Any] = []
-"""Connections whose loops are not closed yet. They are held: the collector would warn of them."""
+"""Connections whose loops are still open. Strong references prevent a ResourceWarning."""
 
 
 def track_connections() -> None:
-    """From now on know each `pika.Connection` that this process makes. Twice does nothing."""
+    """Start tracking each `pika.Connection` that this process creates. Idempotent."""
     if MODULE in sys.modules:
         _track(sys.modules[MODULE].Connection)
 
@@ -35,7 +35,7 @@ def _track(kind: Any) -> None:
 
     @wraps(begin)
     def first(self: Any, *args: Any, **kwargs: Any) -> None:
-        close_loops()  # of those before it, so that none are kept for long
+        close_loops()  # of earlier connections, so that they do not accumulate
         try:
             begin(self, *args, **kwargs)
         finally:
@@ -43,14 +43,15 @@ def _track(kind: Any) -> None:
 
     kind.__init__ = first
     if hasattr(os, "register_at_fork"):
-        # A child shares the poller of its parent, which must not hear that a socket is closed.
+        # A child shares its parent's poller, so it must not unregister the parent's sockets.
         os.register_at_fork(after_in_child=_made.clear)
 
 
 def wait_until_sent(patience: float) -> None:
-    """Return when the connections have written what they were told to send.
+    """Block until all tracked connections have written their pending data.
 
-    After `patience` seconds in any case: one that has a callback that waits cannot go on.
+    Returns after `timeout` seconds at the latest, because a blocking callback can stall a
+    connection.
     """
     deadline = Deadline(patience)
     for connection in _made[:]:
@@ -63,7 +64,7 @@ def _turn(connection: Any, deadline: Deadline) -> None:
         turned = threading.Event()
         try:
             connection.add_callback_threadsafe(turned.set)
-        except Exception:  # noqa: BLE001 -- it is closed, and raises whatever the reason was
+        except Exception:  # noqa: BLE001 -- a closed connection raises its close reason
             return
         while not turned.wait(0.05):
             if connection.is_closed or not deadline.left:
@@ -71,9 +72,7 @@ def _turn(connection: Any, deadline: Deadline) -> None:
 
 
 def close_loops(patience: float = 0) -> None:
-    """Close what connections that have ended leave open; those that end within so many seconds,
-    too.
-    """
+    """Close the I/O loops of connections that have ended or that end within `timeout` seconds."""
     deadline = Deadline(patience)
     for connection in _made[:]:
         thread = getattr(connection, "_ioloop_thread", None)
@@ -83,7 +82,7 @@ def close_loops(patience: float = 0) -> None:
                 continue
         try:
             _made.remove(connection)
-        except ValueError:  # another thread closes it
+        except ValueError:  # another thread is closing it
             continue
         inner = getattr(connection, "_connection", None)
         if inner is not None:

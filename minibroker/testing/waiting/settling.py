@@ -1,8 +1,8 @@
-"""Waiting until nothing is in flight, instead of sleeping for long enough.
+"""Waits until no messages are in flight, so that tests do not need to sleep.
 
-Nothing is in flight when no delivery is unacked, none waits to be written or drained, no bytes of a
-client wait to be read, and nothing is due. What a client does behind an early ack, or with a
-delivery that it need not ack, no broker can see.
+Nothing is in flight when no delivery is unacked or waiting to be written or drained, no client data
+is unread, and no deadline is due. A broker cannot see the work that a client does after an early
+ack or for an auto-ack delivery.
 """
 
 from __future__ import annotations
@@ -30,25 +30,29 @@ if TYPE_CHECKING:
     from ..kit_broker import TestBroker
 
 LOOK = 0.02
-"""Seconds until the next look, unless something changes before."""
+"""Seconds until the next check, unless the broker's state changes first."""
 SOON = 0.001
-"""The same when it is only a matter of bytes that a server is about to read."""
+"""Seconds until the next check when only socket data is pending."""
 BUSY = 0.05
-"""Seconds that a question waits for busy threads; half of it each time that was in vain."""
+"""Seconds that a query waits for busy threads. The wait is halved each time that it expires."""
 
 
 class NotSettled(AssertionError, TimeoutError):
-    """There was still something in flight when the time was over; the text says who holds what."""
+    """Messages were still in flight when the timeout expired.
+
+    The error message lists the deliveries in flight and their consumers. This is both an
+    `AssertionError` and a `TimeoutError`.
+    """
 
 
 def not_settled(deadline: Deadline, reasons: Iterable[str], *more: str) -> NotSettled:
-    """The error for a wait that ended for these reasons; `more` are lines below them, or empty."""
+    """Build the error for an expired wait from its `reasons` and any non-empty `more` lines."""
     lines = section(f"not settled within {deadline.seconds} seconds", reasons)
     return NotSettled("\n".join([*lines, *filter(None, more)]))
 
 
 class Settler:
-    """Waits for one broker. Thread-safe."""
+    """Waits for the clients of one broker. Thread-safe."""
 
     def __init__(self, broker: TestBroker) -> None:
         self.broker = broker
@@ -61,8 +65,11 @@ class Settler:
     def knowing(
         self, parked: Callable[[Entry], bool], extra: Callable[[], list[str]]
     ) -> Iterator[None]:
-        """While the context lasts, the unacked deliveries that `parked` accepts are not waited for,
-        and `extra` gives further reasons not to be settled.
+        """Adjust the definition of "settled" within a `with` block.
+
+        Args:
+            parked: Returns true for unacked deliveries that are not to be waited for.
+            extra: Returns additional reasons why the broker is not settled.
         """
         self._parked.append(parked)
         self._extra.append(extra)
@@ -73,34 +80,40 @@ class Settler:
             self._extra.remove(extra)
 
     def catch_up(self) -> bool:
-        """Return when the broker has what clients were told to send; whether nobody is at work.
+        """Wait until the broker has received the data that clients are sending.
 
-        Other threads may still be about to send it. One that is busy with something else is not
-        waited for, but what lies in a socket is read. A thread that holds the broker's lock, as
-        what a fault calls, does not wait: they could not go on.
+        Other threads may still be about to write it, so they get a short time to become idle. A
+        thread that stays busy is not waited for, but data in sockets is always read. If the caller
+        holds the broker's lock, as a fault callback does, this returns immediately, because other
+        threads could not make progress.
+
+        Returns:
+            Whether all other threads are idle and nothing new was read.
         """
         if self.holds_lock():
             return False
         advancing = getattr(self.broker.clock, "advancing", None)
         if advancing not in {None, threading.get_ident()}:
-            resting = False  # that thread waits for this one
+            resting = False  # the thread that advances the clock is waiting for this one
         else:
             resting = is_alone() or wait_for_rest(self._patience)
             self._patience = BUSY if resting else self._patience / 2
         changes, hosted = self.broker.recorder.changes, self.broker.hosted
-        # What comes in pieces has come, but from other processes.
+        # With all threads idle, split data has fully arrived, unless its sender is another process.
         wait_until_read(hosted, quiet=1 if resting and not outsiders(hosted) else QUIET)
         return resting and self.broker.recorder.changes == changes
 
     def take_in(self) -> None:
-        """Return when the broker has what clients have sent by now; no work is waited for."""
+        """Let the servers read the data that clients have already sent, without waiting for
+        threads.
+        """
         if self.broker.hosted and not self.holds_lock():
             take_in(self.broker.hosted)
 
     def holds_lock(self) -> bool:
-        """Whether this thread holds the broker's lock."""
+        """Return whether the calling thread holds the broker's lock."""
         try:
-            self._changed.notify(0)  # an error for a thread that does not hold the lock
+            self._changed.notify(0)  # raises unless this thread holds the lock
         except RuntimeError:
             return False
         return True
@@ -112,7 +125,7 @@ class Settler:
         drive: Callable[[], object] | None,
         consumed: Collection[str],
     ) -> None:
-        """Return when nothing is in flight in these virtual hosts; see `Questions.settle`."""
+        """Block until nothing is in flight in these virtual hosts; see `VHostInspector.settle`."""
         __tracebackhide__ = True
         self.catch_up()
         deadline = Deadline(timeout)
@@ -128,10 +141,12 @@ class Settler:
     async def settle_async(
         self,
         vhosts: Callable[[], list[VHost]],
-        timeout: float | None,  # noqa: ASYNC109 -- the name is that of `settle`
+        timeout: float | None,  # noqa: ASYNC109 -- same parameter as `settle`
         consumed: Collection[str],
     ) -> None:
-        """As `settle`, in a coroutine."""
+        """Wait until nothing is in flight in these virtual hosts, without blocking the
+        event loop.
+        """
         deadline = Deadline(timeout)
         self.catch_up()
         while not self._is_settled(vhosts(), consumed):
@@ -140,7 +155,7 @@ class Settler:
             await asyncio.sleep(SOON)
 
     def wait_for_change(self) -> None:
-        """Return when something happens, and after a moment in any case."""
+        """Block until the broker's state changes, but for at most a millisecond."""
         with self._changed:
             self._changed.wait(SOON)
 
@@ -149,7 +164,10 @@ class Settler:
             self._changed.wait(seconds if self._is_held(vhosts) else min(seconds, SOON))
 
     def _is_held(self, vhosts: list[VHost]) -> bool:
-        """Whether a delivery is in flight. It stops at the first one: there is a look for each."""
+        """Return whether any delivery is in flight.
+
+        This stops at the first one, because it runs once for every delivery that is settled.
+        """
         with self._changed:
             clients = [each for vhost in vhosts for each in vhost.connections]
             channels = (channel for each in clients for channel in each.channels)
@@ -166,8 +184,8 @@ class Settler:
         return not self._reasons(vhosts, consumed) and self.broker.recorder.changes == before
 
     def _reasons(self, vhosts: list[VHost], consumed: Collection[str]) -> list[str]:
-        """What is in flight in these virtual hosts, as far as the model knows, and which of these
-        queues have no consumer.
+        """Describe everything in flight in the model, and each `consumed` queue without
+        a consumer.
         """
         with self._changed:
             held = [reason for vhost in vhosts for reason in in_flight(vhost, self._is_parked)]
@@ -180,7 +198,9 @@ class Settler:
         return held
 
     def held(self) -> dict[Channel, Entry]:
-        """The channels with deliveries that somebody may be at work with, and one of each."""
+        """Return the channels with unacked deliveries that are not parked, each with
+        one of them.
+        """
         with self._changed:
             return {
                 channel: entry
@@ -191,14 +211,14 @@ class Settler:
             }
 
     def holders(self, channels: Iterable[Channel]) -> list[str]:
-        """Who holds which deliveries on these channels, each in a sentence."""
+        """Describe the unacked deliveries on these channels, one line per consumer and queue."""
         with self._changed:
             return [each for channel in channels for each in _held_by(channel, self._is_parked)]
 
     def celery_hint(self, vhosts: list[VHost]) -> list[str]:
-        """A line if Celery's workers hold tasks until a time that the test's clock never brings.
+        """Return a hint if Celery workers hold ETA tasks that do not follow the test's clock.
 
-        Called under the broker's lock.
+        Call with the broker's lock held.
         """
         held = (entry for vhost in vhosts for entry in vhost.handed_out())
         headers = [entry.message.headers for entry in held if not self._is_parked(entry)]
@@ -236,7 +256,7 @@ class Settler:
 
 
 def blocked_loop_hint(called: str = "settle()", instead: str = "settle_async()") -> str:
-    """A hint if the thread that has waited runs an event loop; else empty."""
+    """Return a hint to use the async method if this thread runs an event loop, or else ""."""
     try:
         asyncio.get_running_loop()
     except RuntimeError:
@@ -248,9 +268,9 @@ def blocked_loop_hint(called: str = "settle()", instead: str = "settle_async()")
 
 
 def in_flight(vhost: VHost, parked: Callable[[Entry], bool] = lambda _: False) -> Iterator[str]:
-    """Who holds what: everything that was handed out and is not settled, each in a sentence.
+    """Describe unacked deliveries, undrained auto-ack deliveries and uncommitted publishes.
 
-    But for what is `parked`. Called under the broker's lock.
+    Deliveries for which `parked` returns true are omitted. Call with the broker's lock held.
     """
     for connection in vhost.connections:
         for channel in connection.channels:
@@ -265,8 +285,8 @@ def in_flight(vhost: VHost, parked: Callable[[Entry], bool] = lambda _: False) -
 
 
 def _not_taken(connection: Connection) -> Iterator[Entry]:
-    """Deliveries that need no ack, and still lie in its outbox."""
-    for item in list(connection.outbox):  # its client takes from it without the lock
+    """Yield the auto-ack deliveries that are still in a connection's delivery queue."""
+    for item in list(connection.outbox):  # a copy: the client pops items without the lock
         if isinstance(item, Entry) and item.consumer is not None and item.consumer.no_ack:
             yield item
 

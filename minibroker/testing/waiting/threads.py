@@ -1,9 +1,9 @@
-"""Whether the other threads and tasks of this process are idle, or in the middle of some work.
+"""Detects whether the other threads and tasks of this process are idle or working.
 
-On Linux "at rest" is exact: all of them sleep, and none ran while they were looked at. A thread
-that is ready to run but gets no processor is not at rest, so a busy machine changes nothing. On
-other systems they are at rest when they have used no processor for a moment. Whether a sleeping
-one is in the middle of its work is guessed from its stack.
+On Linux the check is exact: threads are idle if all of them are sleeping and none ran during the
+check. A runnable thread that is waiting for a CPU is not idle, so system load does not affect the
+result. On other platforms, threads are idle if they used no CPU time for a short period. Whether a
+sleeping thread is in the middle of some work is inferred from its stack.
 """
 
 from __future__ import annotations
@@ -24,25 +24,30 @@ from ...common.real_time import monotonic
 
 TASKS = "/proc/self/task"
 SHORTEST, LONGEST = 0.00005, 0.001
-"""Seconds between two looks."""
+"""The minimum and maximum time between checks, in seconds."""
 MOMENT = 0.002
-"""The same where nobody tells which threads sleep."""
+"""The minimum sampling period, in seconds, on platforms that do not expose thread states."""
 BROKER = frozenset({"minibroker-log", "minibroker-server", "minibroker-ticker"})
-"""Threads that only answer others."""
+"""The names of the broker's own threads, which only react to other threads."""
 AWAKE = frozenset(b"RD")
-"""What Linux says of a thread that runs or could, and of one that is at the disk."""
+"""The Linux thread states for running or runnable (R) and waiting for disk I/O (D)."""
 
 
 def wait_for_rest(patience: float, likely: float = 0.0) -> bool:
-    """Return True when all other threads are at rest, and False after `patience` seconds.
+    """Wait until all other threads are idle.
 
-    It will hardly be before `likely` seconds.
+    At that point they have processed all input from sockets, queues and events, as far as is
+    possible without waiting for another process or a timer.
 
-    Whatever was sent to one of them, by a socket, a queue or an event, has been dealt with then, as
-    far as that goes without waiting for something outside of the process, or for time.
+    Args:
+        timeout: Maximum time to wait, in seconds.
+        initial_delay: Time to sleep before the first check, in seconds.
+
+    Returns:
+        True if the threads are idle, or False if the timeout expired.
     """
     if likely > SHORTEST:
-        time.sleep(likely)  # to look takes time from those who are at work
+        time.sleep(likely)  # checking takes CPU time from the working threads
     end, pause = monotonic() + patience, SHORTEST
     while not _at_rest(pause):
         if monotonic() >= end:
@@ -52,17 +57,17 @@ def wait_for_rest(patience: float, likely: float = 0.0) -> bool:
 
 
 _collector = threading.Lock()
-"""Held by whoever has switched it off."""
+"""Held by the thread that has disabled garbage collection."""
 
 
 def current_frames() -> dict[int, FrameType]:
-    """The innermost call of each thread, by the thread's identity.
+    """Return the current frame of each thread, by thread ID.
 
-    Nothing is collected meanwhile: Python 3.11 holds a lock that the end of an object may need, and
-    would stand still for good (https://github.com/python/cpython/issues/106883).
+    Garbage collection is disabled during the call. Python 3.11 holds a lock here that a finalizer
+    may need, which would deadlock (https://github.com/python/cpython/issues/106883).
     """
-    # Not for good: who has it may be the thread that a signal has interrupted, or not be there in a
-    # forked process.
+    # Use a timeout: the holder may be a thread that a signal has interrupted, or one that does not
+    # exist in a forked process.
     held = _collector.acquire(timeout=0.1)
     collects = gc.isenabled()
     gc.disable()
@@ -76,27 +81,27 @@ def current_frames() -> dict[int, FrameType]:
 
 
 def is_alone() -> bool:
-    """Whether there are no threads but this one and those of brokers."""
+    """Return whether the only threads are the calling thread and broker threads."""
     this = threading.current_thread()
     return all(each.name in BROKER or each is this for each in threading.enumerate())
 
 
 def _sleeping(pause: float) -> bool:
-    """Whether all other threads sleep for the whole of a pause. On Linux."""
+    """Return whether all other threads stay asleep for `pause` seconds. Linux only."""
     own = threading.get_native_id()
     others = [each.native_id for each in threading.enumerate() if each.native_id != own]
     before = _used(others)
     time.sleep(pause)
-    # What costs more comes last: 3 files instead of 8 for each message to a client of pika.
+    # Run the expensive check late: it then reads 3 files per message to a pika client, not 8.
     return _used(others) == before and not any(map(_is_awake, others)) and _used(others) == before
 
 
 def _used(threads: Iterable[int | None]) -> list[int]:
-    """Nanoseconds of the processor that each has had; 0 for one that has ended."""
+    """Return the CPU time of each thread in nanoseconds, or 0 for a thread that has exited."""
     found = []
     for number in threads:
         try:
-            # The clock of a thread, as the kernel makes its number (CPUCLOCK_PERTHREAD | _SCHED).
+            # The thread's CPU clock ID, as the kernel encodes it (CPUCLOCK_PERTHREAD | _SCHED).
             found.append(time.clock_gettime_ns(~(number or 0) << 3 | 6))
         except OSError:
             found.append(0)
@@ -106,7 +111,7 @@ def _used(threads: Iterable[int | None]) -> list[int]:
 def _is_awake(thread: int | None) -> bool:
     try:
         file = os.open(f"{TASKS}/{thread}/stat", os.O_RDONLY)
-    except OSError:  # it has ended
+    except OSError:  # the thread has exited
         return False
     try:
         line = os.read(file, 512)
@@ -118,7 +123,7 @@ def _is_awake(thread: int | None) -> bool:
 
 
 def _quiet(pause: float) -> bool:
-    """Whether all other threads use next to no processor during a pause. On other systems."""
+    """Return whether other threads use almost no CPU time during a pause. Portable fallback."""
     before = time.process_time_ns() - time.thread_time_ns()
     time.sleep(max(pause, MOMENT))
     return time.process_time_ns() - time.thread_time_ns() - before < 50_000
@@ -128,22 +133,22 @@ _at_rest = _sleeping if sys.platform == "linux" and Path(TASKS).exists() else _q
 
 
 Place: TypeAlias = tuple[int, tuple[tuple[int, int], ...]]
-"""Which thread or task, and where in the program it stands."""
+"""The ID of a thread or task, and the code position of each frame on its stack."""
 
 WAITS = frozenset({"threading", "queue", "asyncio.locks", "asyncio.queues"})
-"""Modules that wait for another thread or task."""
+"""Modules in which a thread or task waits for another one."""
 CLIENTS = frozenset({
     "aio_pika", "aiormq", "amqp", "amqpstorm", "anyio", "billiard", "celery", "dramatiq", "execnet",
     "faststream", "kombu", "minibroker", "minibroker_client", "pika", "rabbitpy", "taskiq",
     "taskiq_aio_pika", "uvicorn", "vine", "werkzeug",
 })  # fmt: skip
-"""Packages that wait for something to do."""
+"""Client and server packages in which a sleeping thread is waiting for work."""
 
 
 def busy_places() -> set[Place]:
-    """Where other threads, and tasks of their event loops, stand in code that is nobody's client.
+    """Return the stack positions of other threads and their tasks that are inside user code.
 
-    To be called when all of them are at rest.
+    Call only when all other threads are idle.
     """
     found = set()
     own = threading.get_ident()
@@ -160,7 +165,7 @@ def busy_places() -> set[Place]:
 
 
 def has_unstarted_task() -> bool:
-    """Whether a task of this thread's running event loop has not had its first turn yet."""
+    """Return whether this thread's running event loop has a task that has not started yet."""
     coroutines = [task.get_coro() for task in asyncio.all_tasks()]
     return any(
         inspect.iscoroutine(each) and inspect.getcoroutinestate(each) == inspect.CORO_CREATED
@@ -169,19 +174,19 @@ def has_unstarted_task() -> bool:
 
 
 def callers(frame: FrameType | None) -> Iterator[FrameType]:
-    """A call and those that led to it, innermost first."""
+    """Yield a frame and its callers, innermost first."""
     while frame is not None:
         yield frame
         frame = frame.f_back
 
 
 def module_of(frame: FrameType) -> str:
-    """The name of the module whose code a call runs."""
+    """Return the name of the module that a frame is executing."""
     return str(frame.f_globals.get("__name__", ""))
 
 
 def _is_at_work(frames: Iterable[FrameType]) -> bool:
-    """From where it stands, innermost first, whether this is neither a client nor idle."""
+    """Return whether a stack (innermost frame first) is in user code, not in a client or a wait."""
     modules = [module_of(frame) for frame in frames]
     if not modules or modules[0] in WAITS:
         return False
@@ -191,11 +196,11 @@ def _is_at_work(frames: Iterable[FrameType]) -> bool:
 
 
 def _loop_of(frame: FrameType) -> asyncio.AbstractEventLoop | None:
-    """The event loop that this call runs, if it does."""
+    """Return the event loop that a frame is running, if any."""
     if not module_of(frame).startswith("asyncio."):
         return None
     runs = frame.f_locals.get("self")
-    loop = getattr(runs, "_loop", runs)  # of an asyncio.Runner, under which uvloop shows no frame
+    loop = getattr(runs, "_loop", runs)  # asyncio.Runner's loop: uvloop has no frame of its own
     return loop if isinstance(loop, asyncio.AbstractEventLoop) else None
 
 
@@ -204,7 +209,7 @@ def _tasks(loop: asyncio.AbstractEventLoop) -> dict[int, list[FrameType]]:
 
 
 def _awaited(coroutine: Any) -> list[FrameType]:
-    """Where a coroutine stands, innermost first."""
+    """Return the frames of a suspended coroutine, innermost first."""
     frames: list[FrameType] = []
     while coroutine is not None:
         for kind in ("cr", "gi", "ag"):

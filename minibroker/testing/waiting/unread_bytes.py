@@ -1,7 +1,7 @@
-"""What is on its way through the sockets between a broker under test and its clients.
+"""Detects data in transit on the sockets between a test broker and its clients.
 
-A nack, an ack or a goodbye has no answer that its client would wait for: right after the call its
-bytes may still lie in a socket.
+Clients do not wait for a reply to an ack, a nack or a disconnect, so the bytes may still be in a
+socket when the client's call returns.
 """
 
 from __future__ import annotations
@@ -24,68 +24,67 @@ from .pika_connections import wait_until_sent
 T = TypeVar("T")
 
 QUIET = 3
-"""Turns of a server's loop without anything new: more than a socket holds comes in pieces."""
+"""Required loop iterations without new data. Data larger than a socket buffer arrives in pieces."""
 DESCRIPTORS = Path("/dev/fd")
-"""Where a process finds its own, but on Windows."""
+"""The directory that lists a process's file descriptors. It does not exist on Windows."""
 HEARTBEAT = b"\x08\0\0\0\0\0\0\xce"
 PEEK = 4096
-"""Bytes that are looked at to know whether there is more than heartbeats."""
+"""The number of bytes to peek at to determine whether there is more than heartbeats."""
 PATIENCE = 1.0
-"""Seconds after which a client that sends all the time is not listened to any longer."""
+"""Maximum time, in seconds, to wait for a client that sends continuously."""
 ANSWER = 2.0
-"""Seconds that a server has to say what it has not read."""
+"""Seconds to wait for a server to report its unread data."""
 
 _is_outside: WeakKeyDictionary[_Socket, bool] = WeakKeyDictionary()
-"""Whether the client of a socket is in another process, once that is known."""
+"""Caches whether each socket's client is in another process."""
 
 
 def clients_of(servers: Iterable[HostedServer]) -> Iterator[_Socket]:
-    """The sockets of the clients of these servers. By any thread."""
+    """Yield the client sockets of these servers. Thread-safe."""
     for server in servers:
         yield from list(server._server.connections)
 
 
 def is_half_open(client: _Socket) -> bool:
-    """Whether a fault has stopped everything that goes through a socket."""
+    """Return whether a fault has stopped all traffic on a socket."""
     return getattr(client, "half_open", False)
 
 
 def wait_until_read(
     servers: Iterable[HostedServer], patience: float = PATIENCE, quiet: int = QUIET
 ) -> None:
-    """Return when servers have read what had been sent to them; after `patience` in any case.
+    """Block until the servers have read all data sent to them, for at most `timeout` seconds.
 
-    They have when for `quiet` turns of their loop nothing was new.
-
-    The end of a message of many megabytes, more than sockets hold, may still be on its way.
-    Clients that are not read from for now, as the broker is full or they are slow, are passed over.
-    A server that cannot answer, as the caller holds the lock of its broker, is not waited for any
-    longer than that either.
+    A server is done after `quiet` event-loop iterations without new data. The end of a message that
+    is much larger than the socket buffers may still be in transit. Clients whose reading is paused,
+    because of an alarm or because they are slow, are skipped. The timeout also covers a server that
+    cannot reply because the caller holds the broker's lock.
     """
     end = monotonic() + patience
     wait_until_sent(patience)
     for server in servers:
         turns = 0
-        with suppress(RuntimeError, TimeoutError):  # it is closed, or busy for too long
+        with suppress(RuntimeError, TimeoutError):  # the server is closed or too busy
             while turns < quiet and (left := end - monotonic()) > 0:
                 turns = 0 if server.ask(has_unread, left) else turns + 1
 
 
 def take_in(servers: Iterable[HostedServer]) -> None:
-    """Return when servers have read what lies in their sockets now; what follows is not waited for.
+    """Let the servers read the data that is in their sockets now, without waiting for more.
 
-    As far as a few turns of their loops go: a client that sends all the time stays in the middle.
+    This takes at most a few event-loop iterations, so a client that sends continuously is not
+    drained.
     """
     wait_until_sent(PATIENCE)
     for server in servers:
-        with suppress(RuntimeError, TimeoutError):  # it is closed, or busy for too long
+        with suppress(RuntimeError, TimeoutError):  # the server is closed or too busy
             for _ in range(0 if server._thread is threading.current_thread() else QUIET):
                 if not server.ask(has_unread, ANSWER):
                     break
 
 
 def has_unread(server: Server) -> bool:
-    """Whether something lies in a socket, or waits for the end of a turn; so does a new client."""
+    """Return whether a server has unread data, an unflushed write or a client to accept."""
     if any(each.marked for each in server.connections):
         return True
     if any(getattr(each, "is_greeting", False) for each in server._servers):
@@ -95,14 +94,14 @@ def has_unread(server: Server) -> bool:
         number = transport.get_extra_info("socket").fileno()
         if number < 0 or transport.is_closing():
             if not transport.get_write_buffer_size():
-                return True  # it says one turn later that it is gone
+                return True  # the closure is reported in the next loop iteration
         elif transport.is_reading():
             numbers.append(number)
     return bool(readable(numbers))
 
 
 def readable(numbers: list[int]) -> list[int]:
-    """Those of these sockets, by their descriptors, in which something lies."""
+    """Return the file descriptors in `numbers` that are readable."""
     if not hasattr(select, "poll"):  # Windows
         return list(select.select(numbers, [], [], 0)[0]) if numbers else []
     poll = select.poll()
@@ -112,9 +111,9 @@ def readable(numbers: list[int]) -> list[int]:
 
 
 def outsiders(servers: Iterable[HostedServer]) -> set[Connection]:
-    """The connections to these servers whose clients are in other processes.
+    """Return the connections whose clients are in other processes.
 
-    Where a process cannot list its own, nobody is outside.
+    The result is empty on platforms where a process cannot list its own sockets.
     """
     found = set()
     ours: set[object] | None = None
@@ -129,7 +128,7 @@ def outsiders(servers: Iterable[HostedServer]) -> set[Connection]:
 
 
 def unread_by_clients(servers: Iterable[HostedServer]) -> set[Connection]:
-    """The connections to these servers whose clients, in this process, have not read all yet.
+    """Return the connections whose clients are in this process and have unread data.
 
     Heartbeats do not count.
     """
@@ -150,13 +149,13 @@ def unread_by_clients(servers: Iterable[HostedServer]) -> set[Connection]:
 
 
 def _own_sockets(look: Callable[[socket.SocketType], T]) -> Iterator[T]:
-    """What `look` says of each socket of this process."""
+    """Yield the result of `inspect_socket` for each socket of this process."""
     try:
         numbers = [int(each.name) for each in DESCRIPTORS.iterdir()]
     except OSError:
         return
     for number in numbers:
-        with suppress(OSError):  # it is no socket, or closed by now
+        with suppress(OSError):  # not a socket, or already closed
             borrowed = socket.SocketType(fileno=number)
             try:
                 seen = look(borrowed)
@@ -166,10 +165,10 @@ def _own_sockets(look: Callable[[socket.SocketType], T]) -> Iterator[T]:
 
 
 def unread_by(servers: Iterable[HostedServer]) -> list[str]:
-    """What is on its way through the sockets of these servers, each in a sentence."""
+    """Describe the data that is in transit on the sockets of these servers, one line each."""
     found: list[str] = []
     for server in servers:
-        with suppress(RuntimeError):  # it is closed
+        with suppress(RuntimeError):  # the server is closed
             try:
                 found += server.ask(_unread, ANSWER)
             except TimeoutError:

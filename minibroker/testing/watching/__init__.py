@@ -1,4 +1,4 @@
-"""What happens in a broker, as it happens: who published what, and what became of it."""
+"""Records a test broker's activity: each publish and the later history of each message."""
 
 from .client_errors import SentError, tells_errors
 from .recorder import Recorder

@@ -1,8 +1,8 @@
-"""The errors that clients got from a broker, and whether they did anything about them.
+"""Records the errors that a broker sent to clients, and whether the clients recovered.
 
-An error that answers a call is raised where the program called. One that comes by itself, after a
-publish without confirms, an ack, or no ack in time, is easily missed: the channel is closed, and
-its consumers are gone.
+An error in reply to a synchronous call is raised in the calling code. An asynchronous error is easy
+to miss: it follows a publish without confirms, an ack or a consumer timeout, and it closes the
+channel together with its consumers.
 """
 
 from __future__ import annotations
@@ -22,16 +22,16 @@ from ...model.naming import name_of_channel
 from ..texts import shown_time
 
 MOST = 1000
-"""How many errors are remembered."""
+"""Maximum number of errors that are stored."""
 KINDS_OF_ERRORS = [
     each
     for each in vars(errors).values()
     if isinstance(each, type) and issubclass(each, AMQPError) and vars(each).get("reply_code")
 ]
-"""One class for each reply code."""
+"""The exception class for each reply code."""
 CODES = {each.reply_name: each.reply_code for each in KINDS_OF_ERRORS}
 UNANSWERED = ("publish", "ack", "nack", "reject")
-"""The methods of a channel for which a client waits for no answer."""
+"""The channel methods for which a client does not wait for a reply."""
 ANSWERED = (
     "declare_exchange", "delete_exchange", "bind_exchange", "unbind_exchange",
     "declare_queue", "delete_queue", "purge_queue", "bind_queue", "unbind_queue",
@@ -42,33 +42,33 @@ ANSWERED = (
 
 @dataclass(slots=True, eq=False)
 class SentError:
-    """An error that a client got."""
+    """An error that the broker sent to a client."""
 
     time: int
-    """Milliseconds since the epoch, of the broker's clock."""
+    """Milliseconds since the epoch, on the broker's clock."""
     vhost: str
-    """Empty for one who was not let in."""
+    """The virtual host, or "" if the client's login failed."""
     code: int
-    """The reply code, such as 404; 0 for a consumer that was cancelled, and for lost heartbeats."""
+    """The reply code, such as 404. It is 0 for a cancelled consumer and for missed heartbeats."""
     text: str
-    """What the client was told."""
+    """The reply text."""
     to: str
-    """Which channel or connection got it."""
+    """The name of the channel or connection that received the error."""
     awaited: bool
-    """Whether it answers a call, whose program gets it as an exception."""
+    """Whether the error is the reply to a call, so that the caller received an exception."""
     by_test: bool = False
-    """Whether a fault of the test made it."""
+    """Whether an injected fault caused the error."""
     looked_at: bool = False
-    """Whether the test asked for it."""
+    """Whether the test has retrieved the error with `errors()`."""
     connection: Connection | None = None
     opened: int = 0
-    """How many channels that connection had opened by then."""
+    """The number of channels that the connection had opened at the time of the error."""
     later: list[Connection] = field(default_factory=list)
-    """Connections that came after it was closed, and may yet tell that they are of its client."""
+    """Connections opened after this one closed, which may turn out to be from the same client."""
 
     @property
     def unhandled(self) -> bool:
-        """Whether its client neither opened another channel since, nor connected anew."""
+        """Whether the client has neither opened a new channel nor reconnected since the error."""
         connection = self.connection
         if connection is None or connection.opened > self.opened:
             return False
@@ -81,60 +81,64 @@ class SentError:
 
 
 def _client_of(connection: Connection) -> str:
-    """How the client calls itself, without the number of its connection."""
+    """Return the client-provided name of a connection, without the connection number."""
     return connection.name.partition(" (")[2]
 
 
 class ErrorLog:
-    """The errors that one broker has sent. Not thread-safe: its lock is held around every call."""
+    """The errors that one broker has sent. Not thread-safe; call with the broker's lock held."""
 
     def __init__(self, now: Callable[[], int]) -> None:
         self._now = now
         self._sent: deque[SentError] = deque(maxlen=MOST)
         self._raised: SentError | None = None
-        """What a channel raised last, which a server is about to send."""
+        """The last error that a channel raised, which the server is about to send."""
         self.by_test: WeakSet[AMQPError] = WeakSet()
-        """Those that a fault made."""
+        """The exceptions that injected faults have created."""
 
     def of(self, vhost: str) -> list[SentError]:
-        """What clients of a virtual host got, and those that were not let in, oldest first."""
+        """Return the errors of a virtual host and all failed logins, oldest first."""
         return [each for each in self._sent if each.vhost in {vhost, ""}]
 
     def forget(self, vhost: str | None = None) -> None:
-        """Forget those of a virtual host, or all."""
+        """Discard the errors of one virtual host and all failed logins, or all errors
+        for `None`.
+        """
         kept = [each for each in self._sent if vhost is not None and each.vhost not in {vhost, ""}]
         self._sent = deque(kept, MOST)
         self._raised = None
 
     def connected(self, connection: Connection) -> None:
-        """Somebody has connected: maybe one who lost a connection by an error."""
+        """Note a new connection, which may be a client reconnecting after an error."""
         for each in self._sent:
             if each.connection is not None and each.connection.closed and each.unhandled:
                 each.later = [other for other in each.later if not other.closed] + [connection]
 
     def on_channel(self, channel: Channel, error: AMQPError, awaited: bool) -> SentError:
-        """A channel is closed by an error, or would be over a socket."""
+        """Record an error that closes a channel (or would, on a network connection)."""
         to = name_of_channel(channel)
         sent = self._add(channel.connection, to, error.reply_code, error.reply_text, awaited)
         sent.by_test = error in self.by_test
         return sent
 
     def raised(self, channel: Channel, error: AMQPError, awaited: bool) -> None:
-        """A call on a channel was refused; a server tells its client so."""
+        """Record an error raised by a channel method, so that `sent_by_server` does
+        not repeat it.
+        """
         self._raised = self.on_channel(channel, error, awaited)
 
     def cancelled(self, channel: Channel, tag: str) -> None:
-        """A consumer was ended because it did not ack in time."""
+        """Record that a consumer was cancelled because of the consumer timeout."""
         text = f"basic.cancel: consumer {tag!r} did not ack in time"
         self._add(channel.connection, name_of_channel(channel), 0, text, awaited=False)
 
     def lost(self, connection: Connection, why: str, by_test: bool) -> None:
-        """A server gave up a connection, which cannot be told."""
+        """Record that the server dropped a connection without being able to notify the client."""
         made = self._add(connection, connection.name, 0, f"lost: {why}", awaited=True)
         made.by_test = by_test
 
     def told(self, connection: Connection | None, text: str, who: str) -> None:
-        """A server sends an error, which its protocol found, or which was `raised`."""
+        """Record an error that the server sends, unless `raised` has just recorded it."""
         raised, self._raised = self._raised, None
         if raised is not None and raised.connection is connection and raised.text == text:
             return
@@ -155,7 +159,7 @@ Kind = TypeVar("Kind", bound=type)
 
 
 def tells_errors(kind: Kind) -> Kind:
-    """A class of channels with a `recorder` that is told what their clients are refused."""
+    """Decorate a channel class so that its methods report their errors to `self.recorder`."""
     for name in UNANSWERED + ANSWERED:
         setattr(kind, name, _telling(getattr(kind, name), awaited=name in ANSWERED))
     return kind
@@ -168,7 +172,8 @@ def _telling(method: Callable[..., Any], awaited: bool) -> Callable[..., Any]:
         try:
             return method(channel, *args, **kwargs)
         except AMQPError as error:
-            if not closed and not channel.connection.closed:  # else nobody is told any more
+            # otherwise the client receives nothing
+            if not closed and not channel.connection.closed:
                 waits = awaited or channel.connection.is_local
                 waits = waits or (method.__name__ == "publish" and channel.confirms)
                 with channel.guard:

@@ -1,4 +1,4 @@
-"""Messages as a test sees them: published, in a queue, or given up."""
+"""The message views that tests receive: published, queued and dead-lettered messages."""
 
 from __future__ import annotations
 
@@ -14,21 +14,21 @@ from ...wire.properties import Properties
 from ..texts import requeued_text, shown
 
 UNSAFE = {"application/x-python-serialize"}
-"""Decoding these runs code that the sender chose: their bodies stay bytes."""
+"""Content types that are never decoded, because decoding would run code chosen by the sender."""
 
 
 def decoded(body: bytes, properties: Properties) -> object:
-    """The body as a value: text, what JSON, msgpack or YAML says, or the bytes themselves.
+    """Decode a body according to its content type: text, JSON, msgpack or YAML.
 
-    A body that says it is compressed (the header `compression`) is decompressed first. Bytes come
-    back for content types that are not known, and for what is not what it says it is.
+    A body with a `compression` header is decompressed first. The bytes are returned unchanged if
+    the content type is unknown or decoding fails.
     """
     content_type = properties.content_type
     packed = (properties.headers or {}).get("compression")
     if content_type is None and packed is None:
         return body
-    from minibroker_client import compression, serialization  # noqa: PLC0415 -- bytes need neither
-    from minibroker_client.exceptions import SerializationError  # noqa: PLC0415 -- as above
+    from minibroker_client import compression, serialization  # noqa: PLC0415 -- lazy import
+    from minibroker_client.exceptions import SerializationError  # noqa: PLC0415 -- lazy import
 
     encoding = properties.content_encoding
     try:
@@ -48,7 +48,7 @@ def decoded(body: bytes, properties: Properties) -> object:
 
 
 class MessageView:
-    """A message: `body` is decoded by its content type, `raw` is what was published."""
+    """A view of a message: `body` is decoded by content type, and `raw` is the published bytes."""
 
     __slots__ = ("_body", "message")
 
@@ -57,39 +57,39 @@ class MessageView:
 
     @property
     def raw(self) -> bytes:
-        """The body, in bytes."""
+        """The body as bytes."""
         return self.message.body
 
     @property
     def body(self) -> object:
-        """The body as a value; see `decoded`."""
+        """The body, decoded according to its content type; see `decoded`."""
         if not hasattr(self, "_body"):
             self._body: object = decoded(self.message.body, self.message.properties)
         return self._body
 
     @property
     def exchange(self) -> str:
-        """The exchange that it was published to; empty for the default exchange."""
+        """The exchange that the message was published to, or "" for the default exchange."""
         return self.message.exchange
 
     @property
     def routing_key(self) -> str:
-        """Its routing key."""
+        """The routing key."""
         return self.message.routing_key
 
     @property
     def properties(self) -> Properties:
-        """Its properties; see `Properties.as_dict`."""
+        """The message properties; see `Properties.as_dict`."""
         return self.message.properties
 
     @property
     def headers(self) -> Mapping[str, object]:
-        """The headers, empty when there are none."""
+        """The headers, which are empty if the message has none."""
         return self.message.headers
 
     @property
     def message_id(self) -> str | None:
-        """The property of that name."""
+        """The `message_id` property."""
         return self.message.properties.message_id
 
     def __repr__(self) -> str:
@@ -102,49 +102,49 @@ class MessageView:
 
 @dataclass(slots=True, eq=False, repr=False)
 class PublishedMessage(MessageView):
-    """A message that was published: also where it went, and who published it."""
+    """A published message, with its publisher and its routing result."""
 
     message: Message
     time: int
-    """When, in milliseconds since the epoch, by the broker's clock."""
+    """The publish time, in milliseconds since the epoch on the broker's clock."""
     vhost: str
     queues: tuple[str, ...]
-    """The queues that it was routed to and that took it."""
+    """The queues that accepted the message."""
     held: bool
-    """Whether an exchange holds it for later."""
+    """Whether a delayed-message exchange is holding the message."""
     mandatory: bool
-    """Whether it was to come back if no queue takes it."""
+    """Whether the message was published with the `mandatory` flag."""
     heard: bool
-    """Whether its publisher hears what became of it: by a confirm, or a commit."""
+    """Whether the publisher learns the outcome, from a confirm or a transaction commit."""
     by: str
-    """Which channel of which connection."""
+    """The name of the publishing channel and its connection."""
     refusals: dict[str, str] = field(default_factory=dict)
-    """The queues that it was routed to and is not in, each with why, in words."""
+    """The queues that the message was routed to but did not enter, each with the reason."""
 
     @property
     def refused(self) -> tuple[str, ...]:
-        """The queues that it was routed to and that did not take it: they were full, or a fault of
-        the test was at work.
+        """The queues that the message was routed to but did not enter, because they were full or
+        because of an injected fault.
         """
         return tuple(self.refusals)
 
     @property
     def unroutable(self) -> bool:
-        """Whether no queue was there for it."""
+        """Whether the message was routed to no queue."""
         return not self.queues and not self.refusals and not self.held
 
 
 @dataclass(slots=True, eq=False, repr=False)
 class QueuedMessage(MessageView):
-    """A message in a queue, where it stays."""
+    """A view of a message in a queue. Creating the view does not remove the message."""
 
     message: Message
     redelivered: bool
-    """Whether it was handed out before."""
+    """Whether the message has been delivered before."""
     expires: int | None = None
-    """When it expires, in milliseconds since the epoch; None for never."""
+    """The expiration time in milliseconds since the epoch, or `None` if there is none."""
     requeued: int | None = None
-    """How often it was given back to a queue, as far as that is known."""
+    """The number of times that the message was requeued, or `None` if that is unknown."""
 
     def __str__(self) -> str:
         return f"{MessageView.__str__(self)}{requeued_text(self.requeued or 0)}"
@@ -152,33 +152,33 @@ class QueuedMessage(MessageView):
 
 @dataclass(slots=True, eq=False, repr=False)
 class DeadMessage(MessageView):
-    """A message that a queue gave up, for one of the reasons of `x-death`; as it was in there."""
+    """A message that a queue dead-lettered or dropped, as it was in that queue."""
 
     message: Message
     time: int
     vhost: str
     queue: str
-    """The queue that gave it up."""
+    """The queue that the message left."""
     reason: str
-    """`rejected`, `expired`, `maxlen` or `delivery_limit`."""
+    """The `x-death` reason: `rejected`, `expired`, `maxlen` or `delivery_limit`."""
     letter: Message | None = None
-    """As it travelled on; None when there was no dead-letter exchange."""
+    """The republished dead letter, or `None` if there was no dead-letter exchange."""
     to: tuple[str, ...] = ()
-    """The queues that its dead letter came to."""
+    """The queues that accepted the dead letter."""
     refusals: dict[str, str] = field(default_factory=dict)
-    """As of `PublishedMessage`."""
+    """The queues that the dead letter was routed to but did not enter, each with the reason."""
     cycle: tuple[str, ...] = ()
-    """Those that it was routed to and may not enter: it came from there, and nobody rejected it."""
+    """The queues that were skipped because of a dead-letter cycle without a rejection."""
     held: bool = False
-    """Whether an exchange holds it for later."""
+    """Whether a delayed-message exchange is holding the dead letter."""
     wanted: str | None = None
-    """The dead-letter exchange that the queue asks for; None when it asks for none."""
+    """The name of the queue's configured dead-letter exchange, or `None` if it has none."""
     number: int = 0
-    """Grows from one to the next."""
+    """A sequence number for chronological sorting."""
 
     @property
     def dead_lettered(self) -> bool:
-        """Whether it travelled on, rather than being dropped."""
+        """Whether the message was republished to a dead-letter exchange rather than dropped."""
         return self.letter is not None
 
     def __str__(self) -> str:
@@ -197,7 +197,7 @@ class DeadMessage(MessageView):
 
 
 def ready_entries(queue: BaseQueue) -> list[Entry]:
-    """What is ready, in the order in which it goes out; of a stream everything that it has."""
+    """Return a queue's ready entries in delivery order, or all entries of a stream."""
     if isinstance(queue, Queue):
         return _in_turns(queue.ready) if isinstance(queue.ready, TwoLevels) else list(queue.ready)
     if isinstance(queue, Stream):
@@ -207,7 +207,7 @@ def ready_entries(queue: BaseQueue) -> list[Entry]:
 
 
 def _in_turns(ready: TwoLevels) -> list[Entry]:
-    """The two priorities of a quorum queue take turns, behind what has come back."""
+    """Return a quorum queue's entries: requeued ones first, then both priorities interleaved."""
     entries, back = list(ready), len(ready.returned or ())
     copy = TwoLevels()
     copy.turn = ready.turn
@@ -217,9 +217,10 @@ def _in_turns(ready: TwoLevels) -> list[Entry]:
 
 
 def original_of(entry: Entry) -> Message:
-    """The message of an entry as it was published, without what delivering it added.
+    """Return an entry's message as it was published, without headers added on delivery.
 
-    A stream adds the offset to each delivery, and knows the message for as long as it has it.
+    A stream adds the offset to each delivery, and has the original only while it retains the
+    message.
     """
     queue = entry.queue
     if isinstance(queue, Stream) and queue.offsets.first <= entry.seq < queue.offsets.next:

@@ -1,4 +1,4 @@
-"""What a broker under test remembers of its messages, and what it forgets first."""
+"""The bounded message history of a test broker."""
 
 from __future__ import annotations
 
@@ -18,18 +18,18 @@ from .trail import Step, Trail
 LIMIT = 100_000
 MOST_BYTES = 512 << 20
 TRAIL_BYTES = 1000
-"""What a trail takes besides its steps and the body of its message, about."""
+"""The estimated size of a trail in bytes, excluding its steps and the message body."""
 STEP_BYTES = 300
 Place: TypeAlias = tuple[str, str, int]
-"""A virtual host, a queue, and the number of an entry in it."""
+"""Identifies an entry by virtual host, queue name and sequence number."""
 
 
 class Recorder:
-    """The last messages of a broker, each with everything that became of it.
+    """Stores the most recent messages of a broker, each with its full history.
 
-    All that is known of a message hangs on its trail. The oldest trails go first: when there are
-    more than `limit`, or when they take more than `most_bytes`, about. Remembering and forgetting
-    take the same time however much there is. Not thread-safe: used under the broker's lock.
+    All information about a message is stored in its trail. The oldest trails are evicted when there
+    are more than `limit` or their estimated size exceeds `max_bytes`. Adding and evicting take
+    constant time. Not thread-safe; use it with the broker's lock held.
     """
 
     def __init__(self, now: Callable[[], int], lock: threading.RLock) -> None:
@@ -37,31 +37,31 @@ class Recorder:
         self.limit = LIMIT
         self.most_bytes = MOST_BYTES
         self.changes = 0
-        """Grows with everything that happens."""
+        """A counter that increases with every recorded event."""
         self.told = 0
-        """Grows with everything that clients are told."""
+        """A counter that increases with every delivery or event sent to a client."""
         self.activity = threading.Condition(lock)
-        """On the broker's lock; notified of everything that happens."""
+        """A condition on the broker's lock that is notified of every recorded event."""
         self._aside = False
         self.errors = ErrorLog(now)
         self.clear()
 
     def clear(self) -> None:
-        """Forget everything so far."""
+        """Discard the entire history."""
         self.errors.forget()
         self.trails: OrderedDict[Message, Trail] = OrderedDict()
         self.read: OrderedDict[tuple[str, str], None] = OrderedDict()
-        """Virtual host and name of each queue that somebody consumed or got from, latest last."""
+        """The virtual host and name of each queue that a client read from, most recent last."""
         self.looked_at: set[tuple[str, str]] = set()
-        """The same of each queue that the test itself asked about."""
+        """The virtual host and name of each queue that the test inspected."""
         self.size = 0
-        """Bytes that the trails take, about."""
+        """The estimated size of all trails, in bytes."""
         self._forgotten: Counter[str] = Counter()
         self._names: dict[object, Trail] = {}
-        """The trails by what else leads to them; see `name`."""
+        """The trails by their additional keys; see `add_alias`."""
 
     def forget(self, vhost: str) -> None:
-        """Forget what happened in a virtual host, which is gone."""
+        """Discard the history of one virtual host."""
         self.errors.forget(vhost)
         for trail in self._trails_of(vhost):
             self._drop(self.trails.pop(trail.message))
@@ -70,14 +70,16 @@ class Recorder:
         self.looked_at = {each for each in self.looked_at if each[0] != vhost}
         del self._forgotten[vhost]
 
-    # -- what is known
+    # -- queries
 
     def publications(self, vhost: str) -> list[PublishedMessage]:
-        """What was published in a virtual host, oldest first."""
+        """Return the messages published in a virtual host, oldest first."""
         return [trail.published for trail in self._trails_of(vhost) if trail.published is not None]
 
     def dead_letters(self, vhost: str) -> list[DeadMessage]:
-        """What the queues of a virtual host gave up, oldest first."""
+        """Return the messages that were dead-lettered or dropped in a virtual host,
+        oldest first.
+        """
         deaths = [death for trail in self._trails_of(vhost) for death in trail.deaths]
         return sorted(deaths, key=lambda death: death.number)
 
@@ -85,17 +87,17 @@ class Recorder:
         return [trail for trail in self.trails.values() if trail.vhost in vhosts]
 
     def count(self, message: Message, what: str) -> int:
-        """How often something happened to a message: `requeued`."""
+        """Return how often a step, such as `requeued`, occurred for a message."""
         trail = self.known(message)
         return 0 if trail is None else trail.count(what)
 
     def most_requeued(self, vhosts: Collection[str]) -> tuple[Message | None, int]:
-        """The message of these virtual hosts that was given back most often, and how often."""
+        """Return the most frequently requeued message in these virtual hosts, and its count."""
         counts = [(trail.message, trail.count("requeued")) for trail in self._trails_of(*vhosts)]
         return max(counts, key=lambda each: each[1], default=(None, 0))
 
     def gap(self, vhost: str) -> str:
-        """What is not known any more of a virtual host, in a sentence; empty if all is known."""
+        """Return a sentence about a virtual host's evicted history, or "" if none was evicted."""
         count = self._forgotten[vhost]
         if not count:
             return ""
@@ -108,7 +110,7 @@ class Recorder:
     # -- trails
 
     def trail(self, message: Message, vhost: str) -> Trail:
-        """The trail of a message, which begins here if there is none."""
+        """Return a message's trail, creating it if necessary."""
         trail = self.known(message)
         if trail is None:
             trail = Trail(message, vhost)
@@ -118,11 +120,13 @@ class Recorder:
         return trail
 
     def known(self, message: Message) -> Trail | None:
-        """The trail of a message, or of one that it is a copy of."""
+        """Return the trail of a message or of its original, or `None` if there is none."""
         return None if self._aside else self.trails.get(message) or self._names.get(message)
 
     def known_in(self, entry: Entry) -> Trail | None:
-        """The trail of what is in an entry; the log may have given it back as another object."""
+        """Return the trail of an entry's message, even if it was reloaded from disk as a new
+        object.
+        """
         queue = entry.queue
         message = original_of(entry)
         trail = self.known(message)
@@ -133,17 +137,17 @@ class Recorder:
         return trail
 
     def name(self, trail: Trail, thing: Message | Place) -> None:
-        """Let a copy of a message, or its place in a queue, lead to the same trail."""
+        """Make a message copy or an entry key refer to an existing trail."""
         if not self._aside and self._names.get(thing) is not trail:
             self._names[thing] = trail
             trail.names.append(thing)
 
     def note(self, message: Message, vhost: str, what: str, text: str, queue: str = "") -> None:
-        """One more step of a message."""
+        """Add a step to a message's trail."""
         self.add(self.trail(message, vhost), what, text, queue)
 
     def add(self, trail: Trail, what: str, text: str, queue: str = "") -> None:
-        """One more step of a trail."""
+        """Add a step to a trail, and evict the oldest trails if a limit is exceeded."""
         self.changed()
         more = trail.add(Step(self.now(), what, text, queue, self.changes))
         if self._aside:
@@ -163,21 +167,21 @@ class Recorder:
                 del self._names[thing]
 
     def was_read(self, vhost: str, queue: str) -> None:
-        """Somebody consumes or gets from a queue."""
+        """Record that a client received a message from a queue."""
         self.read[vhost, queue] = None
         self.read.move_to_end((vhost, queue))
         if len(self.read) > self.limit:
             self.read.popitem(last=False)
 
     def changed(self) -> None:
-        """Something happened."""
+        """Count an event and wake any waiting threads."""
         self.changes += 1
-        with self.activity:  # an alarm may be told of without the lock
+        with self.activity:  # an alarm may be reported without the lock held
             self.activity.notify_all()
 
     @contextmanager
     def aside(self) -> Iterator[None]:
-        """What happens meanwhile is the test's own doing, and not remembered."""
+        """Suspend recording within a `with` block, for changes that the test kit itself makes."""
         self._aside = True
         try:
             yield
@@ -190,16 +194,17 @@ def _size_of(trail: Trail) -> int:
 
 
 def place_of(entry: Entry) -> Place:
-    """What names an entry also after a restart."""
+    """Return a key for an entry that stays valid across a restart."""
     queue = entry.queue
     return queue.vhost.name, queue.name, entry.seq
 
 
 @contextmanager
 def set_back(broker: Broker, recorder: Recorder, why: str) -> Iterator[None]:
-    """Remember only which messages are in other queues afterwards, and `why`: not how that came.
+    """Pause recording within a `with` block, then record which messages left or entered queues.
 
-    What became of a message while a broker is emptied and filled is nobody's doing but the test's.
+    Use this while a broker is emptied and refilled. The intermediate steps are artifacts of the
+    test kit, so only the net changes are recorded, each with `reason`.
     """
     with broker.model.guard:
         vhosts = broker.vhosts.values()
@@ -224,12 +229,12 @@ def _ready(broker: Broker) -> Iterator[Entry]:
 
 
 def _places(recorder: Recorder, entries: Iterable[Entry]) -> dict[tuple[Trail, str], None]:
-    """Which messages are in which queues, of those that are remembered."""
+    """Return the trail and queue name of each entry that has a trail."""
     found: dict[tuple[Trail, str], None] = {}
     for entry in entries if recorder.trails else ():
         trail = recorder.known_in(entry)
         if trail is not None:
             found[trail, entry.queue.name] = None
-            if entry.queue.place is not None:  # what came back to a quorum queue has a new one
+            if entry.queue.place is not None:  # a requeue in a quorum queue changes the entry key
                 recorder.name(trail, place_of(entry))
     return found

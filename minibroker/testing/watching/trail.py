@@ -1,4 +1,4 @@
-"""The way of one message through a broker, step by step."""
+"""The recorded history of one message."""
 
 from __future__ import annotations
 
@@ -11,26 +11,26 @@ from ..texts import shown_time
 from .messages import DeadMessage, PublishedMessage
 
 MOST = 300
-"""Steps of one message: a consumer that requeues without end makes two of them each time."""
+"""Maximum number of steps per message. A requeue loop adds two steps per iteration."""
 ENDS = 100
-"""Steps at either end that are kept when there are as many."""
+"""The number of steps kept at each end when a trail reaches the maximum."""
 DEEPEST = 8
-"""Dead letters of dead letters that are indented further."""
+"""Maximum indentation depth for repeatedly dead-lettered messages."""
 
 
 @dataclass(slots=True, eq=False)
 class Step:
-    """One thing that happened to a message."""
+    """One event in a message's history."""
 
     time: int
-    """Milliseconds since the epoch, of the broker's clock."""
+    """Milliseconds since the epoch, on the broker's clock."""
     what: str
-    """`published`, `entered`, `delivered`, `acked`, `requeued`, `expired`, ..."""
+    """The step's name: `published`, `entered`, `delivered`, `acked`, `requeued`, `expired`, etc."""
     text: str
-    """The same in a sentence, with names."""
+    """A full description of the step."""
     queue: str = ""
     number: int = 0
-    """Grows from one step to the next, of whatever message."""
+    """A sequence number that orders steps across all messages."""
 
     def __str__(self) -> str:
         return f"{shown_time(self.time)}  {self.text}"
@@ -38,25 +38,25 @@ class Step:
 
 @dataclass(slots=True, eq=False)
 class Trail:
-    """All steps of one message; what was dead-lettered of it has a trail of its own."""
+    """The steps of one message. Each of its dead letters has a separate trail."""
 
     message: Message
     vhost: str
     published: PublishedMessage | None = None
-    """How it was published; None for a dead letter."""
+    """The details of the publish, or `None` for a dead letter."""
     death: DeadMessage | None = None
-    """Of a dead letter: what it is the letter of."""
+    """For a dead letter: the record of the message that was dead-lettered."""
     steps: list[Step] = field(default_factory=list)
     left_out: Counter[str] | None = None
-    """How often there was which step in the middle, where there were too many to keep."""
+    """The number of steps, by name, that were dropped from the middle of a long trail."""
     deaths: list[DeadMessage] = field(default_factory=list)
     letters: list[Trail] = field(default_factory=list)
-    """Its dead letters, in the order in which they were sent."""
+    """The trails of the message's dead letters, in the order in which they were sent."""
     names: list[object] = field(default_factory=list)
-    """What leads to this trail besides `message`."""
+    """The keys other than `message` that refer to this trail."""
 
     def add(self, step: Step) -> int:
-        """One more step; by how many there are more now. Those in the middle may go for it."""
+        """Append a step, dropping the middle of a full trail. Return the change in length."""
         self.steps.append(step)
         if len(self.steps) < MOST:
             return 1
@@ -67,24 +67,26 @@ class Trail:
         return 1 - len(middle)
 
     def count(self, what: str) -> int:
-        """How often something happened to the message: `requeued`."""
+        """Return how often a step, such as `requeued`, occurred, including omitted steps."""
         before = 0 if self.left_out is None else self.left_out[what]
         return before + sum(step.what == what for step in self.steps)
 
     def family(self) -> Iterator[tuple[int, Trail]]:
-        """It and the trails of its dead letters, each with how often it was dead-lettered."""
+        """Yield this trail and those of all its dead letters, each with its
+        dead-lettering depth.
+        """
         waiting = [(0, self)]
-        while waiting:  # not by calls: a message may go round between two queues for days
+        while waiting:  # not recursive: a message may cycle between two queues for days
             depth, trail = waiting.pop()
             yield depth, trail
             waiting += [(depth + 1, letter) for letter in trail.letters]
 
     def all_steps(self) -> list[Step]:
-        """The steps of this one and of its dead letters, in their order."""
+        """Return the steps of this trail and its dead letters, in chronological order."""
         return [step for _, step in self._in_order()]
 
     def lines(self) -> list[str]:
-        """The same as text, those of a dead letter indented."""
+        """Format all steps as lines, indenting those of dead letters."""
         return [f"{'  ' * min(depth, DEEPEST)}{step}" for depth, step in self._in_order()]
 
     def _in_order(self) -> list[tuple[int, Step]]:
@@ -92,7 +94,7 @@ class Trail:
         return sorted(steps, key=lambda each: each[1].number)
 
     def _shown(self) -> list[Step]:
-        """The steps, and between them how many are left out."""
+        """Return the steps, with a placeholder that summarizes any omitted ones."""
         if self.left_out is None:
             return self.steps
         last = self.steps[ENDS - 1]

@@ -1,6 +1,6 @@
-"""Turns what happens in a broker into the steps that its recorder remembers.
+"""Converts broker events into the steps that the recorder stores.
 
-The model (`Watcher` and `Ledger`), the channels and the outboxes report here.
+The model's queues and exchanges, the channels and the delivery queues report their events here.
 """
 
 from __future__ import annotations
@@ -43,20 +43,20 @@ GONE = "no queue: it is gone"
 
 
 class RecordingWatcher:
-    """The watcher of a broker under test. Not thread-safe: it is called under the broker's lock."""
+    """The observer of a test broker. Not thread-safe; it is called with the broker's lock held."""
 
     def __init__(self, recorder: Recorder) -> None:
         self.recorder = recorder
         self.getter: Channel | None = None
-        """The channel that gets the head of a queue just now."""
+        """The channel that is currently executing `basic.get`, if any."""
         self._cause = self._by = ""
-        """Why deliveries are settled just now, where it is no single ack, and the same in words."""
+        """The cause of the current settlement and its description. Empty for a single ack."""
         self._coming: Message | None = None
-        """What went into its queues last, or is about to."""
+        """The message that is being enqueued, or that was enqueued last."""
         self._leaving: Entry | None = None
-        """What was given up, and is about to leave its queue."""
+        """The entry whose removal from its queue has already been recorded."""
         self._given_up: dict[tuple[BaseQueue, Message], DeadMessage] = {}
-        """What is about to be dead-lettered."""
+        """The messages that are about to be dead-lettered."""
 
     # -- publishing
 
@@ -67,7 +67,7 @@ class RecordingWatcher:
         queues: tuple[BaseQueue, ...],
         mandatory: bool,
     ) -> None:
-        """A channel published a message, which is going into these queues."""
+        """Record that a channel published a message, which is about to enter `queues`."""
         self._coming = message
         vhost, by = channel.vhost.name, name_of_channel(channel)
         names = tuple(queue.name for queue in queues)
@@ -85,26 +85,24 @@ class RecordingWatcher:
             f"{message.routing_key!r} by {by}; {to}"
         )
         self.recorder.add(trail, "published", text)
-        if before:  # a direct reply of RabbitMQ 3, or a fault of the test: told already
+        if before:  # a RabbitMQ 3 direct reply or a fault was recorded before the publish
             trail.steps.insert(0, trail.steps.pop())
             trail.steps[0].number = before[0].number
 
     def returned(self, event: Returned) -> None:
-        """A mandatory message goes back to its publisher."""
+        """Record that a mandatory message was returned to its publisher."""
         text = f"returned to its publisher: {event.reply_code} {event.reply_text}"
         self.recorder.note(event.message, event.channel.vhost.name, "returned", text)
 
     def refused(self, queue: BaseQueue, message: Message) -> None:
-        """A full queue did not take a message."""
+        """Record that a full queue rejected a message."""
         text = f"refused by queue {queue.name!r}, which is full"
         trail = self.recorder.trail(message, queue.vhost.name)
         self._keep_out(trail, queue.name, text)
         self.recorder.add(trail, "refused", text, queue.name)
 
     def dropped(self, message: Message, vhost: str, how: str) -> None:
-        """What was published enters none of its queues: a fault of the test has `refused` it, or
-        it is `lost`.
-        """
+        """Record that a fault discarded a published message. `how` is the verb for the report."""
         trail = self.recorder.trail(message, vhost)
         text = f"{how} by a fault of the test"
         for name in () if trail.published is None else trail.published.queues:
@@ -112,9 +110,9 @@ class RecordingWatcher:
         self.recorder.add(trail, "lost", f"{text}: it entered no queue")
 
     def _keep_out(self, trail: Trail, queue: str, why: str) -> None:
-        """A queue did not take a message that was routed to it."""
+        """Record that a message was routed to a queue but did not enter it."""
         if any(step.what == "entered" and step.queue == queue for step in trail.steps):
-            return  # one that came twice, by a fault, is there once
+            return  # only a duplicate from a fault was rejected; the original is there
         if trail.published is not None:
             trail.published.queues = _without(queue, trail.published.queues)
             trail.published.refusals[queue] = why
@@ -130,7 +128,7 @@ class RecordingWatcher:
         message: Message,
         to: Sequence[BaseQueue],
     ) -> None:
-        """An exchange lets go of a message that it held."""
+        """Record that an exchange released a delayed message."""
         self._coming = message
         names = tuple(queue.name for queue in to)
         trail = self.recorder.trail(held, vhost)
@@ -145,7 +143,7 @@ class RecordingWatcher:
         self.recorder.add(trail, "released", text)
 
     def moved(self, entry: Entry, message: Message, to: Sequence[BaseQueue], stays: bool) -> None:
-        """A message was moved, copied or deleted by hand."""
+        """Record that a message was manually moved, copied or deleted."""
         queue, trail = entry.queue, self._trail_in(entry)
         what = "copied" if stays else "moved" if to else "deleted"
         where = f" to {queue_names([each.name for each in to])}" if to else ""
@@ -158,11 +156,11 @@ class RecordingWatcher:
         self.recorder.name(trail, message)
 
     def annotated(self, entry: Entry, message: Message) -> None:
-        """An entry goes on with a changed copy of its message."""
+        """Link an entry's trail to the modified copy that replaces its message."""
         self.recorder.name(self._trail_in(entry), message)
 
     def lost(self, vhost: str, exchange: str, held: Sequence[Message]) -> None:
-        """An exchange was deleted that held messages."""
+        """Record that an exchange was deleted while it held delayed messages."""
         for message in held:
             trail = self.recorder.trail(message, vhost)
             if (sent := trail.published or trail.death) is not None:
@@ -177,15 +175,15 @@ class RecordingWatcher:
         return known or self.recorder.trail(original_of(entry), entry.queue.vhost.name)
 
     def _note(self, entry: Entry, what: str, text: str) -> None:
-        """One more step of the message in an entry."""
+        """Add a step to the trail of an entry's message."""
         self.recorder.add(self._trail_in(entry), what, text, entry.queue.name)
 
     def entered(self, entry: Entry) -> None:
-        """A message came into a queue."""
+        """Record that a message entered a queue."""
         queue, coming = entry.queue, self._coming
         message = original_of(entry)
         if coming is not None and message.body is coming.body and not self.recorder.known(message):
-            # The log keeps a copy.
+            # Storage has made a copy of the message.
             self.recorder.name(self.recorder.trail(coming, queue.vhost.name), message)
         trail = self.recorder.trail(message, queue.vhost.name)
         if queue.place is not None:
@@ -193,12 +191,12 @@ class RecordingWatcher:
         self.recorder.add(trail, "entered", f"entered queue {queue.name!r}", queue.name)
 
     def handed(self, entry: Entry) -> None:
-        """An entry is handed out; of a consumer `delivered` tells more."""
+        """Record a delivery by `basic.get`. Deliveries to consumers are recorded by `delivered`."""
         if self.getter is not None and entry.consumer is None:
             self._taken(self.getter, entry, "")
 
     def delivered(self, entry: Entry) -> None:
-        """A consumer gets an entry."""
+        """Record a delivery to a consumer."""
         queue, consumer = entry.queue, entry.consumer
         assert consumer is not None
         self.recorder.was_read(queue.vhost.name, queue.name)
@@ -216,12 +214,12 @@ class RecordingWatcher:
         text += ", redelivered" if entry.redelivered else ""
         self._note(entry, "delivered", text)
 
-    # -- out of queues
+    # -- leaving queues
 
     def settling(self, channel: Channel, settlement: Settlement) -> None:
-        """Deliveries of a channel are about to be settled, until `settled`.
+        """Record the start of a settlement, which lasts until `settled` is called.
 
-        `left` and `given_up` tell what comes of those that do not go back.
+        Entries that are not requeued are recorded later, when their queue reports their removal.
         """
         self._cause = cause = settlement.cause
         who = number_of_channel(channel)
@@ -234,17 +232,17 @@ class RecordingWatcher:
                 self._note(entry, "requeued", f"{by}: back in queue {queue.name!r}")
 
     def settled(self) -> None:
-        """The deliveries of `settling` are settled."""
+        """Mark the end of the settlement that `settling` started."""
         self._cause = self._by = ""
 
     def answered(self, channel: Channel, entry: Entry, cause: str) -> None:
-        """A delivery of a stream is settled, which changes nothing for the stream."""
+        """Record that a stream delivery was settled, which does not remove it from the stream."""
         if cause in ANSWERS:
             by = f"{ANSWERS[cause]} by {number_of_channel(channel)}"
             self._note(entry, "acked", f"{by}; stream {entry.queue.name!r} keeps it")
 
     def given_up(self, entry: Entry, reason: str) -> None:
-        """A queue gives up an entry, for one of the reasons of `x-death`."""
+        """Record that a queue is dead-lettering or dropping an entry, for an `x-death` reason."""
         queue = entry.queue
         trail = self._trail_in(entry)
         death = self._died(trail, queue, original_of(entry), reason)
@@ -257,11 +255,11 @@ class RecordingWatcher:
         self.recorder.add(trail, reason, text, queue.name)
 
     def left(self, entry: Entry) -> None:
-        """An entry has left its queue for good."""
+        """Record that an entry has left its queue permanently."""
         queue, consumer = entry.queue, getattr(entry, "consumer", None)
         if entry is self._leaving:
             self._leaving = None
-        elif not hasattr(entry, "tag"):  # it was never handed out
+        elif not hasattr(entry, "tag"):  # it was never delivered
             text = f"{'deleted with' if queue.deleted else 'removed from'} queue {queue.name!r}"
             if not queue.deleted:
                 text += ", which was purged" if queue.kind != "stream" else ": purged, or too old"
@@ -269,7 +267,7 @@ class RecordingWatcher:
         elif consumer is None and self.getter is not None:
             self._taken(self.getter, entry, ", which does not ack")
         elif consumer is not None and consumer.no_ack:
-            self.recorder.changed()  # `delivered` tells of it
+            self.recorder.changed()  # `delivered` records the step
         elif queue.deleted and self._cause not in {"", "ack"}:
             text = f"{self._by}: gone with queue {queue.name!r}, which was deleted"
             self._note(entry, "removed", text)
@@ -294,13 +292,13 @@ class RecordingWatcher:
 
     def _death_of(self, trail: Trail, queue: BaseQueue, message: Message) -> DeadMessage:
         death = self._given_up.pop((queue, message), None)
-        # Without one a full queue dead-letters what it refuses.
+        # There is no pending record when a full queue dead-letters a message that it rejected.
         return self._died(trail, queue, message, "maxlen") if death is None else death
 
     def dead_lettered(
         self, queue: BaseQueue, message: Message, letter: Message, to: Sequence[BaseQueue]
     ) -> None:
-        """A message that was given up travels on as a dead letter."""
+        """Record that a message was republished to a dead-letter exchange."""
         self._coming = letter
         vhost = queue.vhost.name
         trail = self.recorder.trail(message, vhost)
@@ -321,7 +319,7 @@ class RecordingWatcher:
         self.recorder.add(made, "dead-lettered", text, queue.name)
 
     def undeliverable(self, queue: BaseQueue, message: Message, exchange: str) -> None:
-        """The dead-letter exchange that a queue asks for is not there."""
+        """Record that a message was dropped because its dead-letter exchange does not exist."""
         vhost = queue.vhost.name
         self._death_of(self.recorder.trail(message, vhost), queue, message)
         text = f"gone: there is no dead-letter exchange {exchange!r}"
@@ -333,7 +331,7 @@ def _without(name: str, names: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def _to(message: Message, queues: Sequence[BaseQueue], names: Sequence[str], nowhere: str) -> str:
-    """Where a message goes now, in words."""
+    """Describe where a message is going, using `nowhere` if it reaches no queue."""
     if queues is HELD:
         return f"an exchange holds it for {milliseconds_in(message.headers[X_DELAY])} ms"
     return f"goes to {queue_names(names) or nowhere}"
