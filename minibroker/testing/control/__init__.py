@@ -1,6 +1,6 @@
-"""The HTTP endpoint by which tests in other languages control a test broker.
+"""The HTTP control API that tests in other languages use to drive a test broker.
 
-`serve_control` opens it; see docs/testing-other-languages.md.
+`serve_control` starts it; see docs/testing-other-languages.md.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ __all__ = ["BorrowedServer", "Endpoint", "HttpError", "Target", "routes", "serve
 
 
 def routes() -> Table:
-    """Everything that can be asked for."""
+    """Return the router with all routes of the control API."""
     index = Route("GET", "/", _index, "what there is")
     return Table([index, *CLOCK, *BROKER, *QUESTIONS, *FAULTS, *SNAPSHOTS])
 
@@ -31,7 +31,11 @@ def _index(_: Target, __: Request) -> object:
 
 
 def serve_control(target: Target, host: str = "127.0.0.1", port: int = 0) -> Endpoint:
-    """Open the endpoint of a broker under test. Raises OSError when it cannot listen there."""
+    """Start the control API for a test broker.
+
+    Raises:
+        OSError: The address cannot be bound.
+    """
     table = routes()
 
     def answer(method: str, path: str, fields: dict[str, object]) -> object:

@@ -1,6 +1,6 @@
-"""The routes that show a broker's contents, publish, reset, keep snapshots and move the clock.
+"""Routes that inspect a broker, publish, reset, manage snapshots and advance the clock.
 
-Everything that falls due has happened when they answer.
+All timers that are due have fired by the time a route responds.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from .routing import BODIES, Request, Route
 from .target import Target, number_of
 
 DEFAULT_LIMIT = 1000
-"""Messages that are shown if nobody says how many."""
+"""The number of messages listed when the request has no `limit`."""
 AT_ONCE = 0.0
-"""Seconds that a publish waits while publishers are blocked: the test is told at once."""
+"""Seconds that a publish waits while publishers are blocked. Zero, so the request fails at once."""
 
 
 def _queues(target: Target, request: Request) -> object:
@@ -84,7 +84,7 @@ def _close_connection(target: Target, request: Request) -> object:
     return {"closed": gone.name}
 
 
-# -- publishing
+# -- Publishing
 
 
 def _publish(target: Target, request: Request) -> object:
@@ -94,7 +94,7 @@ def _publish(target: Target, request: Request) -> object:
     mandatory = request.flag("mandatory")
     user = request.text("user", target.user())
     try:
-        encode_properties(properties)  # a broker in memory would only warn
+        encode_properties(properties)  # an in-process broker would only warn
         with target.broker.connect(request.vhost, user) as connection:
             channel = connection.channel()
             with vhost.guard:
@@ -131,7 +131,7 @@ def _properties(request: Request) -> Properties:
     return Properties(headers=headers or None, **said)
 
 
-# -- beginning anew
+# -- Reset and virtual hosts
 
 
 def _reset(target: Target, request: Request) -> object:
@@ -195,7 +195,7 @@ BROKER = (
 )  # fmt: skip
 
 
-# -- snapshots
+# -- Snapshots
 
 
 def _snapshots(target: Target, _: Request) -> object:
@@ -239,7 +239,7 @@ SNAPSHOTS = (
 )  # fmt: skip
 
 
-# -- the clock
+# -- Clock
 
 END_OF_TIME = 253_402_300_799_999
 """The last millisecond of the year 9999."""

@@ -1,7 +1,7 @@
-"""HTTP for the endpoint: JSON in, JSON out, for programs on this machine and for no browser.
+"""The HTTP server of the control API: JSON requests and responses, for local programs only.
 
-A server of the standard library in threads of its own: whoever waits for a broker to settle holds
-up nobody else.
+Requests from browsers are rejected. The server is the standard library's, with one thread per
+connection, so a request that waits for the broker to settle does not delay other requests.
 """
 
 from __future__ import annotations
@@ -23,18 +23,18 @@ from urllib.parse import parse_qsl, urlsplit
 from ...common.failures import Failures
 
 POLL = 0.05
-"""Seconds between two looks whether it is to end, and until what failed is tried again."""
+"""Seconds between checks for shutdown, and the delay before a failed operation is retried."""
 MAX_BODY = 64 << 20
-"""Bytes of a body."""
+"""The maximum size of a request body, in bytes."""
 OWN_NAMES = ("127.0.0.1", "localhost", "[::1]")
-"""What a client may call this machine. A page of a browser that was led here by a name of its own
-(DNS rebinding) calls it by that name.
+"""The host names accepted in the `Host` header. A web page that reaches this port through DNS
+rebinding sends its own host name and is rejected.
 """
 logger = logging.getLogger("minibroker.control")
 
 
 class HttpError(Exception):
-    """Refuses a request with a status and a reason. `more` is added to the JSON of the answer."""
+    """An HTTP error response with a status and a message. `extra` is merged into the JSON body."""
 
     def __init__(self, status: int, text: str, more: Mapping[str, object] | None = None) -> None:
         super().__init__(text)
@@ -43,15 +43,16 @@ class HttpError(Exception):
 
 
 class Endpoint(ThreadingHTTPServer):
-    """Listens on a loopback address, until `close`. Thread-safe.
+    """An HTTP server that listens on a loopback address until `close` is called. Thread-safe.
 
     Args:
-        answer: called in any thread with the method, the path and the fields; what it returns is
-            sent as JSON. Raises HttpError.
-        host: 127.0.0.1 or ::1.
-        port: 0 takes a free one.
+        handler: Called in any thread with the method, the path and the request fields. Its return
+            value is sent as JSON. It may raise `HttpError`.
+        host: `127.0.0.1` or `::1`.
+        port: The TCP port; 0 picks a free one.
 
-    Raises OSError when it cannot listen there.
+    Raises:
+        OSError: The address cannot be bound.
     """
 
     timeout = POLL
@@ -69,7 +70,7 @@ class Endpoint(ThreadingHTTPServer):
         super().__init__((host, port), _Handler)
         shown = f"[{host}]" if ":" in host else host
         self.url = f"http://{shown}:{self.server_port}"
-        """Where it is, without a slash at the end."""
+        """The base URL, without a trailing slash."""
         self._closed = False
         self._thread = threading.Thread(target=self._run, name="minibroker-control", daemon=True)
         self._thread.start()
@@ -77,25 +78,27 @@ class Endpoint(ThreadingHTTPServer):
     def _run(self) -> None:
         while not self._closed:
             try:
-                self.handle_request()  # or it is over after POLL
-            except Exception as error:  # noqa: BLE001 -- it is told, and the endpoint goes on
+                self.handle_request()  # returns after `timeout` if no request arrives
+            except Exception as error:  # noqa: BLE001 -- logged, and the server keeps running
                 self._failures.tell("the endpoint", error)
                 time.sleep(POLL)
 
     def close(self) -> None:
-        """Listen no more. Who is being answered is not waited for. Twice does nothing."""
+        """Stop listening, without waiting for requests in progress. Idempotent."""
         self._closed = True
         self._thread.join()
         self.server_close()
 
     def server_bind(self) -> None:
-        """As HTTPServer's, which asks for the name of the machine: that may take seconds."""
+        """Bind the socket, skipping `HTTPServer`'s host name lookup, which can take seconds."""
         socketserver.TCPServer.server_bind(self)
         self.server_name, self.server_port = "localhost", self.server_address[1]
 
     def get_request(self) -> tuple[socket.socket, object]:
-        """As that of the standard library, which asks for the next one at once if there is no file
-        descriptor for this one, again and again.
+        """Accept a connection, and pause after a failure.
+
+        Without the pause, the standard library retries in a busy loop when the process is out of
+        file descriptors.
         """
         try:
             return super().get_request()
@@ -105,7 +108,9 @@ class Endpoint(ThreadingHTTPServer):
             raise
 
     def handle_error(self, request: object, client_address: object) -> None:
-        """Whoever asked may be gone before the answer: that is no error of the broker."""
+        """Log an error from a request. A client that disconnected early is logged at
+        debug level.
+        """
         error = sys.exception()
         if isinstance(error, ConnectionError | TimeoutError) or error is None:
             logger.debug("%s", client_address, exc_info=True)  # noqa: LOG014 -- in a handler
@@ -117,7 +122,7 @@ class _Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     server_version = "minibroker"
     sys_version = ""
-    disable_nagle_algorithm = True  # or an answer waits for the client's delayed ACK: 40 ms
+    disable_nagle_algorithm = True  # avoids a 40 ms wait for the client's delayed ACK
     wbufsize = -1
 
     def _handle(self) -> None:
@@ -133,10 +138,10 @@ class _Handler(BaseHTTPRequestHandler):
         else:
             self._send(200, answer)
 
-    do_GET = do_POST = do_DELETE = _handle  # noqa: N815 -- the names that http.server calls
+    do_GET = do_POST = do_DELETE = _handle  # noqa: N815 -- http.server's method names
 
     def _guard(self, port: int) -> None:
-        """Refuse what a page in a browser could send, and what may be meant for somebody else."""
+        """Reject requests that could come from a browser or that are addressed to another host."""
         hosts = self.headers.get_all("Host", [])
         if len(hosts) != 1 or hosts[0].lower() not in [f"{name}:{port}" for name in OWN_NAMES]:
             self.close_connection = True
@@ -158,7 +163,7 @@ class _Handler(BaseHTTPRequestHandler):
         return {**dict(query), **content}
 
     def _content(self) -> dict[str, object]:
-        """The body, read whatever comes of it: the next request begins behind it."""
+        """Parse the JSON body. It is read even if invalid, so the connection stays usable."""
         body = self._body()
         if self.command == "POST" and self.headers.get_content_type() != "application/json":
             raise HttpError(415, "Content-Type: application/json is wanted")
@@ -166,7 +171,7 @@ class _Handler(BaseHTTPRequestHandler):
             content = json.loads(body or b"{}")
         except (ValueError, RecursionError) as error:
             raise HttpError(400, f"the body is no JSON: {error}") from None
-        if content is None:  # what Go makes of an empty map
+        if content is None:  # Go encodes a nil map as null
             return {}
         if not isinstance(content, dict):
             raise HttpError(400, "the body has to be an object: {...}")
@@ -196,14 +201,14 @@ class _Handler(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
     def send_error(self, code: int, message: str | None = None, explain: str | None = None) -> None:
-        """What http.server itself refuses, in JSON, too."""
+        """Send `http.server`'s own error responses as JSON."""
         self.close_connection = True
         if code == HTTPStatus.NOT_IMPLEMENTED:
             code, message = 405, f"{self.command} is not known: GET, POST, DELETE are"
         self._send(code, {"error": message or HTTPStatus(code).phrase})
 
-    def log_message(self, format: str, *args: object) -> None:  # noqa: A002 -- http.server's
-        """Quietly: a test asks a lot."""
+    def log_message(self, format: str, *args: object) -> None:  # noqa: A002 -- inherited name
+        """Log requests at debug level only, because tests send many."""
         logger.debug(format, *args)
 
 

@@ -1,4 +1,4 @@
-"""The routes that let a broker fail on purpose: see `minibroker.testing.faults`."""
+"""Routes that inject faults; see `minibroker.testing.faults`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ FILTERS = ("exchange", "queue", "routing_key", "connection", "vhost")
 HOW = ("do", "code", "text", "duration", "keep", "seed")
 
 
-# -- what a fault does
+# -- Actions
 
 
 def _duration(request: Request) -> str | float | None:
@@ -65,7 +65,7 @@ def _wanted_actions(request: Request, known: tuple[str, ...]) -> list[str]:
     return cast("list[str]", names)
 
 
-# -- making one
+# -- Adding faults
 
 
 def _add(target: Target, request: Request) -> object:
@@ -120,7 +120,7 @@ def _now(target: Target, request: Request) -> object:
     return {"happened": [_record_view(each) for each in happened]}
 
 
-# -- without a trigger
+# -- Faults without a trigger
 
 
 def _block(target: Target, request: Request) -> object:
@@ -143,7 +143,7 @@ def _split_writes(target: Target, request: Request) -> object:
     return _faults(target, request)
 
 
-# -- what there is, and what has happened
+# -- Listing and clearing faults
 
 
 def _clear(target: Target, request: Request) -> object:
@@ -177,7 +177,7 @@ def _record_view(record: FaultRecord) -> dict[str, object]:
     return {**views.of_time(record.time), "what": record.what, "text": record.text}
 
 
-# -- its process
+# -- Kill and restart
 
 
 def _kill(target: Target, request: Request) -> object:

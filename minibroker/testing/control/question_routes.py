@@ -1,4 +1,6 @@
-"""The routes that ask what happened, assert it, wait for it, and why: the test kit's questions."""
+"""Routes for the test kit's queries: history, assertions, `settle`, `explain`,
+`journey`, `lint`.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +21,7 @@ DEAD = ("vhost", "queue", "reason", *BODIES, "to")
 QUEUE = ("vhost", "name", "ready", "unacked", "consumers", "bodies", "within")
 
 
-# -- what happened
+# -- History
 
 
 def _published(target: Target, request: Request) -> object:
@@ -28,7 +30,7 @@ def _published(target: Target, request: Request) -> object:
 
 
 def _wanted(request: Request) -> dict[str, Any]:
-    """What a message has to be like, for `Assertions.published`."""
+    """Return the keyword arguments for `Assertions.published` that the request specifies."""
     wanted = request.texts("exchange", "routing_key", *TEXTS) | request.counts(*NUMBERS)
     if request.has("mandatory"):
         wanted["mandatory"] = request.flag("mandatory")
@@ -39,7 +41,7 @@ def _wanted(request: Request) -> dict[str, Any]:
 
 def _wanted_body(request: Request) -> dict[str, Any]:
     if "body_json" in request.fields:
-        request.content()  # refused if there is another one
+        request.content()  # raises if more than one body field is given
         return {"body": request.fields["body_json"]}
     body = request.content()
     return {} if body is None else {"body": body}
@@ -54,7 +56,7 @@ def _wanted_dead(request: Request) -> dict[str, Any]:
     return {**request.texts("queue", "reason", "to"), **_wanted_body(request)}
 
 
-# -- assertions: 409 with what there is instead
+# -- Assertions: a failure is a 409 that describes the actual state
 
 
 def _how_often(request: Request) -> dict[str, Any]:
@@ -88,7 +90,7 @@ def _assert_queue(target: Target, request: Request) -> object:
     return {"queue": name}
 
 
-# -- waiting
+# -- Waiting
 
 
 def _settle(target: Target, request: Request) -> object:
@@ -115,7 +117,7 @@ def _errors(target: Target, request: Request) -> object:
     return {"errors": [{"code": each.code, "text": each.text, "to": each.to} for each in found]}
 
 
-# -- why
+# -- Diagnostics
 
 
 def _explain(target: Target, request: Request) -> object:

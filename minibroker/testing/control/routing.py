@@ -1,4 +1,4 @@
-"""Which method and path lead to which function, and the request that it gets."""
+"""Request routing and request-field validation for the control API."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from .endpoint import HttpError
 from .target import Target
 
 BODIES = ("body", "body_base64", "body_json")
-"""The fields in which the body of a message can be given."""
+"""The request fields that can hold a message body."""
 
 
 @dataclass(slots=True)
 class Request:
-    """The name in a path, if it has one, and the fields of a query or a body.
+    """A parsed request: the `{name}` part of the path, if any, and the query or body fields.
 
-    A field that is missing or of the wrong type raises HttpError 400, which names it.
+    The accessors raise `HttpError` 400, naming the field, if it is missing or has the wrong type.
     """
 
     name: str
@@ -32,22 +32,22 @@ class Request:
 
     @property
     def vhost(self) -> str:
-        """The virtual host that is meant."""
+        """The virtual host that the request refers to; `/` by default."""
         return self.text("vhost", "/")
 
     def has(self, name: str) -> bool:
-        """Whether a field is there, and not null."""
+        """Return whether a field is present and not null."""
         return self.fields.get(name) is not None
 
     def text(self, name: str, default: str | None = None) -> str:
-        """A text; without a default it has to be there."""
+        """Return a string field. Without a default, the field is required."""
         value = self._value(name, default)
         if not isinstance(value, str):
             raise _wrong(name, value, "a text")
         return value
 
     def number(self, name: str, default: float | None = None) -> float:
-        """A number above or equal to 0, also as a text in a query."""
+        """Return a non-negative number. A numeric string, as in a query, is accepted too."""
         value = self._value(name, default)
         if isinstance(value, str):
             with suppress(ValueError):
@@ -59,14 +59,14 @@ class Request:
         return value
 
     def count(self, name: str, default: int | None = None) -> int:
-        """A whole number above or equal to 0."""
+        """Return a non-negative integer field."""
         value = self.number(name, default)
         if value != int(value):
             raise _wrong(name, value, "a whole number")
         return int(value)
 
     def flag(self, name: str, default: bool = False) -> bool:
-        """Yes or no: `true` or `false`, also as a text in a query."""
+        """Return a boolean field. The strings `true` and `false`, as in a query, are accepted."""
         value = self._value(name, default)
         if isinstance(value, str):
             value = {"true": True, "false": False}.get(value.lower(), value)
@@ -75,7 +75,7 @@ class Request:
         return value
 
     def table(self, name: str) -> dict[str, Any]:
-        """An object; an empty one if it is not there."""
+        """Return a JSON object field, or an empty dict if it is missing."""
         value = self._value(name, {})
         if isinstance(value, str):
             raise _wrong(name, value, "an object, in the body")
@@ -84,17 +84,17 @@ class Request:
         return value
 
     def texts(self, *names: str) -> dict[str, Any]:
-        """Those of these texts that are there, as keyword arguments."""
+        """Return the given string fields that are present, as keyword arguments."""
         return {name: self.text(name) for name in names if self.has(name)}
 
     def counts(self, *names: str) -> dict[str, Any]:
-        """Those of these whole numbers that are there, as keyword arguments."""
+        """Return the given integer fields that are present, as keyword arguments."""
         return {name: self.count(name) for name in names if self.has(name)}
 
     def content(self) -> bytes | None:
-        """The body of a message: `body` is a text, `body_base64` bytes, `body_json` anything.
+        """Return the message body, or `None` if the request has no body field.
 
-        None if there is none of them.
+        `body` is a string, `body_base64` holds bytes, and `body_json` is any JSON value.
         """
         said = [name for name in BODIES if name in self.fields]
         if len(said) > 1:
@@ -125,28 +125,31 @@ def _wrong(name: str, value: object, wanted: str) -> HttpError:
 
 @dataclass(slots=True)
 class Route:
-    """One thing that can be asked for."""
+    """One operation of the control API."""
 
     method: str
     path: str
-    """One part may be any name: `/queues/{name}`."""
+    """The URL path. One segment may be a placeholder: `/queues/{name}`."""
     answer: Callable[[Target, Request], object]
-    """What does it; the result is the answer, in values that JSON has. Raises HttpError."""
+    """Handles the request and returns a JSON-serializable response. May raise `HttpError`."""
     said: str
-    """What it does, in a line."""
+    """A short description, shown by `GET /` and in the reference."""
     fields: tuple[str, ...] = ()
-    """What may be in the query of a GET or DELETE, or in the body of a POST."""
+    """The fields allowed in the query of a GET or DELETE, or in the body of a POST."""
 
 
 @dataclass(slots=True)
 class Table:
-    """Routes. Thread-safe: it does not change."""
+    """A collection of routes. It is never modified, so it is thread-safe."""
 
     routes: Sequence[Route]
 
     def answer(self, target: Target, method: str, path: str, fields: dict[str, object]) -> object:
-        """Do what a route says. Raises HttpError: 404 for no route, 405 for the wrong method, 400
-        for fields that it does not have; and what the route raises.
+        """Call the handler of the route that matches a request, and return its result.
+
+        Raises:
+            HttpError: 404 for an unknown path, 405 for a wrong method, 400 for an unknown field, or
+                the handler's own error.
         """
         route, named = self._find(method, path)
         for name in fields:

@@ -1,4 +1,4 @@
-"""What the routes act on: a broker under test, its server, and what a reset leaves there."""
+"""The state that the routes act on: a test broker, its server, and data that survives a reset."""
 
 from __future__ import annotations
 
@@ -25,17 +25,18 @@ from .endpoint import HttpError
 
 T = TypeVar("T")
 FAR = 10 * 365 * 86_400_000
-"""Milliseconds: what is due only then is the end of nothing that a test waits for."""
+"""Deadlines further away than this many milliseconds are treated as no deadline."""
 
 
 class Target:
-    """A test broker as the routes use it. Thread-safe.
+    """A test broker with the helpers that the routes need. Thread-safe.
 
     Args:
-        broker: the broker under test; `server` is among those that it hosts.
-        server: who listens for clients.
-        kept: virtual hosts that are there again after a reset.
-        moved: called with the time, milliseconds since the epoch, whenever the clock was moved.
+        broker: The test broker.
+        server: The server that accepts client connections, hosted by `broker`.
+        initial_vhosts: Virtual hosts that are recreated after a reset.
+        on_clock_advance: Called with the new time, in milliseconds since the epoch, whenever the
+            clock is advanced.
     """
 
     def __init__(
@@ -49,27 +50,27 @@ class Target:
         self.server = server
         self.moved = moved
         self.snapshots: dict[str, Snapshot] = {}
-        """What was saved, by name. A reset leaves it as it is."""
+        """Saved snapshots by name. They survive a reset."""
         self._kept = tuple(kept)
         self._numbers = count(1)
 
-    # -- finding things; each raises HttpError with 404 and what there is
+    # -- Lookups; each raises HttpError 404 with the known names
 
     def vhost(self, name: str) -> VHost:
-        """The virtual host of this name."""
+        """Return the virtual host with this name."""
         return _look_up("virtual host", name, self.broker.vhosts)
 
     def at(self, name: str) -> TestVHost:
-        """The same, with the questions of the test kit."""
+        """Return the test kit's view of the virtual host with this name."""
         self.vhost(name)
         return self.broker.at(name)
 
     def queue(self, vhost: str, name: str) -> BaseQueue:
-        """The queue of this name. Called under the broker's lock."""
+        """Return the queue with this name. The caller holds the broker's lock."""
         return _look_up("queue", name, self.vhost(vhost).queues, f" in virtual host {vhost!r}")
 
     def connection(self, name: str) -> Connection:
-        """The connection of this name, or number. Called under the broker's lock."""
+        """Return the connection with this name or number. The caller holds the broker's lock."""
         connections = list(self.broker.model.connections())
         for each in connections:
             if name == str(number_of(each)):
@@ -77,13 +78,15 @@ class Target:
         return _look_up("connection", name, {each.name: each for each in connections})
 
     def snapshot(self, name: str) -> Snapshot:
-        """What was saved under this name."""
+        """Return the snapshot saved under this name."""
         return _look_up("snapshot", name, self.snapshots)
 
-    # -- time
+    # -- Time
 
     def manual_clock(self) -> ManualClock:
-        """The clock that a test moves. Raises HttpError with 409 where there is none."""
+        """Return the broker's manual clock, or raise `HttpError` 409 if it uses the
+        system clock.
+        """
         clock = self.broker.clock
         if not isinstance(clock, ManualClock):
             raise HttpError(409, "the clock is the system's: start the broker with --clock manual")
@@ -91,39 +94,42 @@ class Target:
 
     @property
     def deadline(self) -> int | None:
-        """When something falls due next, milliseconds since the epoch; None: nothing will."""
+        """The time of the next timer, in milliseconds since the epoch, or `None` if
+        there is none.
+        """
         deadline = self.broker.next_deadline()
         if deadline is None or deadline - self.broker.clock.now() > FAR:
-            return None  # that of a handshake, which is as good as none
+            return None  # a handshake timeout, which effectively never expires
         return deadline
 
     def barrier(self) -> None:
-        """Return when the server has read what clients have sent, and written what it has for them.
+        """Block until the server has read pending client data and written pending output.
 
-        As far as a turn of its loop goes: half a megabyte of each connection.
+        This covers one event-loop iteration, which reads up to half a megabyte per connection.
         """
-        for _ in range(2):  # what is asked for in a turn comes before what is read in it
+        for _ in range(2):  # within an iteration, scheduled calls run before sockets are read
             self.server.ask(lambda _: None, PATIENCE)
 
-    # -- virtual hosts
+    # -- Virtual hosts
 
     def url(self, vhost: str, native: bool = False) -> str:
-        """Where clients reach a virtual host, with the guest's password if there is a guest."""
+        """Return the URL of a virtual host, with the guest login if no users are defined."""
         scheme, _, rest = (self.server.native_url if native else self.server.url).partition("://")
         login = "" if self.broker.users.by_name else f"{GUEST}:{GUEST}@"
         return f"{scheme}://{login}{rest}/{quote(vhost, safe='')}"
 
     def add_vhost(self, name: str) -> None:
-        """Make a virtual host in which each user may do what it may do in "/".
+        """Create a virtual host in which every user has the same permissions as in `/`.
 
-        Raises PreconditionFailed for a name that is too long.
+        Raises:
+            PreconditionFailed: The name is too long.
         """
         self.broker.add_vhost(name)
         for user in list(self.broker.users.by_name.values()):
             self._allow(user, name, "/")
 
     def _allow(self, user: User, vhost: str, place: str) -> None:
-        """Let a user do in a virtual host what it may do, or might, in another place."""
+        """Give a user the permissions in `vhost` that `user` lists for `source_vhost`, if any."""
         allowed = user.permissions.get(place)
         if allowed is not None:
             self.broker.set_permissions(
@@ -136,32 +142,32 @@ class Target:
             )
 
     def fresh_name(self) -> str:
-        """The name of a virtual host that nobody has used."""
+        """Return a virtual host name that has not been used yet."""
         while True:
             name = f"fresh-{next(self._numbers)}"
             if name not in self.broker.vhosts:
                 return name
 
     def user(self) -> str:
-        """Whose name a message is published in, if nobody says: the first user, or the guest."""
+        """Return the user that publishes when a request names none: the first user, or guest."""
         return next(iter(self.broker.users.by_name), GUEST)
 
     def take_unused_faults(self, vhost: str | None = None) -> list[str]:
-        """The faults that were asked for and never happened, each with what came nearest."""
+        """Take the faults that never fired, and describe each with its closest miss."""
         return [each.text for each in self.broker.faults.take_unused(vhost)]
 
     def reset(self) -> None:
-        """Make the broker as it was at the start, but for its time: see `TestBroker.reset`."""
+        """Restore the broker's initial state, except for the time; see `TestBroker.reset`."""
         users = [user.copy() for user in self.broker.users.by_name.values()]
         self.broker.reset()
         for name in self._kept:
             self.broker.add_vhost(name)
-            for user in users:  # its permissions went with the virtual host
+            for user in users:  # permissions were deleted with the virtual host
                 self._allow(user, name, name)
 
 
 def number_of(connection: Connection) -> int:
-    """The number of a connection, which is in its name: connections are numbered as they come."""
+    """Return the sequence number that is part of a connection's name, or 0 if it has none."""
     found = re.search(r"[0-9]+", connection.name)
     return 0 if found is None else int(found[0])
 
@@ -176,12 +182,15 @@ def _look_up(what: str, name: str, known: Mapping[str, T], where: str = "") -> T
 
 
 class BorrowedServer(HostedServer):
-    """A server that somebody else runs and closes. Made in its loop, used from other threads."""
+    """A `HostedServer` wrapper for a server that the caller runs and closes.
 
-    def __init__(self, server: Server) -> None:  # it has no thread of its own to start
+    Create it in the server's event loop, and use it from other threads.
+    """
+
+    def __init__(self, server: Server) -> None:  # no super().__init__(): that starts a thread
         self._server = server
         self._loop = asyncio.get_running_loop()
         self._thread = threading.current_thread()
 
     def close(self, timeout: float = PATIENCE) -> None:
-        """Nothing: the loop and its server are somebody else's."""
+        """Do nothing, because the caller owns the event loop and the server."""

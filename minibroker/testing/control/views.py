@@ -1,4 +1,4 @@
-"""What is in a broker, as JSON. Called under the broker's lock."""
+"""JSON representations of broker objects. Callers hold the broker's lock."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from ..watching.messages import DeadMessage, PublishedMessage, QueuedMessage
 
 
 def of_value(value: object) -> object:
-    """A value of a table: bytes as `{"base64": ...}`, times in ISO 8601, decimals as text."""
+    """Convert a field value: bytes to `{"base64": ...}`, times to ISO 8601, decimals to strings."""
     return for_people(value, lambda data: {"base64": bytes_to_json(data)})
 
 
 def iso_time(time: int) -> str | None:
-    """Milliseconds since the epoch in ISO 8601, UTC; None after the year 9999."""
+    """Format milliseconds since the epoch as ISO 8601 in UTC; return `None` after the year 9999."""
     try:
         return as_datetime(time).isoformat(timespec="milliseconds")
     except OverflowError:
@@ -26,12 +26,12 @@ def iso_time(time: int) -> str | None:
 
 
 def of_time(time: int) -> dict[str, object]:
-    """When something happened, in both forms."""
+    """Return a time both in milliseconds since the epoch and in ISO 8601."""
     return {"time": time, "iso": iso_time(time)}
 
 
 def of_message(message: Message) -> dict[str, object]:
-    """A message: `body` is text where it is UTF-8, or else null; `body_base64` is always there."""
+    """Describe a message. `body` is null unless it is valid UTF-8; `body_base64` is always set."""
     properties = message.properties.as_dict()
     headers = properties.pop("headers", {})
     try:
@@ -50,7 +50,7 @@ def of_message(message: Message) -> dict[str, object]:
 
 
 def of_queued(record: QueuedMessage) -> dict[str, object]:
-    """A message in a queue."""
+    """Describe a message in a queue."""
     return {
         **of_message(record.message),
         "redelivered": record.redelivered,
@@ -59,7 +59,7 @@ def of_queued(record: QueuedMessage) -> dict[str, object]:
 
 
 def of_published(record: PublishedMessage) -> dict[str, object]:
-    """A message that was published."""
+    """Describe a published message and how it was routed."""
     return {
         **of_message(record.message),
         "time": record.time,
@@ -72,7 +72,7 @@ def of_published(record: PublishedMessage) -> dict[str, object]:
 
 
 def of_dead_letter(record: DeadMessage) -> dict[str, object]:
-    """A message that a queue gave up."""
+    """Describe a message that a queue dead-lettered or dropped."""
     return {
         **of_message(record.message),
         "time": record.time,
@@ -84,7 +84,7 @@ def of_dead_letter(record: DeadMessage) -> dict[str, object]:
 
 
 def of_queue(queue: BaseQueue) -> dict[str, object]:
-    """A queue."""
+    """Describe a queue with its declaration and counts."""
     declaration = queue.declaration
     return {
         "name": queue.name,
@@ -100,7 +100,7 @@ def of_queue(queue: BaseQueue) -> dict[str, object]:
 
 
 def of_exchange(exchange: Exchange) -> dict[str, object]:
-    """An exchange."""
+    """Describe an exchange."""
     return {
         "name": exchange.name,
         "type": exchange.type,
@@ -112,7 +112,7 @@ def of_exchange(exchange: Exchange) -> dict[str, object]:
 
 
 def of_bindings(vhost: VHost) -> list[dict[str, object]]:
-    """All bindings but those of the default exchange, which every queue has."""
+    """Describe all bindings of a virtual host, except the default exchange's implicit ones."""
     return [
         {
             "source": each.source.name,
@@ -128,7 +128,7 @@ def of_bindings(vhost: VHost) -> list[dict[str, object]]:
 
 
 def of_connection(connection: Connection) -> dict[str, object]:
-    """A connection with its channels and consumers."""
+    """Describe a connection with its channels and consumers."""
     return {
         "name": connection.name,
         "user": connection.user,
@@ -146,7 +146,7 @@ def of_connection(connection: Connection) -> dict[str, object]:
 
 
 def of_consumer(consumer: Consumer) -> dict[str, object]:
-    """A consumer."""
+    """Describe a consumer."""
     return {
         "tag": consumer.tag,
         "queue": consumer.queue.name,
