@@ -1,6 +1,6 @@
-"""The same programs on two brokers: what clients see must be equal.
+"""Differential testing: run the same programs on two brokers and compare the client-side results.
 
-A program is data (`program`) that a generator makes from a seed (`generate`); it is performed on
-each broker (`execute`), as a client. `comparison` does that for many programs; one that shows a
-difference is cut down to the operations that are needed for it (`shrinking`).
+A program is plain data (`program`), generated from a seed (`generate`) and run on each broker by an
+AMQP client (`execute`). `comparison` does this for many programs. A program that shows a difference
+is reduced to the operations needed to reproduce it (`shrinking`).
 """

@@ -1,8 +1,8 @@
-"""What a client knows of one channel of its own: what it waits for, and what it may settle.
+"""The client-side state of one channel: outstanding replies and unsettled deliveries.
 
-Two queues that deliver to one channel do so in any order. So that this is no difference, the
-deliveries of one operation are counted queue by queue, in the order of their names: these counts
-are the tags that a program and its record speak of, and `tags` leads back to the real ones.
+Two queues that deliver to one channel may interleave in any order. To keep that from counting as a
+difference, the deliveries caused by one operation are renumbered queue by queue, in order of queue
+name. Programs and their records use these normalized tags, and `tags` maps them to the real ones.
 """
 
 from __future__ import annotations
@@ -13,11 +13,11 @@ from ...wire.amqp import spec
 from ...wire.as_json import Json
 
 UNKNOWN = "?"
-"""Where a delivery belongs whose consumer tag is of no consumer."""
+"""The queue name used for a delivery with an unknown consumer tag."""
 
 
 class Arrival(NamedTuple):
-    """Something that came on a channel: an event, and for a delivery what it belongs to."""
+    """An event received on a channel. A delivery also has its queue, ack mode and real tag."""
 
     event: Json
     queue: str | None = None
@@ -26,87 +26,89 @@ class Arrival(NamedTuple):
 
 
 class ChannelView:
-    """One channel as its client sees it."""
+    """The state of one channel as its client sees it."""
 
     def __init__(self) -> None:
         self.arrivals: list[Arrival] = []
-        """What the operation led to; what comes at the channel's end included."""
+        """The events that the current operation caused, including any sent as the
+        channel closed.
+        """
         self.acked: list[int] = []
         self.nacked: list[int] = []
-        """Publishes that were confirmed, one way or the other, during the operation."""
+        """The publishes that were acked and nacked during the current operation."""
         self.reset()
 
     def reset(self) -> None:
-        """The channel is not open."""
+        """Return to the state of a closed channel."""
         self.open = False
         self.awaiting: list[str] = []
-        """The replies that have to come."""
+        """The names of the outstanding replies."""
         self.barriers = 0
-        """How often it was asked whether anything is still to come."""
+        """The number of unanswered barriers (`channel.flow` requests)."""
         self.opening = 0
-        """How often it was opened without the program saying so."""
+        """The number of unanswered `channel.open` requests that are not in the program."""
         self.confirming = self.transactional = False
         self.published = 0
         self.unconfirmed: set[int] = set()
         self.consumers: dict[str, tuple[str, bool]] = {}
-        """Queue, as the program calls it, and `no_ack` by consumer tag."""
+        """The queue (by its name in the program) and `no_ack` flag of each consumer tag."""
         self.starting: list[tuple[str, bool]] = []
         self.getting: list[tuple[str, bool]] = []
-        """The same of consumers and gets that are not answered yet."""
+        """The queue and `no_ack` flag of each unanswered `basic.consume` and `basic.get`."""
         self.tags: dict[int, int] = {}
-        """The real delivery tags by the tags of this record."""
+        """Real delivery tags by normalized tag."""
         self.ends: dict[int, int] = {}
-        """Where the order was any: the last tag of the operation, instead."""
+        """For deliveries whose order was arbitrary: the last real tag of their operation."""
         self.unsettled: list[int] = []
         self.pending: list[int] = []
-        """Those settled in a transaction that is not over."""
+        """The normalized tags that were settled in the current transaction."""
 
     @property
     def busy(self) -> bool:
-        """Whether something has to come still."""
+        """Whether a reply or confirm is still outstanding."""
         return bool(self.awaiting or self.barriers or self.unconfirmed)
 
-    # -- publishing
+    # -- Publishing
 
     def note_mode(self, method: str) -> None:
-        """A method that may change the mode of the channel is being sent."""
+        """Track confirm mode and transaction state for a method that is being sent."""
         if method == "confirm.select":
             self.confirming = not self.transactional
         elif method == "tx.select":
             self.transactional = not self.confirming
         elif method in {"tx.commit", "tx.rollback"}:
-            if method == "tx.rollback":  # what was settled comes back
+            if method == "tx.rollback":  # the deliveries become unacked again
                 self.unsettled = sorted(self.unsettled + self.pending)
             self.pending = []
 
     def count_publish(self) -> None:
-        """A message is being published: it will be confirmed, if that was asked for."""
+        """Count a publish, and expect a confirm for it if the channel is in confirm mode."""
         if self.confirming:
             self.published += 1
             self.unconfirmed.add(self.published)
 
     def confirmed(self, method: spec.BasicAck | spec.BasicNack) -> None:
-        """A confirm came."""
+        """Record a publisher confirm."""
         tags = [method.delivery_tag]
         if method.multiple:
             tags = sorted(each for each in self.unconfirmed if each <= method.delivery_tag)
         self.unconfirmed.difference_update(tags)
         (self.acked if isinstance(method, spec.BasicAck) else self.nacked).extend(tags)
 
-    # -- deliveries
+    # -- Deliveries
 
     def delivered(self, method: spec.BasicDeliver, event: Json) -> None:
-        """A consumer got a message."""
+        """Record a `basic.deliver`."""
         queue, no_ack = self.consumers.get(method.consumer_tag, (UNKNOWN, False))
         self.arrivals.append(Arrival(event, queue, no_ack, method.delivery_tag))
 
     def got(self, method: spec.BasicGetOk, event: Json) -> None:
-        """A `basic.get` got a message."""
+        """Record a `basic.get-ok`."""
         queue, no_ack = self.getting.pop(0) if self.getting else (UNKNOWN, False)
         self.arrivals.append(Arrival(event, queue, no_ack, method.delivery_tag))
 
     def take_deliveries(self) -> dict[str, list[Json]]:
-        """The deliveries that came, by queue, with the record's tags; they are not kept."""
+        """Remove and return the received deliveries, grouped by queue, with normalized tags."""
         deliveries = [each for each in self.arrivals if each.queue is not None]
         self.arrivals = [each for each in self.arrivals if each.queue is None]
         real = sorted(each.tag for each in deliveries)
@@ -121,10 +123,10 @@ class ChannelView:
             self.ends.update(dict.fromkeys(real, real[-1]))
         return found
 
-    # -- settling
+    # -- Settling
 
     def resolve(self, wanted: Json, multiple: bool) -> int | None:
-        """The real tag of what an operation settles; None if there is nothing to settle."""
+        """Return the real tag for an operation's delivery tag, or `None` if it matches nothing."""
         if not isinstance(wanted, list):
             return self.tags.get(wanted, int(wanted))
         which, index = wanted
@@ -134,7 +136,9 @@ class ChannelView:
         return self.ends.get(shown, self.tags[shown]) if multiple else self.tags[shown]
 
     def settle(self, tag: int, multiple: bool) -> None:
-        """A real tag is being settled; with `multiple` all up to it, or all of them for 0."""
+        """Mark a real tag as settled; with `multiple`, all tags up to it, or all tags
+        if it is 0.
+        """
         gone = {
             each
             for each in self.unsettled

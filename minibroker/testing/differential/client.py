@@ -1,7 +1,7 @@
-"""One connection of a program: its operations go out, and what comes is sorted by channel.
+"""One connection of a program: sends its operations and sorts incoming methods by channel.
 
-It behaves as clients do: it answers a close, and opens its connection and its channels again when
-it needs them.
+Like a real client, it acknowledges a close, and reopens its connection and channels when it needs
+them again.
 """
 
 from __future__ import annotations
@@ -20,46 +20,50 @@ from .program import Operation, Symbols
 from .raw_connection import END, TIMEOUT, Address, RawConnection
 
 SPARE_CHANNEL = 1999
-"""Opened where there is no other to be asked on."""
+"""The channel that is opened for a barrier when no other channel is open."""
 CALL_CHANNEL = 2000
-"""For what is no part of a program: see `Client.call`."""
+"""The channel for requests that are not part of the program; see `Client.call`."""
 
 
 class Client:
-    """A connection that may be opened many times."""
+    """A client whose connection is opened on demand, possibly many times."""
 
     def __init__(self, address: Address, symbols: Symbols) -> None:
         self.address = address
         self.symbols = symbols
         self.link: RawConnection | None = None
         self.closing = False
-        """Whether the connection is coming to its end."""
+        """Whether the connection is closing."""
         self.ended = False
-        """Whether it came to its end, since this was last set to False."""
+        """Whether the connection has closed since this flag was last cleared."""
         self.channels: defaultdict[int, ChannelView] = defaultdict(ChannelView)
         self.events = 0
-        """How many methods came, not counting the answers to `ask` and `call`."""
+        """The number of methods received, excluding replies to `send_barriers` and `call`."""
         self._calls: list[spec.MethodRecord] = []
-        """Those that are not answered yet."""
+        """The requests from `call` that have no reply yet."""
         self._answers: list[Command] = []
         self._is_call_channel_open = False
 
     @property
     def busy(self) -> bool:
-        """Whether something has to come still."""
+        """Whether a reply, a confirm or the end of the connection is still outstanding."""
         return self.link is not None and (
             self.closing or bool(self._calls) or any(each.busy for each in self.channels.values())
         )
 
-    # -- out
+    # -- Sending
 
     def connect(self) -> RawConnection:
-        """The connection, which is opened if it is not. Raises CannotConnect."""
+        """Return the connection, opening it if necessary. Raises `CannotConnect`."""
         self.link = self.link or RawConnection(self.address)
         return self.link
 
     def perform(self, operation: Operation) -> bool:
-        """Send what an operation is; False if there is nothing to send. Raises ValueError."""
+        """Send an operation. Return `False` if it was skipped because there is nothing to settle.
+
+        Raises:
+            ValueError: The operation is invalid.
+        """
         if operation.method == "connection.drop":
             self._drop()
             return True
@@ -75,9 +79,10 @@ class Client:
             raise ValueError(f"{operation} cannot be sent: {error}") from None
 
     def competing(self) -> list[int]:
-        """The channels that consume or hold something, if there are several.
+        """Return the channels that have consumers or unsettled deliveries, if there are several.
 
-        When their connection ends they end in any order, and may deliver to each other until then.
+        When the connection closes, these channels close in an arbitrary order, and messages that
+        one requeues may be delivered to another.
         """
         found = [
             number
@@ -87,19 +92,19 @@ class Client:
         return found if len(found) > 1 and self.link is not None and not self.closing else []
 
     def close_channel(self, number: int) -> None:
-        """Close one channel, without the program saying so."""
+        """Close a channel, as a step that is not part of the program."""
         assert self.link is not None
         self.channels[number].awaiting.append("channel.close-ok")
         self.link.send(number, spec.ChannelClose(200, "done"))
 
     def close(self) -> None:
-        """Close the connection, if it is open."""
+        """Close the connection if it is open."""
         if self.link is not None and not self.closing:
             self.closing = True
             self.link.send(0, spec.ConnectionClose(200, "done"))
 
     def ask(self) -> None:
-        """Ask each channel for an answer that comes behind all others."""
+        """Send a request on each open channel whose reply arrives after all earlier output."""
         if self.link is None or self.closing:
             return
         if not any(each.open for each in self.channels.values()):
@@ -110,10 +115,10 @@ class Client:
                 self.link.send(number, spec.ChannelFlow(active=True))
 
     def call(self, methods: Sequence[spec.MethodRecord]) -> list[Command]:
-        """Send methods at once, if the connection is open, and wait for their answers.
+        """Send methods in one batch, if the connection is open, and wait for their replies.
 
-        What closes the channel is an answer. What ends the connection is the last one; there are
-        fewer, too, when the broker is silent.
+        A `channel.close` counts as a reply. A `connection.close` is the last reply. The result is
+        also shorter than `methods` if the broker does not respond in time.
         """
         if not methods or self.link is None or self.closing:
             return []
@@ -130,7 +135,7 @@ class Client:
             link.send(CALL_CHANNEL, method)
 
     def _open(self, link: RawConnection, channel: int) -> None:
-        """Open a channel that is not open, without the program saying so."""
+        """Open a channel if it is closed, as a step that is not part of the program."""
         view = self.channels[channel]
         if not view.open:
             link.send(channel, spec.ChannelOpen())
@@ -139,7 +144,7 @@ class Client:
             view.awaiting.append("channel.open-ok")
 
     def give_up(self) -> None:
-        """Record what should have come, and wait for it no longer."""
+        """Record the outstanding replies as missing, and stop waiting for them."""
         for view in self.channels.values():
             if view.busy:
                 waited = {
@@ -188,7 +193,7 @@ class Client:
         return True
 
     def _expect(self, view: ChannelView, operation: Operation, fields: dict[str, Any]) -> None:
-        """Note what an operation that is being sent will lead to."""
+        """Update the channel's state and expected replies for an operation that is being sent."""
         name = operation.method
         reply = reply_of(name)
         if reply and not fields.get("nowait"):
@@ -209,10 +214,10 @@ class Client:
         else:
             view.note_mode(name)
 
-    # -- in
+    # -- Receiving
 
     def read(self, deadline: float) -> None:
-        """Take what came, waiting for it until the deadline."""
+        """Process incoming methods, waiting for them until the deadline at most."""
         if self.link is not None:
             for incoming in self.link.receive(deadline):
                 self._take(incoming)
@@ -260,10 +265,10 @@ class Client:
         if isinstance(incoming.method, spec.ChannelClose):
             link.send(CALL_CHANNEL, spec.ChannelCloseOk())
             self._is_call_channel_open = False
-            self._send_calls(link)  # the broker has dropped the others
+            self._send_calls(link)  # the broker discarded the remaining requests
 
     def _react(self, link: RawConnection, view: ChannelView, incoming: Command) -> None:
-        """Keep track of consumers and gets, and answer a close."""
+        """Track consumers and gets, and acknowledge a close."""
         match incoming.method:
             case spec.BasicGetEmpty() if view.getting:
                 view.getting.pop(0)
@@ -278,14 +283,14 @@ class Client:
                 view.reset()
             case spec.ConnectionClose():
                 link.send(0, spec.ConnectionCloseOk())
-                self.closing = True  # nothing comes any more but the end
+                self.closing = True  # only the end of the stream follows
                 self._reset_channels()
             case spec.ConnectionCloseOk():
                 self._drop()
 
 
 def wait_for(clients: Sequence[Client], timeout: float) -> None:
-    """Wait until every answer is there; what is not after so many seconds is given up."""
+    """Wait for all outstanding replies; record any still missing after `timeout` seconds."""
     deadline = monotonic() + timeout
     while busy := [each for each in clients if each.busy]:
         over = monotonic() >= deadline

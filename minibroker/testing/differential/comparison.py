@@ -1,4 +1,4 @@
-"""Runs a program on two brokers, and finds and describes where their records differ."""
+"""Runs a program on two brokers, then finds and describes the differences in their records."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from .shrinking import shrink
 
 
 def announced_version(address: Address) -> str:
-    """The version that a broker tells its clients; "" for none. Raises CannotConnect."""
+    """Return the version that a broker announces, or `""`. Raises `CannotConnect`."""
     client = Client(address, Symbols(""))
     version = client.connect().version
     client.close()
@@ -28,7 +28,7 @@ def announced_version(address: Address) -> str:
 
 
 def nearest_profile(version: str) -> str:
-    """The name of the profile that is nearest to a version of RabbitMQ; the oldest for none."""
+    """Return the name of the profile closest to a RabbitMQ version, or the oldest if unknown."""
     return min(PROFILES, key=lambda name: abs(_rank(PROFILES[name].version) - _rank(version)))
 
 
@@ -38,17 +38,17 @@ def _rank(version: str) -> int:
 
 
 class Difference(NamedTuple):
-    """The first operation that two brokers did not answer alike."""
+    """The first operation for which two brokers behaved differently."""
 
     at: int
-    """The index of the operation; behind the last one at the end."""
+    """The index of the operation. Indexes past the last operation refer to the final cleanup."""
     expected: Json
     found: Json
-    """What was observed that is not in the other, by where it was observed."""
+    """The observations that differ between the two records, keyed by where they were made."""
 
 
 def first_difference(expected: Sequence[Json], found: Sequence[Json]) -> Difference | None:
-    """The first difference between two records, None if they are equal."""
+    """Return the first difference between two records, or `None` if they are equal."""
     for index, (one, other) in enumerate(zip(expected, found, strict=True)):
         if one != other:
             keys = sorted({*one, *other}, key=str)
@@ -62,7 +62,7 @@ def first_difference(expected: Sequence[Json], found: Sequence[Json]) -> Differe
 
 
 def describe(program: Program, difference: Difference) -> str:
-    """A program and where it ended differently, as lines of text."""
+    """Format a program and its first difference as text."""
     lines = [f"program of seed {program.seed}:"]
     for index, operation in enumerate(program.operations):
         mark = ">" if index == difference.at else " "
@@ -91,23 +91,24 @@ QUICK = WaitLimits()
 PATIENT = WaitLimits(rounds=3, pause=0.01, timeout=10.0)
 INTERNAL_ERROR = '"reply_code": 541'
 REPETITIONS = 3
-"""How often a program runs again on the broker that is the measure."""
+"""How often a program is rerun on the reference broker to check that it is deterministic."""
 
 
 class Outcome(NamedTuple):
-    """What became of one program."""
+    """The result of comparing one program."""
 
     kind: str
-    """EQUAL or DIFFERENT; UNSTEADY where the measure itself has more than one answer, BROKEN where
-    it says that it failed: nobody is to be equal to that."""
+    """`EQUAL`, `DIFFERENT`, `UNSTEADY` (the result is nondeterministic or depends on timing) or
+    `BROKEN` (the reference broker reported an internal error, which need not be imitated).
+    """
     program: Program
-    """Shrunk where it is DIFFERENT."""
+    """The program, already shrunk if the outcome is `DIFFERENT`."""
     difference: Difference | None = None
     record: Sequence[Json] = ()
-    """What the measure does, if the other does something different."""
+    """The reference broker's record, if the outcome is `DIFFERENT`."""
 
     def as_json(self) -> Json:
-        """What is worth keeping of a difference: the program can be run again from it."""
+        """Return the difference as JSON, including the program so that it can be rerun."""
         assert self.difference is not None
         return {
             "program": self.program.to_json(),
@@ -117,7 +118,10 @@ class Outcome(NamedTuple):
 
 
 class Comparison:
-    """Two brokers that are compared. Has to be closed. Raises CannotConnect, as all its methods."""
+    """A comparison of a target broker with a reference broker. Call `close` when done.
+
+    The constructor and all methods may raise `CannotConnect`.
+    """
 
     def __init__(self, measure: Address, target: Address) -> None:
         self.token = f"d{secrets.token_hex(3)}"
@@ -130,12 +134,12 @@ class Comparison:
             raise
 
     def close(self) -> None:
-        """Leave both brokers as they were."""
+        """Clean up on both brokers and disconnect."""
         self._measure.close()
         self._target.close()
 
     def compare(self, program: Program) -> Outcome:
-        """Run a program on both brokers, and shrink it if they differ."""
+        """Run a program on both brokers, and shrink it if the results differ."""
         self._number += 1
         expected = self._record(self._measure, program, QUICK)
         if expected == self._record(self._target, program, QUICK):
@@ -147,7 +151,7 @@ class Comparison:
         return smaller if smaller.kind == DIFFERENT else outcome
 
     def _judge(self, program: Program) -> Outcome:
-        """Whether a program is to be trusted, and whether the brokers differ in it then."""
+        """Rerun a program carefully, check that it is deterministic, and return the outcome."""
         expected = self._record(self._measure, program, PATIENT)
         found = self._record(self._target, program, PATIENT)
         if INTERNAL_ERROR in json.dumps(expected):
@@ -163,10 +167,10 @@ class Comparison:
         return Outcome(DIFFERENT, program, difference, expected)
 
     def _only_at_once(self, program: Program) -> bool:
-        """Whether the brokers agree when nothing is published before all before it has settled.
+        """Return whether the brokers agree once each message is published and settled separately.
 
-        Then it is the pace that they differ in: what the first of several messages causes
-        elsewhere, a letter say, may come before the second one or behind it.
+        If so, they differ only in timing: a side effect of the first of several messages, such as a
+        dead letter, may arrive before or after the second message.
         """
         slower = program.one_by_one()
         if len(slower.operations) == len(program.operations):
@@ -175,7 +179,9 @@ class Comparison:
         return expected == self._record(self._target, slower, PATIENT)
 
     def _differs(self, program: Program) -> bool:
-        """Whether the brokers differ, without being sure: there are many to ask this of."""
+        """Check quickly whether the brokers differ. Not conclusive, but shrinking
+        needs many runs.
+        """
         expected = self._record(self._measure, program, QUICK)
         if expected == self._record(self._target, program, QUICK):
             return False

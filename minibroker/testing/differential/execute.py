@@ -1,13 +1,13 @@
-"""Performs a program on one broker and records what its clients see.
+"""Runs a program on one broker and records everything that its clients receive.
 
-After each operation it waits until nothing more comes, without sleeping: every channel is asked for
-an answer that comes behind everything else, and every queue for its counts, until two such rounds
-bring nothing new. What comes belongs to the operation before.
+After each operation, the runner waits for the broker to become quiet, without sleeping. It sends a
+barrier request on every channel and reads the counts of every queue, until two consecutive rounds
+show no change. Everything received until then is attributed to that operation.
 
-A record is a list of observations: one for each operation, one for each connection that is closed
-at the end, and one for what is left. An observation has a list of events for each channel ("0.1"),
-one for what each queue delivered there ("0.1 from ~q"), the confirms, the cancelled consumers, and
-the queues whose counts have changed.
+A record is a list of observations: one per operation, one per connection that is closed at the end,
+and one for the final state. An observation has a list of events per channel ("0.1"), a list of
+deliveries per channel and queue ("0.1 from ~q"), the confirms, the cancelled consumers, and the
+queues whose counts changed.
 """
 
 from __future__ import annotations
@@ -23,24 +23,26 @@ from .program import Operation, Program, Symbols
 
 MOST_ROUNDS = 60
 AFTER_DROP = 0.03
-"""Seconds that a server has to notice that a socket is closed, before it is asked anything."""
+"""Seconds to let the server notice a closed socket before the next request."""
 
 
 class WaitLimits(NamedTuple):
-    """How long to look for what may still come."""
+    """Limits on how long to wait for the broker to become quiet."""
 
     rounds: int = 2
-    """In which nothing new may come."""
+    """The number of consecutive rounds that must show no change."""
     pause: float = 0.0
-    """Seconds between them."""
+    """Seconds between rounds."""
     timeout: float = 5.0
-    """Seconds that an answer may take."""
+    """Seconds to wait for a reply."""
 
 
 def execute(program: Program, observer: Observer, prefix: str, limits: WaitLimits) -> list[Json]:
-    """The record of a program on the broker of `observer`, which is as before afterwards.
+    """Run a program on the observer's broker, clean up, and return the record.
 
-    Raises CannotConnect, and ValueError for an operation that cannot be sent.
+    Raises:
+        CannotConnect: The broker is unreachable.
+        ValueError: An operation cannot be sent.
     """
     run = _Run(program, observer, prefix, limits)
     try:
@@ -62,20 +64,20 @@ class _Run:
         self.clients = [Client(address, self.symbols) for _ in range(number)]
         self.quorum = program.uses_quorum()
         self.queues: dict[str, str] = {}
-        """Those that may exist: the name by its symbol."""
+        """The queues that may currently exist: real names by symbol."""
         self.made: set[str] = set()
-        """The names of all that may ever have existed."""
+        """The real names of all queues that may have existed at any point."""
         self.counts: Counts = {}
-        """The latest ones, by name."""
+        """The latest queue counts, by real name."""
         self.recorded: Counts = {}
-        """As the record has them so far, by symbol."""
+        """The queue counts last written to the record, by symbol."""
 
     def record(self) -> list[Json]:
         found = [self._operation(each) for each in self.program.operations]
         found += [self._close(client) for client in self.clients]
         return [*found, self._left()]
 
-    # -- operations
+    # -- Operations
 
     def _operation(self, operation: Operation) -> Json:
         client = self.clients[operation.connection]
@@ -110,7 +112,7 @@ class _Run:
             quiet = 0 if self._round() else quiet + 1
 
     def _round(self) -> bool:
-        """Ask everything once; whether anything is new."""
+        """Poll all channels and queues once, and return whether anything changed."""
         events = sum(each.events for each in self.clients)
         if self.quorum:
             self.observer.settle_quorum()
@@ -122,7 +124,7 @@ class _Run:
         self.counts = counts
         return changed
 
-    # -- observations
+    # -- Observations
 
     def _observation(self) -> Json:
         found: Json = {}
@@ -137,7 +139,7 @@ class _Run:
 
     def _observe(self, found: Json, where: str, view: ChannelView, ended: bool) -> None:
         deliveries = view.take_deliveries()
-        if ended:  # its channels may have delivered to each other while they ended
+        if ended:  # the channels may have received each other's requeued messages while closing
             deliveries.clear()
         events = [self.symbols.symbolic(each.event) for each in view.arrivals]
         cancelled = [each for each in events if each["method"] == "basic.cancel"]
@@ -157,11 +159,11 @@ class _Run:
         view.arrivals, view.acked, view.nacked = [], [], []
 
     def _changes(self) -> dict[str, Json]:
-        """The queues that have other counts than the last time."""
+        """Return the queues whose counts changed since they were last recorded."""
         changes: dict[str, Json] = {}
         for symbol, name in sorted(self.queues.items()):
             if name not in self.counts:
-                continue  # it was not known yet when the queues were counted
+                continue  # discovered after the queues were counted
             counts = self.counts[name]
             if symbol not in self.recorded or self.recorded[symbol] != counts:
                 changes[symbol] = "none" if counts is None else list(counts)
@@ -170,7 +172,7 @@ class _Run:
                 del self.queues[symbol], self.recorded[symbol]
         return changes
 
-    # -- the end
+    # -- Cleanup
 
     def _close(self, client: Client) -> Json:
         if client.link is None:
@@ -181,7 +183,7 @@ class _Run:
         return self._observation()
 
     def _close_channels(self, client: Client) -> None:
-        """One after the other, where the order makes a difference."""
+        """Close the channels one at a time if the order of closing affects the result."""
         for number in client.competing():
             if client.channels[number].open:
                 client.close_channel(number)

@@ -1,4 +1,4 @@
-"""Programs from seeds: declarations, bindings, messages and what becomes of them."""
+"""Generates random programs from seeds: declarations, bindings, publishes, consumers and acks."""
 
 from __future__ import annotations
 
@@ -18,26 +18,26 @@ from .values import (
 )
 
 Where: TypeAlias = tuple[int, int]
-"""A connection and a channel of it."""
+"""A connection index and a channel number."""
 _NAMES = ("~q1", "~q2", "~q3", "~q4")
 _TTLS = (0, HOUR, HOUR, {"$l": HOUR}, {"$b": 0})
-"""Times to live that are over at once, or not while anybody looks."""
+"""TTLs that expire either immediately or not at all during a run."""
 REPLY_TO = "amq.rabbitmq.reply-to"
 PAUSE = 50
-"""Milliseconds after which everything that expires at once has expired."""
+"""Milliseconds to wait until all short-lived messages have expired."""
 
 
 class QueueMaker:
-    """Declarations of the queues of one program."""
+    """A generator of queue declarations for one program."""
 
     def __init__(self, random: Chooser, flavour: str) -> None:
         self.random = random
         self.flavour = flavour
-        """"classic", "quorum" or "brief": what lives for a millisecond."""
+        """One of "classic", "quorum" or "brief" (messages expire after a millisecond)."""
         self._settings: dict[str, dict[str, Json]] = {}
 
     def declare(self) -> dict[str, Json]:
-        """The fields of one declaration."""
+        """Return the fields of a random `queue.declare`."""
         random = self.random
         if random.chance(5):
             return self._server_named()
@@ -78,7 +78,7 @@ class QueueMaker:
             table["x-single-active-consumer"] = True
         table |= self._rare()
         if "x-dead-letter-exchange" in table and table.get("x-queue-mode") == "lazy":
-            # RabbitMQ 3.10 forgets `original-expiration` of what it has read from the disk.
+            # RabbitMQ 3.10 loses `original-expiration` for messages that it read from disk.
             del table["x-queue-mode"]
         if table:
             fields["arguments"] = table
@@ -126,7 +126,7 @@ class QueueMaker:
             table |= self._dead_letters()
         if random.chance(25):
             table["x-max-length"] = random.choice((1, 2, 3))
-            # Not reject-publish: how much a full quorum queue takes nevertheless depends on time.
+            # Not reject-publish: how far a full quorum queue overshoots depends on timing.
             if random.chance(50):
                 table["x-overflow"] = "drop-head"
         if random.chance(25):
@@ -136,7 +136,7 @@ class QueueMaker:
         return {"durable": True, "arguments": table}
 
     def _altered(self, fields: dict[str, Json]) -> dict[str, Json]:
-        """The same with one thing changed: most often it is refused."""
+        """Return a copy of a declaration with one change, which the broker usually rejects."""
         random = self.random
         if random.chance(35):
             flag = random.choice(("durable", "exclusive", "auto_delete"))
@@ -151,26 +151,26 @@ class QueueMaker:
 
 
 class ProgramBuilder:
-    """Draws the operations of one program, each with regard to those before it."""
+    """A builder that draws the operations of one program, taking earlier ones into account."""
 
     def __init__(self, random: Chooser, flavour: str) -> None:
         self.random = random
         self._queues = QueueMaker(random, flavour)
         self.brief = flavour == "brief"
-        """Whether there are queues whose messages live for a millisecond."""
+        """Whether the program has queues whose messages expire after a millisecond."""
         self.quorum = flavour == "quorum"
         self.types = {f"~x{n}": random.choice(EXCHANGE_TYPES) for n in range(1, 5)}
-        """The type that each exchange mostly has."""
+        """The type that each exchange is usually declared with."""
         self.operations: list[Operation] = []
         self.receiving: list[Where] = []
-        """Channels that have something to settle, perhaps."""
+        """The channels that may have deliveries to settle."""
         self.tags: list[tuple[int, int, str]] = []
-        """Connection, channel and consumer tag of consumers."""
+        """The connection, channel and tag of each consumer."""
 
     def add(
         self, method: str, arguments: dict[str, Json], where: Where | None = None, **content: Json
     ) -> None:
-        """Append an operation, on any channel if none is given."""
+        """Append an operation, on a random channel unless one is given."""
         connection, channel = where or self.where()
         operation = Operation(connection, channel, method, arguments, more=self.brief, **content)
         self.operations.append(operation)
@@ -178,12 +178,12 @@ class ProgramBuilder:
             self.operations.append(Operation(connection, channel, "pause", times=PAUSE))
 
     def where(self) -> Where:
-        """A connection and a channel."""
+        """Return a random connection index and channel number."""
         connection = self.random.weighted({0: 6, 1: 3, 2: 1})
         return connection, self.random.weighted({1: 7, 2: 2, 3: 1})
 
     def exchange(self, missing: float = 3) -> str:
-        """The name of an exchange; `missing` is the percentage of those that do not exist."""
+        """Return a random exchange name; `missing` is the percentage chance of an invalid one."""
         if self.random.chance(missing):
             return self.random.choice(("~missing", "", "amq.none"))
         if self.random.chance(8):
@@ -193,24 +193,24 @@ class ProgramBuilder:
         return self.random.choice(made or ["amq.direct", "amq.topic", "amq.headers"])
 
     def queue(self) -> str:
-        """The name of a queue, which mostly exists."""
+        """Return a random queue name, usually that of a declared queue."""
         if self.random.chance(3):
             return self.random.choice(("~missing", "", "amq.none"))
         if self.random.chance(4):
             return "<queue-1>"
         declared = {str(each.arguments["queue"]) for each in self._all("queue.declare")}
-        # What else may be done to the address of a reply is not as in RabbitMQ 4.2, on purpose.
+        # Other operations on a direct reply-to address deliberately differ from RabbitMQ 4.2.
         return self.random.choice(sorted(declared - {"", "<reply-1>"}) or ["~q1"])
 
     def key(self, exchange: str) -> str:
-        """A binding key for an exchange."""
+        """Return a random binding key that suits the exchange's type."""
         kind = self.types.get(exchange, exchange.removeprefix("amq."))
         if kind == "topic" and self.random.chance(80):
             return self.random.choice(PATTERNS)
         return self.random.choice(KEYS)
 
     def busy_channel(self) -> Where:
-        """A channel that has something to settle, perhaps."""
+        """Return a channel that probably has deliveries to settle."""
         if self.receiving and self.random.chance(96):
             return self.random.choice(self.receiving[-4:])
         return self.where()
@@ -218,7 +218,7 @@ class ProgramBuilder:
     def _all(self, *methods: str) -> list[Operation]:
         return [each for each in self.operations if each.method in methods]
 
-    # -- queues and exchanges
+    # -- Queues and exchanges
 
     def _queue_declare(self) -> None:
         self.add("queue.declare", self._queues.declare())
@@ -304,7 +304,7 @@ class ProgramBuilder:
         )
 
     def _backlog(self) -> None:
-        """Messages of several priorities for one queue."""
+        """Publish messages of several priorities to one queue."""
         fields = {"exchange": "", "routing_key": self.queue()}
         for _ in range(self.random.randint(2, 3)):
             self.add(
@@ -330,7 +330,7 @@ class ProgramBuilder:
         method = self.random.weighted({"tx.commit": 3, "tx.rollback": 1.5})
         self.add(method, {}, self.random.choice(selecting) if selecting else None)
 
-    # -- receiving
+    # -- Receiving
 
     def _get(self) -> None:
         where = self.busy_channel() if self.random.chance(50) else self.where()
@@ -428,9 +428,10 @@ class ProgramBuilder:
         self.add("basic.publish", target, body="reply")
         if random.chance(30):
             known = {"queue": random.choice(("<reply-1>", REPLY_TO)), "passive": True}
-            self.add("queue.declare", known, (0, 4))  # RabbitMQ 4.2 does not tell the asker
+            # RabbitMQ 4.2 does not reveal it to the requester
+            self.add("queue.declare", known, (0, 4))
 
-    # -- the rest
+    # -- Other operations
 
     def _leave(self) -> None:
         method = self.random.weighted(
@@ -465,7 +466,7 @@ TOPOLOGY: dict[Callable[[ProgramBuilder], None], float] = {
     ProgramBuilder._queue_delete: 1.5,
     ProgramBuilder._exchange_delete: 1,
 }
-"""Operations on queues and exchanges, and how often each is done, against those of `TRAFFIC`."""
+"""Topology operations with their weights, on the same scale as `TRAFFIC`."""
 TRAFFIC: dict[Callable[[ProgramBuilder], None], float] = {
     ProgramBuilder._publish: 24,
     ProgramBuilder._backlog: 2,
@@ -482,13 +483,13 @@ TRAFFIC: dict[Callable[[ProgramBuilder], None], float] = {
     ProgramBuilder._leave: 2,
     ProgramBuilder._oddity: 0.6,
 }
-"""The same for messages and channels."""
+"""Message and channel operations with their weights."""
 FLAVOURS: dict[str, float] = {"classic": 78, "quorum": 18, "brief": 4}
-"""What the queues are: "brief" ones have messages that live for a millisecond."""
+"""The kinds of program with their weights. In a "brief" one, messages live for a millisecond."""
 
 
 def generate(seed: int) -> Program:
-    """The program of a seed, always the same."""
+    """Generate the program for a seed. The same seed always gives the same program."""
     random = Chooser(seed)
     flavour = random.weighted(FLAVOURS)
     builder = ProgramBuilder(random, flavour)

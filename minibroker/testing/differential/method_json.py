@@ -1,6 +1,7 @@
-"""AMQP's methods by name, and as JSON by which two brokers can be compared.
+"""Lookup of AMQP methods by name, and their conversion to JSON for comparison.
 
-Only the time of a death is left out, and the order of headers: RabbitMQ sorts them from 3.13 on.
+Only two details are normalized away: the time in `x-death`, and the order of headers, which
+RabbitMQ sorts since 3.13.
 """
 
 from __future__ import annotations
@@ -11,19 +12,19 @@ from ...wire.amqp import decode_properties, spec
 from ...wire.as_json import Json, properties_to_json
 
 SHOWN = 100
-"""Bytes of a body that are kept; a longer one is known by its length and its hash."""
+"""The number of body bytes to record. A longer body is identified by its length and hash."""
 
 _NAMES = {record: spec.method_name(*ids) for ids, record in spec.BY_ID.items()}
 _RECORDS = {name: record for record, name in _NAMES.items()}
 
 
 def name_of(method: spec.MethodRecord) -> str:
-    """Such as "queue.declare-ok"."""
+    """Return the name of a method, such as "queue.declare-ok"."""
     return _NAMES[type(method)]
 
 
 def method_called(name: str) -> type[spec.MethodRecord]:
-    """The record of that name. Raises ValueError if there is none."""
+    """Return the method class with this name, or raise `ValueError`."""
     try:
         return _RECORDS[name]
     except KeyError:
@@ -31,14 +32,14 @@ def method_called(name: str) -> type[spec.MethodRecord]:
 
 
 def reply_of(name: str) -> str | None:
-    """The name of the method that answers a method; None if nothing does."""
+    """Return the name of a method's reply, or `None` if it has no reply."""
     return f"{name}-ok" if f"{name}-ok" in _RECORDS else None
 
 
 def as_event(
     method: spec.MethodRecord, properties: bytes | None = None, body: bytes | None = None
 ) -> Json:
-    """A method with its fields, and with its content if it has one."""
+    """Convert a method, with its content if it has any, to a JSON event."""
     event: Json = {"method": name_of(method)}
     event.update(zip(getattr(method, "_fields", ()), method, strict=True))
     if isinstance(method, spec.ChannelClose | spec.ConnectionClose):
@@ -51,7 +52,7 @@ def as_event(
 
 
 def _readable(encoded: bytes) -> Json:
-    """Properties; the headers as a list, by name."""
+    """Decode properties to JSON, with the headers as a list sorted by name."""
     properties = properties_to_json(decode_properties(encoded)[0])
     headers = properties.get("headers", {})
     for death in headers.get("x-death") or ():  # an application may have set it to null

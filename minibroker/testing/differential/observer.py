@@ -1,6 +1,6 @@
-"""Looks at a broker from outside of the programs: what is in the queues, and what is left behind.
+"""Inspects a broker from outside the programs: queue counts and the final state.
 
-It has a connection of its own, for all programs of a run.
+The observer has its own connection, shared by all programs of a run.
 """
 
 from __future__ import annotations
@@ -19,14 +19,16 @@ from .program import Operation, Symbols
 from .raw_connection import END, TIMEOUT, Address
 
 Counts: TypeAlias = dict[str, tuple[int, int] | None]
-"""Ready messages and consumers by queue; None for a queue that is not there."""
+"""The ready-message and consumer counts by queue name; `None` if the queue does not exist."""
 _NO_ANSWER = Command(0, spec.ConnectionClose(0, "no answer"))
 MOST_DRAINED = 500
-"""Messages that are read from one queue at the end."""
+"""The maximum number of messages read from one queue at the end of a program."""
 
 
 class Observer:
-    """Observes one broker. Raises CannotConnect, also later if it cannot connect again."""
+    """An observer of one broker. Raises `CannotConnect` whenever it fails to connect
+    or reconnect.
+    """
 
     def __init__(self, address: Address, token: str) -> None:
         self.address = address
@@ -34,27 +36,27 @@ class Observer:
         self._client.connect()
         self._barrier = f"{token}-barrier"
         self._has_barrier = False
-        """Whether there is a queue to wait for the log with."""
+        """Whether the barrier queue for `settle_quorum` has been declared."""
 
     def close(self) -> None:
-        """Leave nothing behind."""
+        """Delete the barrier queue and disconnect."""
         if self._has_barrier:
             self.clean([self._barrier], [])
         self._client.close()
         wait_for([self._client], TIMEOUT)
 
     def _call(self, method: spec.MethodRecord) -> Command:
-        """The answer to a method, or what closed the channel or the connection instead."""
+        """Send a method and return its reply, or the close that was received instead."""
         answers = self._client.call([method])
-        self._client.connect()  # programs make a broker close connections, or be silent
+        self._client.connect()  # a program can make the broker drop or ignore this connection
         return answers[0] if answers else _NO_ANSWER
 
-    # -- while a program runs
+    # -- While a program runs
 
     def counts(self, queues: Collection[str], clients: Sequence[Client]) -> Counts:
-        """The counts of these queues. An exclusive one is asked for through each client in turn."""
+        """Return the counts of these queues. For an exclusive queue, each client is tried."""
         found: Counts = {}
-        # Its own connection once more at the end: it may have been lost, and made again.
+        # The observer's connection is tried again last: it may have been lost and reopened.
         for client in (self._client, *clients, self._client):
             missing = [queue for queue in queues if queue not in found]
             answers = client.call([spec.QueueDeclare(queue, passive=True) for queue in missing])
@@ -68,7 +70,7 @@ class Observer:
         return found
 
     def settle_quorum(self) -> None:
-        """Wait until the log that quorum queues share has been written up to here."""
+        """Wait until the log that all quorum queues share has been written up to this point."""
         if not self._has_barrier:
             self._has_barrier = True
             table: Table = {"x-queue-type": "quorum", "x-max-length": 1}
@@ -78,10 +80,10 @@ class Observer:
         wait_for([self._client], TIMEOUT)
         self._client.connect()
 
-    # -- when a program is over
+    # -- After a program
 
     def drain(self, queue: str) -> Iterator[Json]:
-        """Take every message out of a queue; the last event says why there are no more."""
+        """Fetch and yield every message of a queue; the last event shows why there are no more."""
         for _ in range(MOST_DRAINED):
             incoming = self._call(spec.BasicGet(queue, no_ack=True))
             if incoming is END:
@@ -94,12 +96,12 @@ class Observer:
                 return
 
     def exists(self, exchange: str) -> bool:
-        """Whether there is such an exchange."""
+        """Return whether an exchange exists."""
         incoming = self._call(spec.ExchangeDeclare(exchange, passive=True))
         return isinstance(incoming.method, spec.ExchangeDeclareOk)
 
     def clean(self, queues: Iterable[str], exchanges: Iterable[str]) -> None:
-        """Delete what a program made."""
+        """Delete the queues and exchanges that a program created."""
         for queue in queues:
             self._call(spec.QueueDelete(queue))
         for exchange in exchanges:

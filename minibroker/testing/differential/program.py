@@ -1,8 +1,8 @@
-"""A program: operations of clients on a broker, as data.
+"""Programs: sequences of client operations on a broker, as plain data.
 
-An operation is a method of AMQP by its name, with its fields, on a channel of a connection; or one
-of four things that are no method: `connection.drop` closes the socket, `pause` lets time pass,
-`connection.close` and `channel.close` are those of the client.
+An operation is an AMQP method, given by name and fields, on one channel of one connection. Four
+operations are special: `connection.drop` closes the socket, `pause` waits, and `connection.close`
+and `channel.close` are closes that the client initiates.
 """
 
 from __future__ import annotations
@@ -21,33 +21,34 @@ _TABLES = {"arguments", "headers"}
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """What one client does."""
+    """One step performed by one client."""
 
     connection: int
     channel: int
     method: str
     arguments: dict[str, Json] = field(default_factory=dict)
-    """The fields of the method's record that are not its defaults; tables as in `wire.as_json`.
+    """The method's fields that differ from their defaults. Tables use the `wire.as_json` format.
 
-    A delivery tag is a number, or `["newest", n]` or `["oldest", n]` of those not yet settled.
+    A delivery tag is a number, or `["newest", n]` or `["oldest", n]` among the unsettled
+    deliveries.
     """
     properties: dict[str, Json] = field(default_factory=dict)
     body: str = ""
     times: int = 1
-    """How often it is published; each body is numbered then."""
+    """How many times to publish (with numbered bodies), or the milliseconds of a `pause`."""
     more: bool = False
-    """Whether the next operation follows at once, without seeing what this one led to."""
+    """Whether the next operation follows immediately, without observing this one's effects."""
     raw: bool = False
-    """Whether it is sent also on a channel that is not open."""
+    """Whether to send the method without opening its channel first."""
 
     def bodies(self) -> list[str]:
-        """The bodies of the messages that it publishes."""
+        """Return the bodies of the messages that this operation publishes."""
         if self.times == 1:
             return [self.body]
         return [f"{self.body}{number + 1}" for number in range(self.times)]
 
     def to_json(self) -> Json:
-        """As JSON, without what is as usual."""
+        """Convert the operation to JSON, omitting default values."""
         shown: Json = {"on": [self.connection, self.channel], "do": self.method}
         for name, usual in _DEFAULTS.items():
             value = getattr(self, name)
@@ -57,7 +58,7 @@ class Operation:
 
     @classmethod
     def from_json(cls, shown: Json) -> Operation:
-        """The operation. Raises ValueError for what is none."""
+        """Parse an operation from JSON. Raises `ValueError` if it is invalid."""
         try:
             connection, channel = map(operator.index, shown["on"])
             method = shown["do"]
@@ -85,30 +86,30 @@ class Operation:
 
 @dataclass(frozen=True, slots=True)
 class Program:
-    """Operations in their order, and which seed made them."""
+    """A sequence of operations, and the seed that generated it."""
 
     operations: Sequence[Operation]
     seed: int = 0
 
     def to_json(self) -> Json:
-        """As JSON."""
+        """Convert the program to JSON."""
         return {"seed": self.seed, "operations": [each.to_json() for each in self.operations]}
 
     @classmethod
     def from_json(cls, shown: Json) -> Program:
-        """The program. Raises ValueError for what is none."""
+        """Parse a program from JSON. Raises `ValueError` if it is invalid."""
         if not isinstance(shown, dict) or not isinstance(shown.get("operations"), list):
             raise ValueError("no program: it has no list of operations")
         operations = [Operation.from_json(each) for each in shown["operations"]]
         return cls(operations, shown.get("seed", 0))
 
     def without(self, left_out: set[int]) -> Program:
-        """The program without some of its operations, by their index."""
+        """Return a copy without the operations at the given indexes."""
         kept = [each for index, each in enumerate(self.operations) if index not in left_out]
         return Program(kept, self.seed)
 
     def one_by_one(self) -> Program:
-        """The program with each message that is published several times as operations apart."""
+        """Return a copy in which each repeated publish is split into separate operations."""
         apart: list[Operation] = []
         for each in self.operations:
             if each.method == "basic.publish":
@@ -118,7 +119,7 @@ class Program:
         return Program(apart, self.seed)
 
     def names(self, kind: str) -> list[str]:
-        """The names of the queues (`kind` "queue") or exchanges that operations may create."""
+        """Return the names that the program may declare; `kind` is "queue" or "exchange"."""
         found = {
             str(each.arguments.get(kind, ""))
             for each in self.operations
@@ -127,7 +128,7 @@ class Program:
         return sorted(name for name in found if name.startswith("~"))
 
     def uses_quorum(self) -> bool:
-        """Whether there may be a quorum queue, which answers in its own time."""
+        """Return whether the program may declare a quorum queue, which responds asynchronously."""
         return any(
             each.arguments.get("arguments", {}).get("x-queue-type") == "quorum"
             for each in self.operations
@@ -135,7 +136,7 @@ class Program:
 
 
 def _upgraded(fields: dict[str, Json]) -> dict[str, Json]:
-    """Fields as they are saved today: a table was a list of names, each with a letter and value."""
+    """Convert tables from the older saved format: a list of names with type letter and value."""
     return {name: _table(each) if name in _TABLES else each for name, each in fields.items()}
 
 
@@ -165,10 +166,10 @@ _KINDS = {"amq.gen": "queue", "amq.ctag": "tag", "amq.rabbitmq.reply": "reply"}
 
 
 class Symbols:
-    """Translates between the names in a program and those of one run of it on one broker.
+    """A translation between the names in a program and the real names of one run on one broker.
 
-    `~` stands for the prefix of the run, `<user>` for the user, and `<queue-1>`, `<tag-1>` and
-    `<reply-1>` for names that the server made up.
+    `~` is the placeholder for the run's prefix and `<user>` for the user name. `<queue-1>`,
+    `<tag-1>` and `<reply-1>` are placeholders for server-generated names.
     """
 
     def __init__(self, prefix: str, user: str = "guest", vhost: str = "/") -> None:
@@ -176,19 +177,19 @@ class Symbols:
         self.user = user
         self.vhost = vhost
         self.made: dict[str, str] = {}
-        """What the server made, by symbol."""
+        """The server-generated names, by symbol."""
         self._symbols: dict[str, str] = {}
         self._counts = dict.fromkeys(_KINDS.values(), 0)
 
     def actual(self, value: Json) -> Json:
-        """A value of a program, at any depth, with the names of this run.
+        """Replace symbols with this run's real names throughout a value.
 
-        A symbol of something that the server has not made stays as it is.
+        A symbol for a name that the server has not generated yet is left unchanged.
         """
         return _map(value, self._actual_text)
 
     def symbolic(self, value: Json) -> Json:
-        """A value that the server sent, at any depth, with symbols instead of names."""
+        """Replace real names with symbols throughout a value that the server sent."""
         return _map(value, self._symbolic_text)
 
     def _actual_text(self, text: str) -> str:

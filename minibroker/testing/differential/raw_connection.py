@@ -1,7 +1,7 @@
-"""An AMQP connection that sends whatever it is told to, and hands over whatever comes.
+"""A minimal AMQP connection that sends any method and returns every method that it receives.
 
-Blocking, with a time-out wherever it waits. It logs in, and it answers nothing by itself: closing,
-channels and replies are its owner's.
+It is blocking, and every wait has a timeout. Apart from the login it never replies on its own: the
+caller handles closes, channels and replies.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from ...wire.fields import Table
 
 T = TypeVar("T")
 TIMEOUT = 10.0
-"""Seconds that connecting may take, and an answer that is no part of a program."""
+"""Seconds allowed for connecting, and for a reply to a request that is not part of a program."""
 END = Command(0, spec.ConnectionClose(0, "the socket has ended"))
-"""Comes last."""
+"""The sentinel that is received last, when the socket has closed."""
 _CAPABILITIES = (
     "authentication_failure_close",
     "basic.nack",
@@ -46,9 +46,10 @@ class Address(NamedTuple):
 
     @classmethod
     def parse(cls, url: str) -> Address:
-        """The address, with RabbitMQ's defaults where a part is missing.
+        """Parse an AMQP URL, using RabbitMQ's defaults for missing parts.
 
-        Raises ValueError for anything but an amqp address.
+        Raises:
+            ValueError: The URL is not an `amqp://` URL with a host.
         """
         if "://" not in url:
             raise ValueError("what has no scheme is not amqp://host")
@@ -60,17 +61,17 @@ class Address(NamedTuple):
 
 
 class CannotConnect(OSError):
-    """Nobody listens there, or who listens does not let the client in."""
+    """The broker is unreachable or rejected the login."""
 
 
 class RawConnection:
-    """One open connection. Raises CannotConnect when it does not come to that."""
+    """An open, logged-in connection. The constructor raises `CannotConnect` on failure."""
 
     def __init__(self, address: Address) -> None:
         self.over = False
-        """Whether the other side has closed the socket."""
+        """Whether the socket has been closed, by either side."""
         self.version = ""
-        """That the server announces."""
+        """The version that the server announced."""
         self._contents = Contents()
         self._reader = FrameReader(self._take)
         self._received: list[Command] = []
@@ -116,20 +117,20 @@ class RawConnection:
     def publish(
         self, channel: int, method: spec.MethodRecord, properties: bytes, body: bytes
     ) -> None:
-        """Send a method with content; the properties are encoded already."""
+        """Send a method with content. `properties` is already encoded."""
         self._write(b"".join(content_frames(channel, method, properties, body, self.frame_max)))
 
     def _write(self, data: bytes) -> None:
-        with suppress(OSError):  # what the other side no longer reads is lost, as for any client
+        with suppress(OSError):  # as for any client, data sent to a closed peer is lost
             self._socket.sendall(data)
 
     def close(self) -> None:
-        """Close the socket, without a word."""
+        """Close the socket without the AMQP closing handshake."""
         self.over = True
         self._socket.close()
 
     def receive(self, deadline: float) -> list[Command]:
-        """What came, at least one method unless the time is over or so is the connection."""
+        """Return the received methods, waiting for one until the deadline or the socket closes."""
         while not self._received and not self.over:
             remaining = deadline - monotonic()
             if remaining <= 0:

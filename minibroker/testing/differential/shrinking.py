@@ -1,4 +1,4 @@
-"""Cuts a program down to what is needed to show a difference."""
+"""Shrinks a program to the operations needed to reproduce a difference."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from .program import Operation, Program
 
 
 def shrink(program: Program, holds: Callable[[Program], bool], most_tries: int = 250) -> Program:
-    """A program with fewer and simpler operations for which `holds` is true, as it is for this one.
+    """Return a shorter, simpler program that still satisfies `predicate`, as `program` does.
 
-    Operations are left out in halves, then in quarters and so on, at last one by one; then what is
-    left of each is made simpler. `holds` is asked at most `most_tries` times.
+    Operations are removed by halves, then by quarters and so on, and finally one at a time. Each
+    remaining operation is then simplified. `predicate` is called at most `max_tries` times.
     """
     tries = count()
 
@@ -54,7 +54,7 @@ def _simplify(program: Program, holds: Callable[[Program], bool]) -> Program:
 
 
 def _simpler(operation: Operation) -> Iterator[Operation]:
-    """The operation with one thing less, in each way."""
+    """Yield each variant of the operation that has one detail removed."""
     if operation.method != "pause":
         if operation.times > 1:
             yield replace(operation, times=1)

@@ -1,7 +1,7 @@
-"""What programs are made of: values of all kinds.
+"""Random values for programs: keys, headers, arguments and properties.
 
-Everything is drawn from one `Random`, so that a seed gives the same program on every machine. Most
-values are sensible, some are near misses.
+Everything is drawn from one `Random`, so a seed gives the same program on every machine. Most
+values are valid, and some are near misses.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ BAD_ARGUMENTS: dict[str, tuple[Json, ...]] = {
     "x-max-age": ("1D",),
     "x-cancel-on-ha-failover": (True,),
 }  # fmt: skip
-"""Arguments of queues that are refused, or that mean something unusual."""
+"""Queue argument values that are invalid or have an unusual meaning."""
 ODD_CONSUMER_ARGUMENTS: tuple[tuple[str, Json], ...] = (
     ("x-cancel-on-ha-failover", True),
     ("x-cancel-on-ha-failover", 1),
@@ -65,36 +65,36 @@ ODD_CONSUMER_ARGUMENTS: tuple[tuple[str, Json], ...] = (
     ("x-stream-filter", "a"),
     ("x-consumer-timeout", HOUR),
 )
-"""Arguments of consumers that one version or kind of queue takes, and another one does not."""
+"""Consumer arguments that only some RabbitMQ versions or queue types accept."""
 
 
 class Chooser(Random):
-    """Draws values for a program."""
+    """A random generator for the values of a program."""
 
     def chance(self, percent: float) -> bool:
-        """Whether it happens this time."""
+        """Return `True` with the given probability in percent."""
         return self.random() * 100 < percent
 
     def flags(self, **percents: float) -> dict[str, Json]:
-        """Those of these flags that are set this time."""
+        """Return a random subset of the flags, each chosen with its probability in percent."""
         return {name: True for name, percent in percents.items() if self.chance(percent)}
 
     def weighted(self, weights: dict[_Value, float]) -> _Value:
-        """Any of them, the heavy ones more often."""
+        """Return a random key, with a probability proportional to its weight."""
         return self.choices(list(weights), list(weights.values()))[0]
 
     def any_value(self) -> Json:
-        """A field of any type."""
+        """Return a field value of a random type."""
         return self.choice(_NUMBERS if self.chance(50) else _OTHERS)
 
     def headers(self, most: int = 3) -> Json:
-        """A table of headers."""
+        """Return a random header table."""
         names = self.sample(_HEADER_NAMES, self.randint(0, most))
         usual = (1, "one", True)
         return {name: self.choice(usual) if self.chance(60) else self.any_value() for name in names}
 
     def bind_arguments(self) -> Json:
-        """The arguments of a binding, most of use to a headers exchange."""
+        """Return random binding arguments, mostly the kind that a headers exchange uses."""
         table = self.headers(2)
         if self.chance(80):
             table["x-match"] = self.choice(("all", "any", "all-with-x", "any-with-x"))
@@ -103,7 +103,7 @@ class Chooser(Random):
         return table
 
     def properties(self, keys: Sequence[str]) -> dict[str, Json]:
-        """Properties of a message; `keys` are where copies of it may go."""
+        """Return random message properties; `keys` are the candidates for `CC` and `BCC`."""
         found: dict[str, Json] = {}
         if self.chance(45):
             found["delivery_mode"] = self.weighted({2: 50, 1: 20, 3: 0.4, 0: 0.4})
@@ -138,7 +138,7 @@ class Chooser(Random):
         return {name: every[name] for name in self.sample(sorted(every), self.randint(1, 4))}
 
     def _copies(self, keys: Sequence[str]) -> Json:
-        """The headers CC and BCC, and those of a message that has died before."""
+        """Return a random `CC`, `BCC` or `x-death` header."""
         name = self.weighted({"CC": 5, "BCC": 4, "x-death": 1.5})
         if name == "x-death":
             death = {
