@@ -1,4 +1,4 @@
-"""The fixtures' broker when the tests run on a real one: see docs/testing-on-a-real-broker.md."""
+"""Runs the pytest fixtures against a real broker; see docs/testing-on-a-real-broker.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The kit's own connection to a real broker, which asks and cleans up beside the clients."""
+"""The test kit's own connection to a real broker, used for inspection and cleanup."""
 
 from __future__ import annotations
 
@@ -26,19 +26,21 @@ from ..watching.messages import QueuedMessage
 from .skips import FetchedMessage
 
 PATIENCE = 10.0
-"""Seconds that the broker has to let go of a queue whose connection was cut."""
+"""Seconds to wait for the broker to release an exclusive queue whose connection was dropped."""
 AT_ONCE = 16
-"""Messages that go back to a quorum queue together: beyond 32 on their way it loses their order."""
+"""Messages requeued at a time in a quorum queue, which reorders them if over 32 are in flight."""
 BACK = 2.0
-"""Seconds that they have for it; what has expired, or goes to a consumer, does not come."""
+"""Seconds to wait for a requeued batch. Expired or redelivered messages never become
+ready again.
+"""
 DECLARE = {"queue": spec.QueueDeclare, "exchange": spec.ExchangeDeclare}
 DELETE = {"queue": spec.QueueDelete, "exchange": spec.ExchangeDelete}
 
 
 class ControlConnection:
-    """A connection to the broker that no client of the test uses. Thread-safe.
+    """A connection to the broker that is separate from the test's clients. Thread-safe.
 
-    All methods raise OSError, without a password in its text, when the broker cannot be reached.
+    All methods raise `OSError` if the broker is unreachable. The error never contains the password.
     """
 
     def __init__(self, url: str) -> None:
@@ -52,40 +54,44 @@ class ControlConnection:
             try:
                 yield self._opened()
             except (ConnectionException, OSError) as error:
-                # Not its cause: its frames know the password.
+                # The cause is suppressed because its traceback frames contain the password.
                 raise OSError(str(error)) from None
 
     def _opened(self) -> TransportChannel:
         try:
             self._connection.connect()
-        except MiniBrokerClientError as error:  # such as a refused login
+        except MiniBrokerClientError as error:  # such as a rejected login
             raise OSError(str(error)) from None
         if self._channel is None or self._channel.closed:
             self._channel = self._connection.link.channel(Listener())
         return self._channel
 
     def product(self) -> str:
-        """What the broker calls itself, with its version."""
+        """Return the broker's product name and version."""
         with self._asking():
             link: Any = self._connection.link
             said = link.protocol.server_properties
             return f"{said.get('product', 'a broker')} {said.get('version', '')}".strip()
 
     def call(self, method: spec.MethodRecord) -> Any:
-        """The broker's answer to a method. Raises the ChannelException that it refuses it with."""
+        """Send a method and return the reply. Raises `ChannelException` if the broker
+        rejects it.
+        """
         with self._asking() as channel:
             return channel.call(method)
 
     def state(self, queue: str) -> spec.QueueDeclareOk:
-        """How many messages are ready, and how many consumers there are.
+        """Return a queue's ready-message and consumer counts.
 
-        Raises NotFound, and ResourceLocked for a queue that another connection has to itself.
+        Raises:
+            NotFound: The queue does not exist.
+            ResourceLocked: The queue is exclusive to another connection.
         """
         declared: spec.QueueDeclareOk = self.call(spec.QueueDeclare(queue, passive=True))
         return declared
 
     def states(self, queues: Iterable[str]) -> dict[str, spec.QueueDeclareOk]:
-        """The same of several queues, without those that are gone or exclusive."""
+        """Return the counts of several queues, omitting missing and exclusive ones."""
         found = {}
         for name in list(queues):
             with suppress(ChannelException):
@@ -93,7 +99,7 @@ class ControlConnection:
         return found
 
     def has(self, kind: Kind, name: str) -> bool:
-        """Whether there is such a queue or exchange."""
+        """Return whether a queue or exchange with this name exists."""
         try:
             with suppress(ResourceLocked):
                 self.call(DECLARE[kind](name, passive=True))
@@ -107,10 +113,13 @@ class ControlConnection:
         seen: Callable[[list[QueuedMessage]], object] = lambda _: None,
         is_quorum: bool = False,
     ) -> list[QueuedMessage]:
-        """What is ready, in order. It is fetched and given back, which makes it redelivered; `seen`
-        gets it in between.
+        """Return a queue's ready messages in order, by fetching and then requeuing them.
 
-        Raises as `state`, and what else the broker has against `basic.get`.
+        This marks the messages as redelivered. `on_fetched` is called with them before they are
+        requeued.
+
+        Raises:
+            ChannelException: The queue is missing or exclusive, or the broker rejected `basic.get`.
         """
         with self._asking() as channel:
             there = self.state(queue).message_count
@@ -136,18 +145,22 @@ class ControlConnection:
                 slowly = deadline.pause()
         if tags:
             channel.nack(tags[-1], multiple=True, requeue=True)
-            self.state(queue)  # now they are back
+            self.state(queue)  # a round trip, so the nack has been processed
 
     def delete(self, kind: Kind, name: str) -> None:
-        """Delete a queue or exchange, if it is there.
+        """Delete a queue or exchange if it exists.
 
-        A queue whose only connection was cut goes by itself, and is waited for. Raises
-        ResourceLocked when that takes too long.
+        An exclusive queue whose connection was dropped disappears on its own, and this method waits
+        for that.
+
+        Raises:
+            ResourceLocked: The exclusive queue did not disappear in time.
         """
         deadline = Deadline(PATIENCE)
         while True:
             try:
-                with suppress(NotFound, AccessRefused):  # who may not, has not made it
+                # without permission, the test did not create it
+                with suppress(NotFound, AccessRefused):
                     self.call(DELETE[kind](name))
                 return
             except ResourceLocked:

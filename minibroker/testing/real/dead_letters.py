@@ -1,7 +1,8 @@
-"""What the queues of a real broker gave up, read from the `x-death` headers of its dead letters.
+"""Reconstructs a real broker's dead-lettering history from `x-death` headers.
 
-That header lists all deaths of a message, the latest first, each with how often it happened. A
-message that dies again is seen again, and the deaths that it only repeats must not count twice.
+The header lists all deaths of a message, latest first, each with a count. A message that is
+dead-lettered again is seen again, and the earlier deaths that its header repeats must not be
+counted twice.
 """
 
 from __future__ import annotations
@@ -16,12 +17,12 @@ from ...model.message import Message
 from ..watching.messages import DeadMessage, QueuedMessage
 
 ADDED = ("x-death", "x-first-death-", "x-last-death-")
-"""How the headers begin that dead-lettering adds."""
+"""The prefixes of the headers that dead-lettering adds."""
 
 
 @dataclass(slots=True)
 class Arrival:
-    """A message that a queue handed out for the first time."""
+    """A message that a queue delivered for the first time."""
 
     queue: str
     message: Message
@@ -29,13 +30,13 @@ class Arrival:
 
 @dataclass(slots=True, frozen=True)
 class _Row:
-    """A row of `x-death`."""
+    """One entry of the `x-death` header."""
 
     queue: str
     reason: str
     count: int
     time: int
-    """Milliseconds since the epoch, of the first one."""
+    """The time of the first such death, in milliseconds since the epoch."""
     exchange: str
     routing_key: str
     expiration: str | None
@@ -47,10 +48,11 @@ Likeness: TypeAlias = tuple[Content, History, str, str]
 
 
 class Letters:
-    """The dead letters that were seen in queues, each once. Not thread-safe.
+    """A record of the dead letters seen in queues, each counted once. Not thread-safe.
 
-    That one is redelivered does not say that it was seen before: so it comes to a quorum queue of
-    RabbitMQ 4 from another one. It is new unless one like it is known to be in that queue.
+    The redelivered flag does not prove that a message was seen before: on RabbitMQ 4, a message
+    dead-lettered from one quorum queue into another arrives with the flag set. A redelivered
+    message counts as new unless an identical one is known to be in that queue.
     """
 
     def __init__(self) -> None:
@@ -59,12 +61,12 @@ class Letters:
         self._published: set[Likeness] = set()
 
     def published(self, message: Message) -> None:
-        """A client publishes a message: that is no dead letter, whatever its headers say."""
+        """Record a client's publish, which is never a dead letter even if it has `x-death`."""
         if like := _likeness(message):
             self._published.add(like)
 
     def seen(self, queue: str, messages: Iterable[QueuedMessage]) -> None:
-        """A queue has handed out these, all at once."""
+        """Record messages that a queue delivered together."""
         met: Counter[Likeness] = Counter()
         for each in messages:
             like = _likeness(each.message)
@@ -76,23 +78,23 @@ class Letters:
                 self.arrivals.append(Arrival(queue, each.message))
 
     def gone(self, queue: str, message: Message) -> None:
-        """A client has taken a message out of a queue for good."""
+        """Record that a client permanently removed a message from a queue."""
         like = _likeness(message)
         if like is not None and self._there[queue, like]:
             self._there[queue, like] -= 1
 
 
 def _likeness(message: Message) -> Likeness | None:
-    """What a dead letter can be told by; None for another message."""
+    """Return a key that identifies a dead letter, or `None` for any other message."""
     history = _history(message)
     return (_content(message), history, message.exchange, message.routing_key) if history else None
 
 
 def given_up(arrivals: Iterable[Arrival], vhost: str) -> list[DeadMessage]:
-    """The deaths, oldest first.
+    """Return the deaths that the arrivals imply, oldest first.
 
-    Messages with the same body and ids are told from each other only where they came to the same
-    queue after the same deaths: one that died twice and one that died once may count as one.
+    Messages with the same body and ids can be distinguished only if they reached the same queue
+    with the same history. One that died twice and one that died once may be counted as one message.
     """
     alike: dict[tuple[Content, str, History], list[Message]] = {}
     for arrival in arrivals:
@@ -138,7 +140,7 @@ def _row(row: Mapping[str, object]) -> _Row:
 
 
 def _death(row: _Row, letter: Message, vhost: str) -> DeadMessage:
-    """One death; the message is as it was in that queue."""
+    """Build one death, with the message as it was in the queue that dead-lettered it."""
     headers = {name: value for name, value in letter.headers.items() if not name.startswith(ADDED)}
     properties = letter.properties.replace(headers=headers or None, expiration=row.expiration)
     message = Message(row.exchange, row.routing_key, properties, letter.body)

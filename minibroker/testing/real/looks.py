@@ -1,7 +1,7 @@
-"""Looking into the queues of a real broker, as seldom as will do.
+"""Peeks at the queues of a real broker, as rarely as possible.
 
-A look fetches the messages and gives them back. In a quorum queue that counts towards the delivery
-limit, which is 20 since RabbitMQ 4.0 where nothing says otherwise.
+A peek fetches the messages and requeues them. In a quorum queue this counts toward the delivery
+limit, which defaults to 20 since RabbitMQ 4.0.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from .skips import skip
 from .traffic import Traffic
 
 BY_ITSELF = {"x-message-ttl", "x-max-length", "x-max-length-bytes"}
-"""The arguments by which a queue lets messages go that no client has taken."""
+"""The arguments that make a queue remove messages without any client action."""
 
 
 @dataclass(slots=True)
@@ -27,11 +27,11 @@ class _Look:
     there: list[QueuedMessage]
     changes: int
     touched: int
-    """Both as of `Traffic`, before it."""
+    """The values of `Traffic.changes` and `Traffic.touched` before the peek."""
 
 
 class Looks:
-    """The looks of one test. Thread-safe."""
+    """The queue peeks of one test, with a cache of their results. Thread-safe."""
 
     def __init__(self, control: ControlConnection, traffic: Traffic) -> None:
         self._control = control
@@ -39,7 +39,11 @@ class Looks:
         self._last: dict[str, _Look] = {}
 
     def into(self, queue: str) -> list[QueuedMessage]:
-        """What is ready. Raises as `ControlConnection.look`; skips if that has cost messages."""
+        """Return a queue's ready messages.
+
+        Skips the test if the queue is a stream or if the peek used up a message's delivery limit.
+        Raises the same errors as `ControlConnection.peek`.
+        """
         __tracebackhide__ = True
         traffic, control = self._traffic, self._control
         if traffic.kind(queue) == "stream":
@@ -59,7 +63,7 @@ class Looks:
         return list(there)
 
     def _still_holds(self, queue: str, last: _Look) -> bool:
-        """Whether nothing can have left a queue since a look, and nothing has come."""
+        """Return whether no message can have left or entered the queue since the last peek."""
         return (
             last.touched == self._traffic.touched[queue]
             and BY_ITSELF.isdisjoint(self._traffic.arguments(queue))
@@ -68,14 +72,14 @@ class Looks:
         )
 
     def into_all(self) -> None:
-        """Look into the queues in which something may have changed since the last time."""
+        """Peek at every queue that may have changed since its last peek."""
         __tracebackhide__ = True
         for name, state in self._control.states(self._traffic.without_streams()).items():
             last, now = self._last.get(name), (state.message_count, self._traffic.changes)
             if state.message_count and (last is None or (len(last.there), last.changes) != now):
-                with suppress(ChannelException):  # it is gone by now
+                with suppress(ChannelException):  # the queue was deleted in the meantime
                     self.into(name)
 
     def forget(self) -> None:
-        """The queues were purged."""
+        """Clear the cache after the queues were purged."""
         self._last.clear()

@@ -1,6 +1,6 @@
-"""The option `--minibroker-real`: one server for a run of pytest, and what its fixtures make.
+"""The `--minibroker-real` option: one `RealServer` per pytest run, and the fixture factories.
 
-`fixtures` has the same functions for a broker of our own.
+`fixtures` has the same factory functions for the in-process broker.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from .server import RealServer
 from .skips import OPTION, RealClock, skip
 
 WORKER = "{worker}"
-"""Stands in the URL for the name of a process of pytest-xdist: `gw0`, `gw1`, ..."""
+"""The placeholder in the URL for the pytest-xdist worker name: `gw0`, `gw1`, ..."""
 SERVER = pytest.StashKey[RealServer]()
 HARMLESS = {"clock", "plugins", "strict"}
-"""Settings of the marker that say nothing against a real broker."""
+"""The settings of the `broker` marker that do not prevent running on a real broker."""
 
 
 def begin(config: pytest.Config) -> None:
-    """Reach the broker before the first test. Raises UsageError, which ends the run."""
+    """Connect to the broker before the first test. Raises `UsageError`, which aborts the run."""
     try:
         _server(config)
     except (OSError, ValueError) as error:
@@ -33,7 +33,7 @@ def begin(config: pytest.Config) -> None:
 
 
 def header(config: pytest.Config) -> str:
-    """The line of the report that tells which broker it is."""
+    """Return the line in pytest's report header that names the broker."""
     server = _server(config)
     return f"minibroker: the tests run on {server.product}, {server.url}"
 
@@ -47,16 +47,16 @@ def _server(config: pytest.Config) -> RealServer:
 
 def _url(config: pytest.Config) -> str:
     worker = getattr(config, "workerinput", {}).get("workerid")
-    if worker is None:  # the one that starts all others looks where the first of them will
+    if worker is None:  # the xdist controller uses the URL of its first worker
         worker = "gw0" if config.getoption("dist", "no") != "no" else "master"
     return str(config.getoption(OPTION)).replace(WORKER, worker)
 
 
-# -- what the fixtures make
+# -- Fixture factories
 
 
 def fresh_clock() -> RealClock:
-    """The clock of one test."""
+    """Create the clock for one test."""
     return RealClock()
 
 
@@ -64,7 +64,7 @@ def fresh_clock() -> RealClock:
 def fresh_broker(
     request: pytest.FixtureRequest, _: RealClock, topology: Callable[[RealBroker], object] | None
 ) -> Iterator[RealBroker]:
-    """The broker of one test, unless its markers want what a real one cannot do."""
+    """Create the broker for one test, or skip the test if its markers need MiniBroker."""
     settings = marked(request)
     for name in settings.keys() - HARMLESS:
         skip(f"@pytest.mark.broker({name}={settings[name]!r})", "a real broker is as it is")
@@ -76,14 +76,14 @@ def fresh_broker(
 
 
 def shared_broker(request: pytest.FixtureRequest) -> AbstractContextManager[RealBroker]:
-    """What all tests of a run share: a proxy of its own."""
+    """Create the session-wide broker, which has its own proxy."""
     return _broker(request.config)
 
 
 def fresh_vhost(
     request: pytest.FixtureRequest, _: RealBroker
 ) -> AbstractContextManager[RealBroker]:
-    """What stands for a virtual host of its own: the same one, cleaned behind the test."""
+    """Emulate a fresh virtual host by using the configured one and cleaning up after the test."""
     if "broker" in request.fixturenames:
         skip("broker_vhost beside broker", "both are the same virtual host of a real broker")
     _refuse_lint(request)
@@ -99,7 +99,7 @@ def _refuse_lint(request: pytest.FixtureRequest) -> None:
 def _broker(config: pytest.Config) -> Iterator[RealBroker]:
     try:
         server = _server(config)
-        server.control.product()  # it may have gone since
+        server.control.product()  # fails if the broker is no longer reachable
         with RealBroker(server) as made:
             yield made
     except (OSError, MiniBrokerClientError) as error:

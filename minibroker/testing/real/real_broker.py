@@ -1,6 +1,6 @@
-"""A real broker as a test sees it: the assertions of a `TestBroker`, as far as they can be honest.
+"""`RealBroker`: the assertions of `TestBroker` that can be evaluated reliably on a real broker.
 
-What cannot be had skips the test; see `skips`.
+Using any other feature skips the test; see `skips`.
 """
 
 from __future__ import annotations
@@ -34,27 +34,28 @@ FIELDS = frozenset({
     "kept_ports", "life", "listeners", "plugins", "profile", "recorder", "settler", "since",
     "strict", "timers", "users", "vhosts", "where",
 })  # fmt: skip
-"""What a `TestBroker` has and its class does not show."""
+"""The instance attributes of `TestBroker`, which `hasattr` on the class does not find."""
 PATIENCE = 1.0
-"""Seconds in which what is asserted of queues may yet come true."""
+"""Seconds to wait for an assertion about queues to become true."""
 QUIET = 0.05
-"""Seconds without an event after which clients and broker count as settled."""
+"""Seconds without an event after which the clients and the broker count as settled."""
 LOOK = 0.01
-"""Seconds between two looks."""
+"""Seconds between checks while settling."""
 
 
 class RealBroker(Assertions):
-    """One virtual host of a real broker, for one test. Thread-safe; `with` puts it in order.
+    """One virtual host of a real broker, for one test. Thread-safe; `with` cleans up on exit.
 
-    It sees what goes through its own `url`. To look into a queue is to fetch the messages and give
-    them back, which makes them redelivered, and counts as a delivery in a quorum queue. What it
-    asserts of queues may take a second to come true, as a publish has no answer without confirms.
-    Only those dead letters count that came to a queue which the test declared or consumed.
+    It observes only the traffic that passes through its own `url`. Inspecting a queue fetches and
+    requeues the messages, which marks them as redelivered and counts as a delivery in a quorum
+    queue. Assertions about queues wait up to a second, because a publish without confirms has no
+    reply. Dead letters are visible only if they reach a queue that the test declared or consumed
+    from.
     """
 
     def __init__(self, server: RealServer) -> None:
         self.name = server.vhost
-        """The virtual host."""
+        """The name of the virtual host."""
         self.clock = RealClock()
         self._server = server
         self._control = server.control
@@ -64,17 +65,17 @@ class RealBroker(Assertions):
 
     @property
     def url(self) -> str:
-        """The AMQP URL of its proxy, on a free port of 127.0.0.1, for the user guest."""
+        """The AMQP URL of the proxy, on a free port of 127.0.0.1, with the guest login."""
         track_connections()
         return self._proxy.guest_url
 
     def begin_with(self, topology: Callable[[RealBroker], object]) -> None:
-        """Let a function declare what is there when the test begins, and is not its doing."""
+        """Call a function that declares the initial topology, and exclude its traffic."""
         topology(self)
         self._proxy.catch_up()
         self._traffic.forget()
 
-    # -- where the answers come from
+    # -- Data sources for the assertions
 
     def _all_published(self) -> list[PublishedMessage]:
         self._proxy.catch_up()
@@ -95,7 +96,7 @@ class RealBroker(Assertions):
         return QueueState(state.message_count, held, state.consumer_count, look, is_fragile)
 
     def _ask(self, queue: str, ask: Callable[[str], Any]) -> Any:
-        """Ask the broker about a queue; what it refuses skips the test."""
+        """Run a query on a queue. A missing queue fails the test; any other error skips it."""
         __tracebackhide__ = True
         try:
             return ask(queue)
@@ -129,12 +130,13 @@ class RealBroker(Assertions):
         while not holds() and deadline.pause(pause):
             pause *= 2
 
-    # -- questions and waiting
+    # -- Queries and waiting
 
     def unacked(self, queue: str) -> list[QueuedMessage]:
-        """What clients of this test hold of a queue and have not acked.
+        """Return the messages of a queue that this test's clients received and have not acked.
 
-        Raises AssertionError for a queue that there is not.
+        Raises:
+            AssertionError: The queue does not exist.
         """
         __tracebackhide__ = True
         self._state(queue)
@@ -147,10 +149,11 @@ class RealBroker(Assertions):
         drive: Callable[[], object] | None = None,
         consumed: Collection[str] = (),
     ) -> None:
-        """Return when the clients of this test hold nothing that is unacked, wait for no confirm,
-        their queues are empty or without consumers, and it was quiet for 50 ms.
+        """Block until this test's clients and the broker are idle.
 
-        Arguments and errors as of `TestBroker.settle`.
+        Idle means that no delivery is unacked, no publish is unconfirmed, every queue with
+        consumers is empty, and no event has occurred for 50 ms. Arguments and errors are those of
+        `TestBroker.settle`.
         """
         __tracebackhide__ = True
         deadline = Deadline(timeout)
@@ -164,11 +167,11 @@ class RealBroker(Assertions):
 
     async def settle_async(
         self,
-        timeout: float | None = None,  # noqa: ASYNC109 -- as `settle`
+        timeout: float | None = None,  # noqa: ASYNC109 -- same signature as `settle`
         *,
         consumed: Collection[str] = (),
     ) -> None:
-        """As `settle`, in a coroutine: the loop goes on meanwhile."""
+        """Wait until the clients and the broker are idle, like `settle`, without blocking."""
         __tracebackhide__ = True
         deadline = Deadline(timeout)
         while reasons := await asyncio.to_thread(self._in_flight, consumed):
@@ -177,7 +180,7 @@ class RealBroker(Assertions):
             await asyncio.sleep(LOOK)
 
     def _in_flight(self, consumed: Collection[str]) -> list[str]:
-        """Why it is not settled, each reason in a sentence."""
+        """Return the reasons why the broker is not settled, one sentence each."""
         self._proxy.catch_up()
         reasons = self._traffic.in_flight()
         reasons += [
@@ -192,12 +195,13 @@ class RealBroker(Assertions):
         return reasons
 
     def consumers(self) -> Consumers:
-        """Runs consumers in threads for as long as its context lasts, as a `TestBroker` does."""
+        """Return a context manager that runs consumers in threads, as in `TestBroker`."""
         return Consumers(self._proxy)
 
     def empty(self, timeout: float | None = None) -> None:
-        """Remove all messages from the queues that clients of this test declared or consumed, and
-        forget what was seen; clients stay connected. Raises NotSettled as `settle`.
+        """Purge the queues that this test declared or consumed from, and clear the history.
+
+        Clients stay connected. Raises `NotSettled` like `settle`.
         """
         __tracebackhide__ = True
         self._purge()
@@ -210,10 +214,10 @@ class RealBroker(Assertions):
     def _purge(self) -> None:
         self._proxy.catch_up()
         for queue in list(self._traffic.queues):
-            with suppress(ChannelException):  # it is gone, exclusive, or a stream
+            with suppress(ChannelException):  # deleted, exclusive, or a stream
                 self._control.call(QueuePurge(queue))
 
-    # -- what there is not
+    # -- Unsupported features
 
     def __getattr__(self, name: str) -> NoReturn:
         __tracebackhide__ = True
@@ -222,12 +226,12 @@ class RealBroker(Assertions):
             raise AttributeError(f"a broker of the tests has no attribute {name!r}")
         skip(what)
 
-    # -- the end
+    # -- Closing
 
     def close(self) -> None:
-        """End the connections of the test and delete the queues and exchanges that it made.
+        """Close the test's connections and delete the queues and exchanges that it created.
 
-        Twice does nothing. Raises OSError when the broker is gone.
+        Idempotent. Raises `OSError` if the broker is unreachable.
         """
         self._proxy.clean_up()
         close_loops()

@@ -1,9 +1,9 @@
-"""The proxy between the clients of one test and a real broker.
+"""The proxy between one test's clients and a real broker.
 
-It is that of `recording`. It lets clients log in as guest, whoever it is that the broker knows, so
-that the URL that a test has, and may print, is without a secret. And it asks the broker about what
-clients declare before the broker gets the declaration, whose answer would not tell whether it made
-anything: what was not there is to be deleted behind the test.
+It extends `RecordingProxy` in two ways. First, clients log in as guest and the proxy substitutes
+the real credentials, so the URL that a test sees (and may print) contains no secret. Second, before
+it forwards a declaration, it checks whether the queue or exchange already exists, because the reply
+would not show that. Only newly created ones are deleted after the test.
 """
 
 from __future__ import annotations
@@ -28,17 +28,18 @@ from .server import RealServer
 from .traffic import Traffic
 
 PATIENCE = 1.0
-"""Seconds for a client to write what it was told to send."""
+"""Seconds to wait for clients to flush their pending writes."""
 TURNS = 5
-"""Of the loop, after which all is told of what lay in a socket before the first one."""
+"""Event-loop iterations after which data that was already in a socket has been processed."""
 LONGEST = 1 << 20
-"""Bytes of a frame that may be a login."""
+"""The maximum size of a login frame, in bytes."""
 
 
 class RealProxy(RecordingProxy):
-    """The proxy of one test, what goes through it, and what was made through it.
+    """The proxy of one test. It tracks the traffic and the queues and exchanges that were created.
 
-    It runs in the loop of the server; what it adds to a `RecordingProxy` is for other threads.
+    It runs in the `RealServer`'s event loop. The public methods added here are called from other
+    threads.
     """
 
     def __init__(self, server: RealServer) -> None:
@@ -47,44 +48,47 @@ class RealProxy(RecordingProxy):
         self._real = server
         self.traffic = Traffic(server.vhost)
         self.preexisting: dict[str, None] = {}
-        """What was there before the test declared it, in words."""
+        """Descriptions of the queues and exchanges that existed before the test declared them."""
         self._made: set[tuple[Kind, str]] = set()
         self._clients: dict[int, asyncio.Task[None]] = {}
-        """Who serves each connection that is open, by its number."""
+        """The task that serves each open connection, by connection number."""
         self._asking = asyncio.Lock()
-        """Held while a declaration is held up."""
+        """Held while a declaration is delayed for the existence check."""
         server.run(self.start())
         where = f"{GUEST}:{GUEST}@{settings.host}:{self.port}"
         self.guest_url = f"amqp://{where}/{quote(server.vhost, safe='')}"
-        """Where clients reach it, as nobody in particular."""
+        """The URL for clients, with the guest login."""
 
     def catch_up(self) -> None:
-        """Return when everything was seen that clients had sent by now."""
+        """Block until the proxy has processed everything that clients have sent so far."""
         wait_until_sent(PATIENCE)
         self._real.run(self._caught_up())
 
     def connections(self) -> dict[Hashable, bool]:
-        """The numbers of the connections that are open, and whether each has consumed."""
+        """Return the numbers of the open connections, and whether each has started a consumer."""
         return {number: number in self.traffic.consuming for number in self._clients.copy()}
 
     def unconsumed(self, queues: Collection[str]) -> list[str]:
-        """Which of these queues nobody consumes."""
+        """Return the given queues that have no consumer."""
         states = self._real.control.states(queues)
         return [name for name in queues if name not in states or not states[name].consumer_count]
 
     def end(self, connections: Collection[Hashable]) -> None:
-        """Cut these connections, and return when they are gone."""
+        """Drop the given connections and wait until they are closed."""
         self._real.run(self._cut(connections))
 
     def clean_up(self) -> None:
-        """End all connections and delete what was made. Twice does nothing. Raises OSError."""
+        """Close all connections and delete the queues and exchanges created through the proxy.
+
+        Idempotent. Raises `OSError` if the broker is unreachable.
+        """
         self._real.run(self.close())
-        with ExitStack() as stack:  # what goes wrong with one does not keep the others
+        with ExitStack() as stack:  # one failed deletion must not prevent the rest
             for kind, name in sorted(self._made):
                 stack.callback(self._real.control.delete, kind, name)
         self._made.clear()
 
-    # -- in the loop
+    # -- In the event loop
 
     async def _serve(
         self, number: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
@@ -99,17 +103,17 @@ class RealProxy(RecordingProxy):
             del self._clients[number]
 
     async def _declaring(self, vhost: str, kind: Kind, name: str) -> None:
-        """A client is about to declare something. Raises OSError when the broker is gone."""
+        """Record whether a declaration creates its object. Raises `OSError` without a broker."""
         if vhost != self._real.vhost or not name or (kind, name) in self._made:
             return
         async with self._asking:
             if not await asyncio.to_thread(self._real.control.has, kind, name):
                 self._made.add((kind, name))
-            elif (kind, name) not in self._made:  # by another client, meanwhile
+            elif (kind, name) not in self._made:  # another client may have created it meanwhile
                 self.preexisting[f"{kind} {name!r}"] = None
 
     def _take(self, event: Event) -> None:
-        """What the broker named is the test's, and what was deleted is nobody's."""
+        """Track server-named queues and deletions for cleanup, and pass the event to `traffic`."""
         if event.vhost != self._real.vhost:
             return
         if isinstance(event, QueueDeclared) and event.server_named:
@@ -132,17 +136,18 @@ class RealProxy(RecordingProxy):
                 await asyncio.sleep(0)
             if not self._asking.locked():
                 return
-            async with self._asking:  # behind those that are held up; more may follow them
+            async with self._asking:  # wait for delayed declarations; more may follow
                 pass
 
 
 class ClientReader(asyncio.StreamReader):
-    """Reads what a client sends to another reader, as the broker is to get it.
+    """A stream reader that wraps a client's reader and rewrites the login for the broker.
 
     Args:
-        reader: that other one.
-        login: user and password that stand in for guest's. Any other login stays as it is.
-        declaring: awaited with virtual host, kind and name before a declaration goes on.
+        reader: The client's reader.
+        login: The user and password that replace the guest login. Other logins are unchanged.
+        before_declare: Awaited with the virtual host, kind and name before a declaration is
+            forwarded.
     """
 
     def __init__(
@@ -161,7 +166,7 @@ class ClientReader(asyncio.StreamReader):
         self._stream.limit(0)
 
     async def read(self, n: int = -1) -> bytes:
-        """The next bytes for the broker: the greeting, the login, and then all as it comes."""
+        """Return the next bytes for the broker: the protocol header, the login, then raw data."""
         try:
             data = await self._next(n)
         except asyncio.IncompleteReadError:
@@ -176,7 +181,7 @@ class ClientReader(asyncio.StreamReader):
 
     async def _login(self, _: int) -> bytes:
         self._next = self._reader.read
-        head = await self._reader.readexactly(7)  # of a frame: its type, channel and size
+        head = await self._reader.readexactly(7)  # frame header: type, channel and size
         size = int.from_bytes(head[3:], "big")
         if head[0] != METHOD or not 4 <= size <= LONGEST:
             return head
@@ -199,7 +204,7 @@ class ClientReader(asyncio.StreamReader):
                         await self._declaring(self._vhost, "queue", name)
                     case spec.ExchangeDeclare(exchange=name, passive=False):
                         await self._declaring(self._vhost, "exchange", name)
-        except Unreadable:  # it goes on all the same; the recording tells of it
+        except Unreadable:  # the data is still forwarded; the recorder reports the error
             self._stream = None
 
 

@@ -1,4 +1,4 @@
-"""A real broker for a run of tests: reached once, with a proxy in front of it for each test."""
+"""The real broker of a test run: one control connection, and one proxy per test."""
 
 from __future__ import annotations
 
@@ -17,25 +17,28 @@ from .control_connection import ControlConnection
 
 T = TypeVar("T")
 LONGEST = 60.0
-"""Seconds after which a proxy whose broker does not answer is given up."""
+"""Seconds to wait for a call into the proxies' event loop, in case the broker hangs."""
 
 
 class RealServer:
-    """A real broker, and the event loop of the proxies in front of it. Thread-safe."""
+    """A real broker, and the event loop that runs its proxies. Thread-safe."""
 
     def __init__(self, url: str) -> None:
-        """Raises ValueError for another URL than `amqp://` and `amqps://`, and OSError when the
-        broker cannot be reached or does not take the login. Neither text has the password.
+        """Connect to the broker. Error messages never contain the password.
+
+        Raises:
+            ValueError: The URL is not an `amqp://` or `amqps://` URL.
+            OSError: The broker is unreachable or rejected the login.
         """
         self.url = Upstream.parse(url).url
-        """Without user and password."""
+        """The broker's URL without user and password."""
         parts = read_url(url)
         self.vhost = parts.vhost or "/"
         self.login = parts.user or GUEST, parts.password or GUEST
         self.url_with_login = url
         self.control = ControlConnection(url)
         self.product = self.control.product()
-        """Such as "RabbitMQ 3.13.7"."""
+        """The product name and version, such as "RabbitMQ 3.13.7"."""
         self._loop = new_event_loop()
         self._stop = asyncio.Event()
         self._thread = threading.Thread(target=self._run, name="minibroker-real", daemon=True)
@@ -48,11 +51,11 @@ class RealServer:
         await self._stop.wait()
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        """Run a coroutine in the loop of the proxies, and wait for it. Raises TimeoutError."""
+        """Run a coroutine in the proxies' event loop and return its result, or time out."""
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(LONGEST)
 
     def close(self) -> None:
-        """End the loop and the connection. Twice does nothing."""
+        """Stop the event loop and close the control connection. Idempotent."""
         if self._thread.is_alive():
             self.run(self._loop.shutdown_default_executor())
             self._loop.call_soon_threadsafe(self._stop.set)

@@ -1,4 +1,4 @@
-"""What a test cannot ask of a real broker, and why. A test that asks for it is skipped."""
+"""The features that a real broker does not support. A test that uses one is skipped."""
 
 from __future__ import annotations
 
@@ -38,17 +38,17 @@ REASONS = {
     "PublishedMessage.refused": "a real broker does not tell where a message went",
     "PublishedMessage.unroutable": "a real broker does not tell where a message went",
 }
-"""By what is asked for; all else is out of reach."""
+"""Skip reasons by feature. Any other feature gets `DEFAULT_REASON`."""
 
 
 def skip(what: str, why: str = "") -> NoReturn:
-    """Skip the test that is running, wherever it is, with a reason that names what it asked for."""
+    """Skip the running test with a reason that names the unsupported feature."""
     __tracebackhide__ = True
     pytest.skip(f"{what}: {why or REASONS.get(what, ELSEWHERE)} ({OPTION})")
 
 
 class RealClock(SystemClock):
-    """Tells the time of the system. What only a `ManualClock` can do skips the test."""
+    """The system clock. Using a feature that only `ManualClock` has skips the test."""
 
     __slots__ = ()
 
@@ -60,12 +60,12 @@ class RealClock(SystemClock):
 
 
 class FetchedMessage(QueuedMessage):
-    """A message in a queue, as somebody sees it who fetches it."""
+    """A queued message as seen by a client that fetched it. Reading `expires` skips the test."""
 
     __slots__ = ()
 
     def __init__(self, message: Message, redelivered: bool) -> None:
-        """It is without the headers that its queue adds on the way out."""
+        """Wrap a message, removing the headers that its queue adds on delivery."""
         headers = dict(message.headers)
         count = headers.pop("x-delivery-count", None)
         headers.pop(STREAM_OFFSET, None)

@@ -1,4 +1,4 @@
-"""What went between the clients of one test and a real broker, as their proxy reports it."""
+"""The traffic between one test's clients and a real broker, built from the proxy's events."""
 
 from __future__ import annotations
 
@@ -38,12 +38,12 @@ T = TypeVar("T")
 
 
 class SentMessage(PublishedMessage):
-    """A message that a client published, as it went through the proxy."""
+    """A published message as the proxy saw it. Reading its routing results skips the test."""
 
     __slots__ = ()
 
     def __init__(self, event: Published) -> None:
-        """`at` of the event is in milliseconds since the epoch."""
+        """Wrap an event whose `at` is in milliseconds since the epoch."""
         message = _message_of(event)
         heard, by = bool(event.number), _name_of_channel(event)
         super().__init__(message, int(event.at), event.vhost, (), False, event.mandatory, heard, by)
@@ -51,42 +51,42 @@ class SentMessage(PublishedMessage):
     def __getattribute__(self, name: str) -> Any:
         __tracebackhide__ = True
         if name in {"queues", "refused", "unroutable"}:
-            skip(f"PublishedMessage.{name}")  # nobody is told
+            skip(f"PublishedMessage.{name}")  # a real broker does not report routing
         return super().__getattribute__(name)
 
 
 @dataclass(slots=True)
 class _Channel:
-    """What is open on a channel."""
+    """The in-flight state of one channel."""
 
     name: str
     unacked: dict[int, Delivered] = field(default_factory=dict)
     unconfirmed: dict[int, Published] = field(default_factory=dict)
     transaction: list[Event] | None = None
-    """What waits for its commit; None outside of transactions."""
+    """The uncommitted events, or `None` if the channel is not transactional."""
 
 
 class Traffic:
-    """Follows the events of one virtual host. Thread-safe."""
+    """The state of one virtual host, derived from the proxy's events. Thread-safe."""
 
     def __init__(self, vhost: str) -> None:
         self._vhost = vhost
         self.published: list[SentMessage] = []
         self.letters = Letters()
         self.queues: dict[str, QueueDeclared | None] = {}
-        """Those that clients declared or consumed, None where only the latter."""
+        """The queues that clients declared, or only consumed from (then the value is `None`)."""
         self.consuming: set[int] = set()
-        """The numbers of connections that have consumed something."""
+        """The numbers of the connections that have started a consumer."""
         self.changes = 0
-        """Grows with everything that happens."""
+        """A counter that is incremented for every event."""
         self.touched: Counter[str] = Counter()
-        """The same for each queue: when it hands something out, is purged or deleted."""
+        """A counter per queue, incremented for each delivery, purge and deletion."""
         self._last = monotonic()
         self._channels: dict[tuple[int, int], _Channel] = {}
         self._changed = threading.Condition()
 
     def take(self, event: Event) -> None:
-        """Follow one event of the proxy."""
+        """Update the state from one proxy event."""
         if event.vhost != self._vhost:
             return
         with self._changed:
@@ -130,7 +130,7 @@ class Traffic:
             channel.unacked[event.delivery_tag] = event
 
     def _take_other(self, event: Event, channel: _Channel) -> None:
-        """An event that is about no single message."""
+        """Apply an event that is not about an individual message."""
         match event:
             case Selected(mode="tx"):
                 channel.transaction = []
@@ -154,43 +154,43 @@ class Traffic:
                 del self._channels[key]
 
     def arguments(self, queue: str) -> Table:
-        """Those with which a client has declared a queue; none where nobody has."""
+        """Return the arguments that a client declared a queue with, or `{}` if none did."""
         declared = self.queues.get(queue)
         return {} if declared is None else declared.arguments
 
     def without_streams(self) -> list[str]:
-        """The queues but for streams, whose messages stay when they are read."""
+        """Return the known queues except streams, which keep their messages after delivery."""
         return [name for name in list(self.queues) if self.kind(name) != "stream"]
 
     def kind(self, queue: str) -> object:
-        """The type that a client has declared a queue with, or None."""
+        """Return the `x-queue-type` that a client declared a queue with, or `None`."""
         return self.arguments(queue).get("x-queue-type")
 
     def looked(self, queue: str, there: Iterable[QueuedMessage]) -> None:
-        """Somebody has fetched all that is ready in a queue, and is about to give it back."""
+        """Record the messages that a peek fetched from a queue and is about to requeue."""
         with self._changed:
             self.letters.seen(queue, there)
 
     def forget(self) -> None:
-        """Forget what was published and handed out so far; who holds something is known still."""
+        """Clear the published messages and dead letters. Unacked deliveries are still tracked."""
         with self._changed:
             self.published.clear()
             self.letters = Letters()
 
-    # -- who waits for what
+    # -- In-flight state
 
     def wait(self, seconds: float) -> None:
-        """Until something happens, or for so long."""
+        """Block until the next event, or for at most `seconds`."""
         with self._changed:
             self._changed.wait(seconds)
 
     def idle(self) -> float:
-        """For how many seconds nothing has happened."""
+        """Return the number of seconds since the last event."""
         with self._changed:
             return monotonic() - self._last
 
     def unacked(self, queue: str) -> list[QueuedMessage]:
-        """What clients hold of a queue."""
+        """Return the messages of a queue that clients have received and not acked."""
         with self._changed:
             return [
                 _fetched(each)
@@ -200,7 +200,7 @@ class Traffic:
             ]
 
     def in_flight(self) -> list[str]:
-        """Who holds what, and what has no answer yet, each in a sentence."""
+        """Describe the unacked, unconfirmed and uncommitted work, one sentence each."""
         with self._changed:
             return [text for each in self._channels.values() for text in _open_on(each)]
 
@@ -210,8 +210,8 @@ def _name_of_channel(event: Event) -> str:
 
 
 def _settle(waiting: dict[int, T], number: int, multiple: bool) -> list[T]:
-    """Take one out; with `multiple` all up to it, and all for 0."""
-    up_to = takewhile(lambda each: not number or each <= number, waiting)  # they are in order
+    """Remove and return one entry; with `multiple`, all up to `number`, or all if it is 0."""
+    up_to = takewhile(lambda each: not number or each <= number, waiting)  # sorted by tag
     numbers = list(up_to) if multiple else [number]
     return [waiting.pop(each) for each in numbers if each in waiting]
 
