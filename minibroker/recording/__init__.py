@@ -1,6 +1,6 @@
-"""Recording what goes on between clients and a broker, and what is published of it again.
+"""Record the traffic between clients and a broker, and replay the published messages.
 
-A proxy passes bytes on and tells events; a trace keeps them in a file.
+A proxy forwards the bytes and reports events. A trace stores the events in a file.
 """
 
 from __future__ import annotations

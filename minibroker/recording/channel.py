@@ -1,6 +1,6 @@
-"""One channel, as events: which answer belongs to which request, and what a client left unsaid.
+"""Converts one channel's methods to events: pairs replies with requests and resolves empty names.
 
-The broker answers the requests of a channel in their order.
+The broker replies to a channel's requests in order.
 """
 
 from __future__ import annotations
@@ -31,30 +31,30 @@ ANSWERS: dict[type, type | tuple[type, ...]] = {
     spec.BasicCancel: spec.BasicCancelOk,
     spec.BasicGet: (spec.BasicGetOk, spec.BasicGetEmpty),
 }
-"""The requests that become events when they are answered. All other methods do so at once."""
+"""The requests that become events once they are answered. All other methods do so immediately."""
 
 
 class ChannelRecorder:
-    """Makes events of one channel. `origin` gives the fields that an event of now begins with."""
+    """A recorder for one channel. `origin` returns the common leading fields of a new event."""
 
     def __init__(self, origin: Callable[[Sender], Origin], emit: Callable[[Event], object]) -> None:
         self.closed = False
         self._origin = origin
         self._listener = emit
         self._waiting: deque[MethodRecord] = deque()
-        """Requests that are not answered, or stand behind such."""
+        """The unanswered requests, and any `nowait` requests queued behind them."""
         self._closing: Sender | None = None
-        """Who closes it, until the other side agrees."""
+        """The side that sent `channel.close`, until the other side confirms it."""
         self._queue = ""
-        """The queue that was declared last, which an empty name means."""
+        """The most recently declared queue, which an empty queue name refers to."""
         self._consumers: dict[str, tuple[str, bool]] = {}
-        """Queues by the tags of their consumers, and whether these do not ack."""
+        """The queue and `no_ack` flag of each consumer tag."""
         self._confirming = False
         self._published = 0
-        """How many publishes are counted for confirms."""
+        """The number of publishes since confirm mode was enabled."""
 
     def take(self, sender: Sender, command: Command) -> None:
-        """A method came on this channel."""
+        """Process a method that was sent on this channel."""
         method = command.method
         if isinstance(method, spec.ChannelCloseOk):
             self.closed = True
@@ -63,7 +63,7 @@ class ChannelRecorder:
                 self._closing = sender
                 self._emit(closed_event(self._origin(sender), method))
         elif self._closing not in (None, sender):
-            # Who closes a channel reads nothing more on it but the answer to that.
+            # The side that closes a channel discards everything on it except the close reply.
             return
         elif sender == "server":
             self._emit(self._from_server(command))
@@ -71,7 +71,7 @@ class ChannelRecorder:
             self._waiting.append(method)
         else:
             self._emit(self._from_client(command))
-        # A request that gets no answer counts when those before it have had theirs.
+        # A `nowait` request takes effect once all earlier requests have been answered.
         while self._waiting and getattr(self._waiting[0], "nowait", False):
             self._emit(self._granted(self._waiting.popleft(), None))
 
@@ -80,7 +80,7 @@ class ChannelRecorder:
             self._listener(event)
 
     def _from_client(self, command: Command) -> Event | None:
-        """The event of a method that has no answer, or that counts from when it was sent."""
+        """Return the event for a method that has no reply or takes effect when it is sent."""
         origin = self._origin("client")
         match command.method:
             case spec.BasicPublish(exchange, routing_key, mandatory):
@@ -126,7 +126,7 @@ class ChannelRecorder:
         return self._answered(command)
 
     def _answered(self, command: Command) -> Event | None:
-        """The event of the first request that this answers; those before it get no answer."""
+        """Return the event for the first request that matches a reply; drop earlier requests."""
         for skipped, request in enumerate(self._waiting):
             if isinstance(command.method, ANSWERS[type(request)]):
                 for _ in range(skipped + 1):
@@ -137,7 +137,7 @@ class ChannelRecorder:
         return None
 
     def _granted(self, request: MethodRecord, answer: Any) -> Event | None:  # noqa: C901 -- a table
-        """The event of a request with its answer, which is None for one with `nowait`."""
+        """Return the event for a request and its reply, which is `None` with `nowait`."""
         origin = self._origin("client")
         match request:
             case spec.ChannelOpen():
@@ -162,7 +162,8 @@ class ChannelRecorder:
                 return events.QueuePurged(*origin, queue or self._queue, *(answer or ()))
             case spec.QueueBind(queue, exchange, key) | spec.QueueUnbind(queue, exchange, key):
                 kind = events.Bound if isinstance(request, spec.QueueBind) else events.Unbound
-                # AMQP 0-9-1, queue.bind: without both names the key means the current queue, too.
+                # AMQP 0-9-1, queue.bind: if queue and key are both empty, the key is the current
+                # queue's name too.
                 key = key if queue or key else self._queue
                 return kind(*origin, exchange, queue or self._queue, True, key, request.arguments)
             case spec.ExchangeBind(to, source, key) | spec.ExchangeUnbind(to, source, key):
@@ -175,7 +176,7 @@ class ChannelRecorder:
                     *origin, queue, tag, request.no_ack, request.exclusive, request.arguments
                 )
             case spec.BasicCancel(consumer_tag):
-                if answer is not None:  # else deliveries may still be on their way
+                if answer is not None:  # with nowait, deliveries may still be in flight
                     self._consumers.pop(consumer_tag, None)
                 return events.Cancelled(*origin, consumer_tag)
         return None
@@ -190,12 +191,12 @@ class ChannelRecorder:
 
 
 def _content(command: Command) -> tuple[int, str, Properties | None, bytes | None]:
-    """Size, message id, properties and body of what the broker sends."""
+    """Return the size, message id, properties and body of a message from the broker."""
     properties = command.properties
     return command.size, (properties and properties.message_id) or "", properties, command.body
 
 
 def closed_event(origin: Origin, method: spec.ChannelClose | spec.ConnectionClose) -> Event:
-    """The event of a method that closes a channel or a connection."""
+    """Return the event for a `channel.close` or `connection.close`."""
     about = method_name(method.class_id, method.method_id) if method.class_id else ""
     return events.Closed(*origin, method.reply_code, method.reply_text, about)

@@ -1,6 +1,6 @@
-"""Both directions of one connection: bytes become methods with their content, and those events.
+"""Decodes both directions of one connection into methods with content, and then into events.
 
-What clients log in with is not decoded, and is in no error.
+Login credentials are never decoded and never appear in an error.
 """
 
 from __future__ import annotations
@@ -23,38 +23,44 @@ SECRET = {
     (10, 21): spec.ConnectionSecureOk(),
     (10, 70): spec.ConnectionUpdateSecret(),
 }
-"""Methods that are nothing but a secret, and what is said instead."""
+"""Methods that contain only a secret, and the empty records that replace them."""
 START_OK = (10, 11)
 FIRST_LIMIT = 1 << 20
-"""Bytes of a frame that are taken as long as nothing was negotiated."""
+"""The maximum frame size in bytes until `frame_max` has been negotiated."""
 Bodies: TypeAlias = Literal["all", "published", "none"]
-"""Which bodies are kept: also those of deliveries and returns, only those of publishes, or none."""
+"""Which bodies to keep: all (including deliveries and returns), only published ones, or none."""
 logger = logging.getLogger("minibroker.recording")
 _read_ids = struct.Struct(">HH").unpack_from
 
 
 class Unreadable(Exception):
-    """Not AMQP 0-9-1, or not as anybody can read it. The text has nothing of the bytes."""
+    """The data is not valid AMQP 0-9-1. The error message never quotes the data."""
 
 
 class Stream:
-    """Reads one direction. Not thread-safe."""
+    """A decoder for one direction of a connection. Not thread-safe."""
 
     def __init__(self, *, from_client: bool, keep_bodies: bool = True) -> None:
-        """The bytes of a client begin with the protocol header. Bodies may be only measured."""
+        """Create a decoder. A client's stream starts with the protocol header.
+
+        With `keep_bodies=False`, only the size of each body is recorded.
+        """
         self._greeting = b"" if from_client else PROTOCOL_HEADER
         self._contents = Contents(_decode_without_secrets, keep_bodies=keep_bodies)
         self._reader = FrameReader(self._take, limit=FIRST_LIMIT)
         self._commands: list[Command] = []
 
     def limit(self, frame_max: int) -> None:
-        """Take what was negotiated: bytes of a frame, or 0 for any number."""
+        """Set the negotiated maximum frame size in bytes; 0 means unlimited."""
         self._reader.limit = frame_max or UNLIMITED
 
     def feed(self, data: bytes) -> Iterator[Command]:
-        """What is whole by now. To be used up before the next call.
+        """Decode more data and yield the complete commands. Exhaust the result before the next
+        call.
 
-        Raises Unreadable, after all that came before it; after that it is of no use.
+        Raises:
+            Unreadable: The data is invalid. Earlier commands are yielded first, and the stream is
+                unusable afterward.
         """
         missing = len(PROTOCOL_HEADER) - len(self._greeting)
         if missing:
@@ -97,11 +103,11 @@ def _decode_without_secrets(payload: bytes) -> MethodRecord:
 
 
 def _unreadable(what: str, error: AMQPError) -> AMQPError:
-    return FrameInvalid(f"{what}: {type(error).__name__}")  # not its text: that may show bytes
+    return FrameInvalid(f"{what}: {type(error).__name__}")  # its message may quote the data
 
 
 class ConnectionRecorder:
-    """Makes events of one connection. Not thread-safe."""
+    """A recorder that converts the bytes of one connection to events. Not thread-safe."""
 
     def __init__(
         self,
@@ -110,7 +116,7 @@ class ConnectionRecorder:
         now: Callable[[], float],
         bodies: Bodies = "all",
     ) -> None:
-        """`now` gives milliseconds since the recording began."""
+        """Create a recorder. `now` returns the milliseconds since the recording began."""
         self.number = number
         self.vhost = ""
         self._emit = emit
@@ -125,9 +131,9 @@ class ConnectionRecorder:
         self._closed = False
 
     def received(self, sender: Sender, data: bytes) -> None:
-        """Take bytes as they came; events are told before this returns. Raises what they raise.
+        """Decode received bytes and emit their events. The listener's exceptions propagate.
 
-        What cannot be read ends the recording of this connection with a `NotRecorded`.
+        Invalid data emits `NotRecorded` and ends the recording of this connection.
         """
         if not self._recording:
             return
@@ -140,12 +146,12 @@ class ConnectionRecorder:
             self._emit(NotRecorded(*self._origin(0, sender), str(error)))
 
     def stop(self) -> None:
-        """Record nothing more of this connection, not even its end."""
+        """Stop recording this connection; not even its close is recorded."""
         self._recording = False
         self._channels.clear()
 
     def ended(self, sender: Sender, text: str) -> None:
-        """The socket of one side has ended. Only the first word about it counts."""
+        """Record that one side's socket closed, unless a close has already been recorded."""
         if self._closed or not self._recording:
             return
         self.stop()
@@ -188,7 +194,7 @@ class ConnectionRecorder:
 
 
 def _client_name(method: spec.ConnectionStartOk) -> str:
-    """The name that a client gave its connection, or its own."""
+    """Return the client's `connection_name`, or else its product name."""
     for name in ("connection_name", "product"):
         value = method.client_properties.get(name)
         if isinstance(value, str) and value:

@@ -1,8 +1,8 @@
-"""What is seen of connections between clients and a broker, one record per event.
+"""The events observed on connections between clients and a broker.
 
-All events begin with the same fields, in which `sender` is who caused it. An event that the broker
-has to agree to is told when it has agreed. Not to be changed: a listener may get the same record as
-others.
+All events start with the fields of `Event`. An operation that the broker must confirm is reported
+once the broker has confirmed it. Do not modify events: several listeners may receive the same
+object.
 """
 
 from __future__ import annotations
@@ -45,23 +45,31 @@ __all__ = [
 
 Sender: TypeAlias = Literal["client", "server"]
 Origin: TypeAlias = tuple[int, int, Sender, float, str]
-"""The fields of `Event`, which come first in each record."""
+"""The fields of `Event`, which come first in every event."""
 
 
 @dataclass(slots=True)
 class Event:
-    """What all events have."""
+    """The base class of all recorded events.
+
+    Args:
+        connection: The connection number.
+        channel: The channel number.
+        sender: The side that caused the event.
+        at: The time of the event.
+        vhost: The virtual host.
+    """
 
     connection: int
-    """The connection's number, from 1, in the order in which they were accepted."""
+    """The connection number, counted from 1 in the order of acceptance."""
     channel: int
-    """The channel's number; 0 is the connection itself."""
+    """The channel number; 0 is the connection itself."""
     sender: Sender
-    """Who caused it."""
+    """The side that caused the event: `"client"` or `"server"`."""
     at: float
     """Milliseconds since the recording began."""
     vhost: str
-    """The virtual host; empty as long as the connection has none."""
+    """The virtual host, or an empty string until the connection has opened one."""
 
 
 @dataclass(slots=True)
@@ -69,15 +77,15 @@ class Opened(Event):
     """A connection (channel 0) or a channel was opened."""
 
     client: str = ""
-    """What the client calls itself or the connection; empty for a channel."""
+    """The client's connection name or product name; empty for a channel."""
 
 
 @dataclass(slots=True)
 class Closed(Event):
-    """A connection (channel 0) or a channel was closed, by `sender`.
+    """A connection (channel 0) or a channel was closed by `sender`.
 
-    `code` is AMQP's reply code, and 0 where the socket ended without one. `method` is what it was
-    about, such as "basic.publish", empty for nothing.
+    `code` is the AMQP reply code, or 0 if the socket closed without one. `method` is the method
+    that failed, such as "basic.publish", or empty.
     """
 
     code: int
@@ -87,14 +95,14 @@ class Closed(Event):
 
 @dataclass(slots=True)
 class NotRecorded(Event):
-    """From here on nothing of this connection is recorded, which goes on as if nothing was."""
+    """Recording of this connection stopped. The connection itself is not affected."""
 
     reason: str
 
 
 @dataclass(slots=True)
 class ExchangeDeclared(Event):
-    """An exchange was declared, or with `passive` only looked for."""
+    """An exchange was declared, or only checked for existence if `passive` is set."""
 
     exchange: str
     type: str
@@ -107,9 +115,10 @@ class ExchangeDeclared(Event):
 
 @dataclass(slots=True)
 class QueueDeclared(Event):
-    """A queue was declared, or with `passive` only looked for. `queue` is the broker's answer.
+    """A queue was declared, or only checked for existence if `passive` is set.
 
-    `messages` and `consumers` are what the broker counted, 0 where it was not asked to answer.
+    `queue`, `messages` and `consumers` come from the broker's reply. The counts are 0 with
+    `nowait`.
     """
 
     queue: str
@@ -125,7 +134,7 @@ class QueueDeclared(Event):
 
 @dataclass(slots=True)
 class Bound(Event):
-    """The exchange `source` routes to `destination`, a queue or another exchange."""
+    """The exchange `source` was bound to `destination`, a queue or another exchange."""
 
     source: str
     destination: str
@@ -154,7 +163,7 @@ class ExchangeDeleted(Event):
 
 @dataclass(slots=True)
 class QueueDeleted(Event):
-    """A queue was deleted, with so many messages."""
+    """A queue was deleted. `messages` is the number of messages that it held."""
 
     queue: str
     messages: int = 0
@@ -162,7 +171,7 @@ class QueueDeleted(Event):
 
 @dataclass(slots=True)
 class QueuePurged(Event):
-    """So many messages were removed from a queue."""
+    """A queue was purged. `messages` is the number of messages removed."""
 
     queue: str
     messages: int = 0
@@ -181,21 +190,21 @@ class Consuming(Event):
 
 @dataclass(slots=True)
 class Cancelled(Event):
-    """A consumer was stopped, by its client or by the broker."""
+    """A consumer was cancelled by its client or by the broker."""
 
     consumer_tag: str
 
 
 @dataclass(slots=True)
 class Selected(Event):
-    """A channel was put in a mode."""
+    """A channel was switched to confirm mode or transaction mode."""
 
     mode: Literal["confirm", "tx"]
 
 
 @dataclass(slots=True)
 class Transacted(Event):
-    """A transaction was asked to end, and the next one began."""
+    """The client requested a commit or rollback, which also starts the next transaction."""
 
     outcome: Literal["commit", "rollback"]
 
@@ -204,8 +213,8 @@ class Transacted(Event):
 class Published(Event):
     """A message was published.
 
-    `number` is what its confirm will carry, 0 without confirms. `body` is None where it was not
-    kept, `size` its length in bytes.
+    `number` is the sequence number of its confirm, or 0 without confirms. `size` is the body size
+    in bytes. `body` is `None` if bodies are not recorded.
     """
 
     exchange: str
@@ -219,9 +228,9 @@ class Published(Event):
 
 @dataclass(slots=True)
 class Confirmed(Event):
-    """The broker answered for a publish; with `multiple` for all up to it, and all for number 0.
+    """The broker acked a publish, or nacked it if `accepted` is false.
 
-    Not `accepted` is a nack.
+    With `multiple`, this covers all publishes up to `number`, or all of them if `number` is 0.
     """
 
     number: int
@@ -231,7 +240,7 @@ class Confirmed(Event):
 
 @dataclass(slots=True)
 class Returned(Event):
-    """A mandatory message came back. Read from a trace it has neither properties nor body."""
+    """A mandatory message was returned. A trace stores neither its properties nor its body."""
 
     exchange: str
     routing_key: str
@@ -245,10 +254,10 @@ class Returned(Event):
 
 @dataclass(slots=True)
 class Delivered(Event):
-    """A message was handed to a consumer, or was fetched, which has no `consumer_tag`.
+    """A message was delivered to a consumer, or fetched (then `consumer_tag` is empty).
 
-    `queue` is empty where the consumer was started before anybody looked. With `no_ack` it is
-    settled by being handed out. Read from a trace it has neither properties nor body.
+    `queue` is empty if the start of the consumer was not recorded. With `no_ack`, the delivery is
+    already settled. A trace stores neither its properties nor its body.
     """
 
     queue: str
@@ -266,7 +275,11 @@ class Delivered(Event):
 
 @dataclass(slots=True)
 class Settled(Event):
-    """A client answered a delivery; with `multiple` all up to it, and all for tag 0."""
+    """A client acked, nacked or rejected a delivery.
+
+    With `multiple`, this covers all deliveries up to `delivery_tag`, or all of them if the tag is
+    0.
+    """
 
     delivery_tag: int
     multiple: bool
@@ -276,24 +289,24 @@ class Settled(Event):
 
 @dataclass(slots=True)
 class Recovered(Event):
-    """A client gave all unacked deliveries of its channel back."""
+    """A client sent `basic.recover` to have all unacked deliveries of its channel redelivered."""
 
     requeue: bool
 
 
 @dataclass(slots=True)
 class Blocked(Event):
-    """The broker reads no more publishes of this connection."""
+    """The broker blocked the connection and stopped reading its publishes."""
 
     reason: str
 
 
 @dataclass(slots=True)
 class Unblocked(Event):
-    """It reads them again."""
+    """The broker unblocked the connection and reads its publishes again."""
 
 
 KINDS: dict[str, type[Event]] = {
     re.sub(r"\B([A-Z])", r"-\1", kind.__name__).lower(): kind for kind in Event.__subclasses__()
 }
-"""The events by the names that they have in a trace."""
+"""The event classes by their names in a trace."""

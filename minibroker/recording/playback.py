@@ -1,4 +1,4 @@
-"""What it takes to play a recording back: its topology, its messages, and their timing."""
+"""Building blocks for replaying a recording: its topology, its messages and their timing."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ BindingKey: TypeAlias = tuple[bool, str, str, str, bytes]
 
 @dataclass(slots=True)
 class VHostTopology:
-    """What was declared in one virtual host, by name, in the order of the declarations."""
+    """The exchanges, queues and bindings of one virtual host, in order of declaration."""
 
     exchanges: dict[str, ExchangeDeclared] = field(default_factory=dict)
     queues: dict[str, QueueDeclared] = field(default_factory=dict)
     bindings: dict[BindingKey, Bound] = field(default_factory=dict)
 
     def delete(self, name: str, *, is_queue: bool) -> None:
-        """Forget a queue or an exchange with its bindings."""
+        """Remove a queue or an exchange together with its bindings."""
         (self.queues if is_queue else self.exchanges).pop(name, None)
         for key, bound in list(self.bindings.items()):
             leads_there = (bound.to_queue, bound.destination) == (is_queue, name)
@@ -45,17 +45,25 @@ class VHostTopology:
 
 
 class Topology:
-    """Exchanges, queues and bindings, as the events that it takes leave them. Not thread-safe."""
+    """The exchanges, queues and bindings that result from a sequence of events. Not thread-safe.
+
+    Args:
+        forget: Whether to apply deletions. If false, the topology keeps everything that was
+            ever declared.
+    """
 
     def __init__(self, *, forget: bool = True) -> None:
-        """What was deleted is forgotten; or else, it is all that ever was there."""
         self.vhosts: dict[str, VHostTopology] = {}
         self.changed: list[ExchangeDeclared | QueueDeclared] = []
-        """What was declared again with other settings, and is not in `vhosts` for that."""
+        """Redeclarations with different settings. `vhosts` keeps the first declaration."""
         self._forget = forget
 
     def take(self, event: Event) -> None:
-        """Take one event; those that change nothing are ignored."""
+        """Apply one event. Events that do not change the topology are ignored.
+
+        Args:
+            event: An event from a proxy or a trace.
+        """
         if isinstance(event, ExchangeDeclared | QueueDeclared):
             self._declare(event)
         elif isinstance(event, Bound):
@@ -93,7 +101,7 @@ class Topology:
 
 
 def _comparable(arguments: Table) -> bytes:
-    """Equal for the same arguments in any order, as for a broker."""
+    """Encode arguments so that they compare equal regardless of order, as on a broker."""
     return encode_table({name: arguments[name] for name in sorted(arguments)})
 
 
@@ -111,23 +119,44 @@ def _settings(event: ExchangeDeclared | QueueDeclared) -> tuple[object, ...]:
 
 @dataclass(slots=True)
 class Selection:
-    """Which messages: patterns as of file names (`*`, `?`, `[ab]`), and at most so many."""
+    """A filter for published messages, using shell-style patterns (`*`, `?`, `[ab]`).
+
+    Args:
+        exchange: The pattern that the exchange name must match.
+        routing_key: The pattern that the routing key must match.
+        count: The maximum number of messages, or `None` for no limit.
+    """
 
     exchange: str = "*"
     routing_key: str = "*"
     count: int | None = None
 
     def takes(self, event: Published) -> bool:
-        """Whether a message is one of them."""
+        """Check a message against the exchange and routing key patterns.
+
+        Args:
+            event: The published message.
+
+        Returns:
+            Whether both patterns match. `count` is not considered.
+        """
         return fnmatchcase(event.exchange, self.exchange) and fnmatchcase(
             event.routing_key, self.routing_key
         )
 
 
 def publishes(events: Iterable[Event], selection: Selection | None = None) -> Iterator[Published]:
-    """The messages of a trace that are selected.
+    """Extract the published messages from a sequence of events.
 
-    Those of a transaction come when it was committed, with that time, and not at all if it was not.
+    Messages published in a transaction appear at the commit, with the commit's time. They are
+    omitted if the transaction was not committed.
+
+    Args:
+        events: The events, such as a `Trace`.
+        selection: The filter to apply. `None` selects all messages.
+
+    Returns:
+        An iterator over the selected messages.
     """
     selection = selection or Selection()
     return islice(filter(selection.takes, _committed(events)), selection.count)
@@ -160,11 +189,19 @@ def paced(
     now: Callable[[], float],
     wait: Callable[[float], bool],
 ) -> Iterator[Published]:
-    """Each message when it is due, the first one at once.
+    """Yield messages with their recorded timing, starting immediately with the first.
 
-    `speed` is how many times as fast as it was, None for without waiting. `now` gives seconds of a
-    clock that never goes back; `wait` gets seconds to wait, and returns True to end it all. What is
-    late is not waited for, and what follows keeps its own time.
+    An overdue message is yielded without waiting, and later messages keep their original schedule.
+
+    Args:
+        messages: The messages, in recorded order.
+        speed: The speed relative to the recording; 2 is twice as fast. `None` does not wait.
+        now: Returns the time of a monotonic clock, in seconds.
+        wait: Called before each message with the number of seconds to wait. Returning `True` stops
+            the iteration.
+
+    Yields:
+        Each message when it is due.
     """
     began = now()
     first: float | None = None
@@ -174,6 +211,6 @@ def paced(
         left = 0.0
         if speed is not None:
             left = max(began + (message.at - first) / 1000 / speed - now(), 0.0)
-        if wait(left):  # also for no time: it may have been told to end
+        if wait(left):  # called even for 0 seconds, so that it can stop the iteration
             return
         yield message

@@ -1,4 +1,4 @@
-"""A proxy that passes bytes between clients and a broker unchanged, and tells what they mean."""
+"""A proxy that forwards bytes between clients and a broker unchanged, and reports AMQP events."""
 
 from __future__ import annotations
 
@@ -24,36 +24,38 @@ from .events import Event, Sender
 
 PORTS = {"amqp": 5672, "amqps": 5671}
 Listener: TypeAlias = Callable[[Event], object]
-"""Is called with each event in the proxy's loop, before the client sees what the broker answered.
-It must not block. What it raises ends the recording of the connection, and is logged."""
+"""A callback for each event. It runs in the proxy's event loop, before the client receives the
+broker's reply, and must not block. An exception is logged and ends the recording of that
+connection.
+"""
 Side: TypeAlias = tuple[asyncio.StreamReader, asyncio.StreamWriter]
-"""The socket to a client, or that to the broker."""
+"""The streams of the socket to a client or to the broker."""
 PIECE = 1 << 16
-"""Bytes that are read in one go."""
+"""The maximum number of bytes per read."""
 GRACE = 5.0
-"""Seconds that one side has to close its socket when the other has closed its own."""
+"""Seconds to wait for one side to close its socket after the other side has closed."""
 CLOSING = 1.0
-"""Seconds that a side has to take what it was sent last."""
+"""Seconds to wait for buffered data to be sent when a socket is closed."""
 CONNECTING = 10.0
-"""Seconds after which a broker that does not answer cannot be reached."""
+"""Seconds after which connecting to the broker times out."""
 logger = logging.getLogger("minibroker.recording")
 
 
 @dataclass(slots=True)
 class Upstream:
-    """Where the broker is, and what else its URL says."""
+    """The parsed URL of the upstream broker."""
 
     host: str
     port: int
     tls: bool
     login: str = field(repr=False)
-    """User and password as they stand in the URL, with the `@`; empty without."""
+    """The user and password in URL form, including the `@`; empty if the URL has none."""
     path: str
-    """The virtual host as it stands in the URL, with the slash in front."""
+    """The virtual host in URL form, including the leading slash."""
 
     @classmethod
     def parse(cls, url: str) -> Self:
-        """Raises ValueError, without the password, for anything but amqp:// and amqps://."""
+        """Parse an `amqp://` or `amqps://` URL. A `ValueError` never contains the password."""
         wrong = "the upstream is not amqp://host or amqps://host"
         try:
             parts = read_url(url)
@@ -72,53 +74,73 @@ class Upstream:
 
     @property
     def url(self) -> str:
-        """Without user and password."""
+        """The URL without user and password."""
         scheme = "amqps" if self.tls else "amqp"
         return f"{scheme}://{_bracketed(self.host)}:{self.port}{self.path}"
 
 
 def _bracketed(host: str) -> str:
-    """A host as it stands in a URL."""
+    """Format a host for a URL, with brackets around an IPv6 address."""
     return f"[{host}]" if ":" in host else host
 
 
 def _stopwatch() -> Callable[[], float]:
-    """A clock of milliseconds since it was made."""
+    """Return a function that returns the milliseconds elapsed since this call."""
     began = time.monotonic_ns()
     return lambda: (time.monotonic_ns() - began) / 1e6
 
 
 def _nothing() -> None:
-    """Nobody asked for it."""
+    """Do nothing; the default callback."""
 
 
 @dataclass(slots=True)
 class ProxySettings:
-    """How a proxy listens, connects and records."""
+    """Settings for a `RecordingProxy` or `HostedProxy`.
+
+    Args:
+        host: The address to listen on.
+        port: The port to listen on.
+        bodies: Which events include the message body.
+        tls: The TLS context for the upstream connection.
+        now: The clock for the events' timestamps.
+        turn_ended: A callback after each batch of events.
+    """
 
     host: str = "127.0.0.1"
     port: int = 0
-    """0 for a free one."""
+    """The port to listen on; 0 picks a free one."""
     bodies: Bodies = "all"
-    """Which bodies events have."""
+    """Which events include the message body: `"all"`, `"published"` or `"none"`."""
     tls: ssl.SSLContext | None = None
-    """For `amqps://`; None: the system's certificates."""
+    """The TLS context for an `amqps://` upstream. `None` uses the system's CA certificates."""
     now: Callable[[], float] = field(default_factory=_stopwatch)
-    """Milliseconds since the recording began."""
+    """Returns the milliseconds since the recording began."""
     turn_ended: Callable[[], object] = _nothing
-    """Is called when all events of what was read in one go were told."""
+    """Called after all events from one socket read have been reported, for example to flush a
+    trace.
+    """
 
 
 class RecordingProxy:
-    """A proxy in an event loop, to which all calls belong. `async with` starts and closes it.
+    """A recording proxy for asyncio. Call all its methods from one event loop.
 
-    Clients log in with what is theirs, which is passed on and is in no event.
+    `async with` starts and closes it. Clients log in with their own credentials, which are
+    forwarded and never appear in an event.
+
+    Args:
+        upstream_url: The broker's `amqp://` or `amqps://` URL.
+        listener: Called with each event in the event loop. It must not block. An exception ends
+            the recording of that connection.
+        settings: The listening address and recording options. `None` uses the defaults.
+
+    Raises:
+        ValueError: The URL is not an `amqp://` or `amqps://` URL with a host.
     """
 
     def __init__(
         self, upstream_url: str, listener: Listener, settings: ProxySettings | None = None
     ) -> None:
-        """Raises ValueError for an address that is neither `amqp://` nor `amqps://`."""
         self.upstream = Upstream.parse(upstream_url)
         self._port = 0
         self._settings = settings or ProxySettings()
@@ -132,29 +154,37 @@ class RecordingProxy:
 
     @property
     def port(self) -> int:
-        """The port that it listens on; 0 before `start`."""
+        """The port that the proxy listens on; 0 before `start`."""
         return self._port
 
     @property
     def url(self) -> str:
-        """Where clients reach it, without a user: `amqp://127.0.0.1:40000`."""
+        """The URL for clients, without credentials: `amqp://127.0.0.1:40000`."""
         return self._url("")
 
     @property
     def url_with_login(self) -> str:
-        """The same with user and password of the upstream URL."""
+        """The URL for clients, with the user and password of the upstream URL."""
         return self._url(self.upstream.login)
 
     def _url(self, login: str) -> str:
         return f"amqp://{login}{_bracketed(self._settings.host)}:{self._port}{self.upstream.path}"
 
     async def check(self) -> None:
-        """Connect to the broker and close the socket again. Raises OSError that names it."""
+        """Check that the broker is reachable by opening and closing a socket.
+
+        Raises:
+            OSError: The broker is unreachable.
+        """
         _, writer = await self._connect()
         await _close_socket(writer)
 
     async def start(self) -> None:
-        """Listen. Raises OSError."""
+        """Start listening for clients.
+
+        Raises:
+            OSError: The address cannot be bound.
+        """
         settings = self._settings
         self._server = await asyncio.start_server(
             self._accepted, settings.host, settings.port, limit=PIECE
@@ -162,7 +192,7 @@ class RecordingProxy:
         self._port = self._server.sockets[0].getsockname()[1]
 
     async def close(self) -> None:
-        """Listen no more, and end all connections. Twice does nothing."""
+        """Stop listening and close all connections. Idempotent."""
         server, self._server = self._server, None
         if server is None:
             return
@@ -193,7 +223,7 @@ class RecordingProxy:
             raise OSError(f"{upstream.url} cannot be reached: {error}") from error
 
     def _accepted(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        # A task of its own: asyncio's would log it as an error when it is cancelled.
+        # Use a separate task: asyncio logs an error when its own handler task is cancelled.
         task = asyncio.create_task(self._serve(next(self._numbers), reader, writer))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -206,7 +236,7 @@ class RecordingProxy:
             try:
                 server = await self._connect()
             except OSError as error:
-                logger.error("connection %d: %s", number, error)  # noqa: TRY400 -- it says all
+                logger.error("connection %d: %s", number, error)  # noqa: TRY400 -- no traceback needed
                 return
             stack.push_async_callback(_close_socket, server[1])
             settings = self._settings
@@ -214,7 +244,7 @@ class RecordingProxy:
             await self._relay(recorder, (reader, writer), server)
 
     async def _relay(self, recorder: ConnectionRecorder, client: Side, server: Side) -> None:
-        """Until both sides have ended, or one has and the other takes too long over it."""
+        """Forward both directions until both sides close, or one closes and the other times out."""
         up = asyncio.create_task(self._pass_on(recorder, "client", client, server))
         down = asyncio.create_task(self._pass_on(recorder, "server", server, client))
         try:
@@ -232,7 +262,7 @@ class RecordingProxy:
         self, recorder: ConnectionRecorder, sender: Sender, source: Side, destination: Side
     ) -> None:
         reader, writer = source[0], destination[1]
-        # A reset is an end, too: of the side that is read, or of the one that is written to.
+        # A reset on either socket ends this direction, too.
         with suppress(OSError):
             while data := await reader.read(PIECE):
                 with self._recording(recorder):
@@ -247,7 +277,7 @@ class RecordingProxy:
 
     @contextmanager
     def _recording(self, recorder: ConnectionRecorder) -> Iterator[None]:
-        """One turn of recording. Whatever goes wrong in it, the connection must not suffer."""
+        """Guard one batch of recording, so that an error there cannot affect the connection."""
         try:
             yield
             self._settings.turn_ended()
@@ -257,7 +287,7 @@ class RecordingProxy:
 
 
 async def _close_socket(writer: asyncio.StreamWriter) -> None:
-    """Close a socket; how it ended does not matter any more."""
+    """Close a socket, ignoring errors."""
     writer.close()
     try:
         async with asyncio.timeout(CLOSING):
@@ -269,15 +299,40 @@ async def _close_socket(writer: asyncio.StreamWriter) -> None:
 
 
 class HostedProxy:
-    """A proxy with a thread and an event loop of its own. Thread-safe; `with` closes it.
+    """A recording proxy that runs in a background thread with its own event loop. Thread-safe.
 
-    The listener is called in that thread.
+    `with` closes it on exit.
+
+    The constructor checks that the broker is reachable and starts listening.
+
+    Args:
+        upstream_url: The broker's `amqp://` or `amqps://` URL.
+        listener: Called with each event in the proxy's thread. It must not block. An exception
+            ends the recording of that connection.
+        settings: The listening address and recording options. `None` uses the defaults.
+
+    Raises:
+        OSError: The broker is unreachable, or the address cannot be bound.
+        ValueError: The URL is not an `amqp://` or `amqps://` URL with a host.
+
+    Example:
+        ```python
+        from minibroker import Broker
+        from minibroker.recording import HostedProxy
+        from minibroker.recording.events import Published
+        from minibroker_client import Connection
+
+        events = []
+        with Broker() as broker, broker.listen(port=0) as server:
+            with HostedProxy(server.url, events.append) as proxy, Connection(proxy.url) as client:
+                client.SimpleQueue("jobs").put({"n": 1})
+        assert [e.routing_key for e in events if isinstance(e, Published)] == ["jobs"]
+        ```
     """
 
     def __init__(
         self, upstream_url: str, listener: Listener, settings: ProxySettings | None = None
     ) -> None:
-        """Returns when it listens and the broker was reached. Raises OSError and ValueError."""
         self._proxy = RecordingProxy(upstream_url, listener, settings)
         self._loop = new_event_loop()
         self._stop = asyncio.Event()
@@ -294,21 +349,21 @@ class HostedProxy:
 
     @property
     def url(self) -> str:
-        """Where clients reach it, without a user: `amqp://127.0.0.1:40000`."""
+        """The URL for clients, without credentials: `amqp://127.0.0.1:40000`."""
         return self._proxy.url
 
     @property
     def url_with_login(self) -> str:
-        """The same with user and password of the upstream URL."""
+        """The URL for clients, with the user and password of the upstream URL."""
         return self._proxy.url_with_login
 
     @property
     def port(self) -> int:
-        """The port that it listens on."""
+        """The port that the proxy listens on."""
         return self._proxy.port
 
     def close(self) -> None:
-        """Listen no more, end all connections, and return when that is done. Twice is fine."""
+        """Stop listening, close all connections and wait for the thread to exit. Idempotent."""
         if self._thread.is_alive():
             self._loop.call_soon_threadsafe(self._stop.set)
             self._thread.join()
@@ -317,7 +372,7 @@ class HostedProxy:
         try:
             await self._proxy.check()
             await self._proxy.start()
-        except BaseException as error:  # noqa: BLE001 -- it is raised in the thread that waits
+        except BaseException as error:  # noqa: BLE001 -- re-raised in the calling thread
             started.set_exception(error)
             return
         started.set_result(None)

@@ -1,8 +1,8 @@
-"""A trace: events as lines, written as they come, and read again. See docs/record-and-replay.md.
+"""Reads and writes traces: one JSON line per event. See docs/record-and-replay.md.
 
-A line says all of an event but what it would say twice: deliveries and returns refer to what was
-published by exchange, routing key, size and message id. A file that was not written to its end, by
-a kill or a full disk, is read up to there.
+A line holds the whole event, except that content is not duplicated: deliveries and returns refer to
+the published message by exchange, routing key, size and message id. A file that was truncated by a
+kill or a full disk is readable up to that point.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from .events import KINDS, Delivered, Event, Published, Returned
 FORMAT = "minibroker-trace"
 VERSION = 1
 REDACTED = "<redacted>"
-"""What stands in the place of a header that must not be in a trace."""
+"""The value written in place of a redacted header."""
 NAMES = {kind: name for name, kind in KINDS.items()}
 TYPES: dict[str, tuple[type, ...]] = {
     "int": (int,),
@@ -40,28 +40,48 @@ TYPES: dict[str, tuple[type, ...]] = {
     "str": (str,),
     "bool": (bool,),
 }
-"""What JSON has for the annotations of plain fields."""
+"""The JSON value types that are valid for each field annotation."""
 _dumps = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
 
 
 @dataclass(slots=True)
 class Header:
-    """The first line of a trace."""
+    """The first line of a trace.
+
+    Args:
+        upstream: The URL of the recorded broker.
+        created: The start time of the recording.
+        version: The version of the trace format.
+    """
 
     upstream: str = ""
-    """Where the broker is, without a user."""
+    """The URL of the recorded broker, without credentials."""
     created: str = ""
-    """When the recording began, as ISO 8601."""
+    """The start time of the recording, in ISO 8601."""
     version: int = VERSION
 
     def line(self) -> bytes:
-        """As it is written."""
+        """Encode the header.
+
+        Returns:
+            One line of JSON, including the newline.
+        """
         return _line({"format": FORMAT, "version": self.version, "created": self.created,
                       "upstream": self.upstream})  # fmt: skip
 
     @classmethod
     def parse(cls, line: bytes) -> Header:
-        """As it is read. Raises ValueError that says what it is instead."""
+        """Parse the first line of a trace.
+
+        Args:
+            line: The line as read from the file.
+
+        Returns:
+            The header.
+
+        Raises:
+            ValueError: The line is not a trace header, or its version is unsupported.
+        """
         try:
             found = json.loads(line)
         except (ValueError, RecursionError):
@@ -78,7 +98,15 @@ class Header:
 
     @classmethod
     def of_now(cls, upstream: str, now: datetime) -> Header:
-        """That of a recording that begins now."""
+        """Create the header for a recording that starts now.
+
+        Args:
+            upstream: The URL of the recorded broker, without credentials.
+            now: The current time.
+
+        Returns:
+            The header.
+        """
         return cls(upstream, now.isoformat(timespec="seconds"))
 
 
@@ -86,11 +114,11 @@ def _line(found: dict[str, Json]) -> bytes:
     return _dumps(found).encode() + b"\n"
 
 
-# -- to lines
+# -- Encoding
 
 
 def line_of(event: Event, *, bodies: bool = True) -> bytes:
-    """One line with its end; without bodies there is only their size."""
+    """Encode an event as one line, with its newline. Without `bodies`, only sizes are written."""
     found: dict[str, Json] = {"at": round(event.at, 3), "event": NAMES[type(event)]}
     for each in fields(event):
         if each.name == "arguments":
@@ -113,7 +141,7 @@ def _body(body: bytes, content_type: str | None) -> dict[str, Json]:
 
 
 def redacted(event: Event, names: frozenset[str]) -> Event:
-    """The event without the values of these headers, in any table within them; in lower case."""
+    """Return the event with the named headers redacted at any depth. `names` are lowercase."""
     if not isinstance(event, Published | Returned | Delivered) or event.properties is None:
         return event
     headers = event.properties.headers
@@ -134,14 +162,11 @@ def _without(value: Any, names: frozenset[str]) -> Any:
     return value
 
 
-# -- from lines
+# -- Decoding
 
 
 def event_of(line: bytes) -> Event:
-    """The event of a line. Raises ValueError that says what is wrong with it.
-
-    Keys that are not known are ignored.
-    """
+    """Decode one line of a trace, ignoring unknown keys. Raises `ValueError` if it is invalid."""
     found = json.loads(line)
     if not isinstance(found, dict):
         raise ValueError(f"{found!r} is no event")
@@ -187,25 +212,35 @@ def _read_body(found: dict[str, Json]) -> bytes | None:
     return body.encode()
 
 
-# -- files
+# -- Files
 
 
 class TraceError(ValueError):
-    """A file is no trace, or is damaged. The text names it, the line, and what is wrong."""
+    """A file is not a trace, or is corrupt. The message names the file, line and problem."""
 
 
 class TraceWriter:
-    """Writes events to a file. Belongs to one thread at a time; `with` closes it."""
+    """A writer for a trace file. Use it from one thread at a time; `with` closes it on exit.
+
+    The constructor creates the file, accessible only by its owner, and writes the header.
+
+    Args:
+        path: The file to create.
+        header: The first line of the trace.
+        overwrite: Whether to replace an existing file.
+        bodies: Whether to write message bodies. If false, only their sizes are written.
+        redact: The names of headers whose values are replaced with `<redacted>`.
+            Case-insensitive.
+
+    Raises:
+        FileExistsError: The file exists and `overwrite` is false.
+        OSError: The file cannot be written.
+    """
 
     def __init__(
         self, path: str | os.PathLike[str], header: Header, *, overwrite: bool = False,
         bodies: bool = True, redact: Iterable[str] = (),
     ) -> None:  # fmt: skip
-        """Create the file, for its owner alone, with its first line.
-
-        Without `bodies` only their sizes are written. `redact` are names of headers, in any case,
-        whose values are not. Raises FileExistsError unless `overwrite`, and OSError.
-        """
         self.path = Path(path)
         self._bodies = bodies
         self._redact = frozenset(name.lower() for name in redact)
@@ -215,15 +250,20 @@ class TraceWriter:
         self.flush()
 
     def write(self, event: Event) -> None:
-        """Take an event; `flush` writes it."""
+        """Buffer an event until the next `flush` or `close`.
+
+        Args:
+            event: The event to append to the trace.
+        """
         if self._redact:
             event = redacted(event, self._redact)
         self._lines.append(line_of(event, bodies=self._bodies))
 
     def flush(self) -> None:
-        """Hand what was taken to the operating system, in one piece.
+        """Pass the buffered events to the operating system in one write, without fsync.
 
-        Raises OSError: the file then ends in the middle of a line, or before it, and is closed.
+        Raises:
+            OSError: The write failed. The file is then closed and may end with a partial line.
         """
         if not self._lines:
             return
@@ -237,7 +277,11 @@ class TraceWriter:
             raise
 
     def close(self) -> None:
-        """Write the rest. Twice does nothing. Raises OSError."""
+        """Flush the buffered events and close the file. Idempotent.
+
+        Raises:
+            OSError: The write failed.
+        """
         if not self._file.closed:
             self.flush()
             self._file.close()
@@ -250,13 +294,20 @@ class TraceWriter:
 
 
 class Trace:
-    """A trace in a file. Each iteration reads it anew, line by line."""
+    """A trace file, as an iterable of events. Each iteration rereads the file line by line.
+
+    Args:
+        path: The trace file.
+
+    Raises:
+        TraceError: The file is not a trace, or is a pipe.
+        OSError: The file cannot be read.
+    """
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
-        """Reads the first line. Raises TraceError and OSError."""
         self.path = Path(path)
         self.torn: int | None = None
-        """After an iteration: the number of the last line, if it was not written whole."""
+        """After an iteration, the number of the last line if it was incomplete, or else `None`."""
         with self.path.open("rb") as file:
             if not file.seekable():
                 raise TraceError(f"{self.path} is a pipe: a trace is read twice, so save it first")
@@ -271,7 +322,7 @@ class Trace:
             raise TraceError(f"{self.path}: {error}") from None
 
     def __iter__(self) -> Iterator[Event]:
-        """The events in order. Raises TraceError at a line that is damaged."""
+        """Yield the events in order. Raises `TraceError` at a corrupt line."""
         self.torn = None
         with self.path.open("rb") as file:
             file.readline()
@@ -289,10 +340,19 @@ class Trace:
 
 
 def read_trace(path: str | os.PathLike[str]) -> Trace:
-    """The events of a trace, which are read as they are asked for.
+    """Open a trace file. Its events are read lazily, during iteration.
 
-    Raises OSError for a file that cannot be read, and TraceError for one that is no trace; a
-    damaged line is a TraceError when its turn comes. A last line that was not written whole is left
-    out, and `torn` says so.
+    A corrupt line raises `TraceError` when the iteration reaches it. An incomplete last line is
+    skipped and reported in `Trace.torn`.
+
+    Args:
+        path: The trace file.
+
+    Returns:
+        An iterable of the events.
+
+    Raises:
+        TraceError: The file is not a trace.
+        OSError: The file cannot be read.
     """
     return Trace(path)
