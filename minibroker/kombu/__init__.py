@@ -1,8 +1,8 @@
-"""MiniBroker as a transport of Kombu and Celery: no socket, no server, RabbitMQ's rules.
+"""A Kombu and Celery transport with RabbitMQ's semantics that needs no socket and no server.
 
-`Connection("minibroker://")` in Kombu and `broker_url="minibroker+memory://"` in Celery use the
-broker of this process. Importing this makes both names known to Kombu, at once or as soon as Kombu
-is imported, and imports neither Kombu nor a broker by itself.
+`Connection("minibroker://")` in Kombu and `broker_url="minibroker+memory://"` in Celery use an
+in-process broker. Importing this package registers both URL schemes with Kombu, either immediately
+or when Kombu is imported. It imports neither Kombu nor the broker itself.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from ..common.lazy_imports import lazy_getattr
-from . import shared_names as shared_names  # before processes are forked that have to see them
+from . import shared_names as shared_names  # must exist before any worker process is forked
 from .registration import make_known
 
 if TYPE_CHECKING:

@@ -1,8 +1,8 @@
-"""The brokers behind the URLs, by name, and who is connected to them.
+"""The registry of named brokers behind `minibroker://` URLs, and of their connections.
 
-Kombu and Celery open and close connections as they please, and a message must not be lost because
-its producer was gone before its consumer came. So a broker lives from the first look at its name
-until `reset`, or the end of the process.
+Kombu and Celery open and close connections freely, and a message must not be lost because its
+producer disconnected before its consumer connected. A broker therefore lives from the first use of
+its name until `reset` is called or the process exits.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ if TYPE_CHECKING:
 
 BrokerT = TypeVar("BrokerT", bound=Broker)
 HERE = frozenset({"", "localhost"})
-"""What Kombu writes where there is no name, and so the name of the broker without one."""
+"""The host names that Kombu uses for a URL without a host. They refer to the default broker."""
 
 
 @dataclass(slots=True)
 class Address:
-    """What a URL says: the name of a broker, a virtual host, a user."""
+    """The broker name, virtual host and user from a URL."""
 
     name: str
     vhost: str
@@ -38,16 +38,16 @@ class Address:
 
 
 def plain_name(name: str | None) -> str:
-    """The name of a broker as all its spellings have it: URLs do not tell cases apart."""
+    """Return the canonical form of a broker name. Host names in URLs are case-insensitive."""
     lower = (name or "").lower()
     return "" if lower in HERE else lower
 
 
 def address_of(client: Any) -> Address:
-    """The address in a `kombu.Connection`.
+    """Return the address of a `kombu.Connection`.
 
-    Of `minibroker://name/vhost` Kombu has made host and virtual host; of
-    `minibroker+memory://name/vhost` it leaves us `memory://name/vhost`, as a host.
+    Kombu splits `minibroker://name/vhost` into host and virtual host. For
+    `minibroker+memory://name/vhost`, it passes `memory://name/vhost` as the host.
     """
     host, vhost, user = client.hostname, client.virtual_host, client.userid
     if host and "://" in host:
@@ -59,21 +59,22 @@ def address_of(client: Any) -> Address:
 
 
 class Brokers:
-    """Brokers by name. Thread-safe, and says so where a process was forked away from them."""
+    """A thread-safe registry of brokers by name. A forked child gets an error for its parent's."""
 
     def __init__(self, names: SharedNames) -> None:
-        """`names` is where children see which names have a broker."""
+        """Create a registry. `names` shares the names in use with forked children."""
         self._lock = threading.RLock()
         self._made: dict[str, Broker] = {}
         self._lent: dict[str, list[Broker]] = {}
-        """Those in `use`, the innermost first."""
+        """The brokers installed by `use`, innermost first."""
         self._names = names
         self._connections: WeakSet[Connection] = WeakSet()
 
     def find(self, name: str) -> Broker:
-        """The broker of a name: the one in use, or one that is made now, if there is none.
+        """Return the broker with this name: the current override, or a broker created on demand.
 
-        Raises NotAllowed in a child of the process that has it.
+        Raises:
+            NotAllowed: This process was forked from the one that owns the broker.
         """
         name = plain_name(name)
         with self._lock:
@@ -90,7 +91,7 @@ class Brokers:
             return found
 
     def lend(self, name: str, broker: Broker) -> None:
-        """From now on the name means this broker; who is connected by it has to connect anew."""
+        """Make a name refer to `broker`, and close the name's connections to other brokers."""
         name = plain_name(name)
         with self._lock:
             self._lent.setdefault(name, []).insert(0, broker)
@@ -98,7 +99,7 @@ class Brokers:
             self._disconnect(name, broker)
 
     def take_back(self, name: str, broker: Broker) -> None:
-        """The name means what it did before."""
+        """Remove an override, so that the name refers to the previous broker again."""
         name = plain_name(name)
         with self._lock:
             lent = self._lent.get(name, [])
@@ -115,7 +116,7 @@ class Brokers:
                 connection.replace(ConnectionForced(why))
 
     def reset(self) -> None:
-        """Close those that were made here, and forget them."""
+        """Close and remove the brokers that this registry created."""
         with self._lock:
             made = list(self._made.values())
             for connection in list(self._connections):
@@ -130,13 +131,13 @@ class Brokers:
             each.close()
 
     def connected(self, connection: Connection) -> None:
-        """Note a connection, which is closed when its name comes to mean another broker."""
+        """Track a connection, so that it is closed when its name refers to another broker."""
         with self._lock:
             self._connections.add(connection)
 
     def forked(self) -> None:
-        """In a child: what it has of its parent's brokers are copies that nobody serves."""
-        self._lock = threading.RLock()  # the other one may be held by a thread that is not here
+        """Discard the inherited brokers in a forked child, where they are only stale copies."""
+        self._lock = threading.RLock()  # a thread of the parent may hold the inherited lock
         parent = os.getppid()
         self._made.clear()
         self._lent.clear()
@@ -146,31 +147,59 @@ class Brokers:
 
 
 brokers = Brokers(names)
-"""Those of this process."""
+"""The registry of this process."""
 
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=brokers.forked)
 
 
 def broker(name: str = "") -> Broker:
-    """The broker behind `minibroker://name`: to declare, to look, to serve it. Thread-safe.
+    """Return the broker behind `minibroker://name`, for example to inspect or serve it.
 
-    It is made at the first look at its name, by this or by a connection, and lives until `reset` or
-    the end of the process. Raises NotAllowed in a child of the process that has it.
+    The broker is created on first use of its name, by this function or by a connection. It lives
+    until `reset` is called or the process exits. Thread-safe.
+
+    Args:
+        name: The host part of the URL, case-insensitive. Empty for the default broker.
+
+    Returns:
+        The in-process broker.
+
+    Raises:
+        NotAllowed: This process was forked from the one that owns the broker.
     """
     return brokers.find(name)
 
 
 @contextmanager
 def use(broker: BrokerT, name: str = "") -> Iterator[BrokerT]:
-    """Put a broker of your own behind `minibroker://name` for as long as the context lasts.
+    """Make `minibroker://name` refer to your own broker for the duration of a `with` block.
 
-    Connections that others hold by this name, in pools for instance, are closed when it begins and
-    when it ends, so that they connect anew. The broker stays open. Contexts may be nested.
+    Existing connections to this name, such as pooled ones, are closed on entry and on exit, so that
+    they reconnect to the right broker. The broker itself stays open. Blocks may be nested.
 
-    Raises TypeError for what is no broker.
+    Args:
+        broker: The broker to use, such as a `TestBroker`.
+        name: The host part of the URL, case-insensitive. Empty for the default broker.
+
+    Yields:
+        The same broker.
+
+    Raises:
+        TypeError: `broker` is not a broker.
+
+    Example:
+        ```python
+        from kombu import Connection
+        from minibroker.kombu import use
+        from minibroker.testing import TestBroker
+
+        with TestBroker() as broker, use(broker), Connection("minibroker://") as connection:
+            connection.SimpleQueue("jobs").put({"n": 1})
+            assert len(broker.messages("jobs")) == 1
+        ```
     """
-    # A real one that stands for a broker of the tests skips the test when it is asked for this.
+    # With `--minibroker-real`, reading `connect` on the `RealBroker` skips the test.
     if not callable(getattr(broker, "connect", None)):
         raise TypeError(f"use({broker!r}): a Broker is wanted")
     brokers.lend(name, broker)
@@ -181,8 +210,9 @@ def use(broker: BrokerT, name: str = "") -> Iterator[BrokerT]:
 
 
 def reset() -> None:
-    """Close the brokers that the URLs have made, with all that is in them. Thread-safe.
+    """Close the brokers that `minibroker://` URLs created, discarding their contents.
 
-    Their connections are closed, and connect to new and empty ones. One in `use` stays.
+    Their connections are closed, and reconnect to new, empty brokers. A broker installed by `use`
+    is not affected. Thread-safe.
     """
     brokers.reset()

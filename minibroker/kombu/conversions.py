@@ -1,9 +1,9 @@
-"""Converts errors, messages and tables between py-amqp's forms and the broker's.
+"""Converts errors, messages and tables between py-amqp's types and the broker's.
 
-Kombu and py-amqp have no type hints: here all of it is `Any`. What is handed over is a copy either
-way: publisher, broker and consumers share a process, and each may change what it got. Values arrive
-as py-amqp would give them to their consumer: naive datetimes in UTC, lists for tuples, text for
-bytes that are text.
+Kombu and py-amqp have no type hints, so their objects are `Any` here. Values are copied in both
+directions, because the publisher, the broker and the consumers share a process and each may modify
+its own. Consumers get the types that py-amqp would return: naive datetimes in UTC, lists for
+tuples, and strings for bytes that are valid UTF-8.
 """
 
 from __future__ import annotations
@@ -27,20 +27,20 @@ pyamqp: Any = import_module("kombu.transport.pyamqp")
 text: Any = import_module("kombu.utils.text")
 
 HEADERS = "application_headers"
-"""What py-amqp calls the property `headers`."""
+"""py-amqp's name for the `headers` property."""
 PLAIN = tuple(name for name in FIELDS if name not in {"headers", "timestamp"})
 
 
 def ids_of(method: type[spec.MethodRecord] | None) -> tuple[int, int]:
-    """Class and method, as py-amqp numbers them in its errors."""
+    """Return the class id and method id that py-amqp's errors use for a method."""
     return (0, 0) if method is None else spec.LAYOUTS[method][:2]
 
 
 def as_amqp_error(error: MiniBrokerError, method: type[spec.MethodRecord] | None = None) -> Any:
-    """The exception of py-amqp for one of the broker; `method` is what it was an answer to.
+    """Convert a broker error to a py-amqp exception; `method` is the method that failed.
 
-    Where nobody answers, because the broker is out of memory or cannot write its log, it is what
-    py-amqp says of a publish that timed out.
+    If the broker is blocked by a memory alarm or cannot write to storage, the result is the error
+    that py-amqp raises for a publish that timed out.
     """
     if isinstance(error, AMQPError):
         soft = isinstance(error, ChannelException)
@@ -51,12 +51,12 @@ def as_amqp_error(error: MiniBrokerError, method: type[spec.MethodRecord] | None
 
 
 def already_closed(what: str) -> Any:
-    """What py-amqp raises for anything done on a connection or channel that is closed."""
+    """Return py-amqp's exception for an operation on a closed connection or channel."""
     return exceptions.RecoverableConnectionError(f"{what} already closed")
 
 
 def table_of(table: Mapping[str, Any] | None) -> dict[str, Any]:
-    """A table of py-amqp as one of the broker; an empty one for None."""
+    """Convert a py-amqp table to a broker table. `None` becomes an empty table."""
     return {key: _field(value) for key, value in table.items()} if table else {}
 
 
@@ -75,9 +75,10 @@ def _field(value: Any) -> Any:
 
 
 def record_of(properties: Mapping[str, Any]) -> Properties:
-    """The properties of a message to publish; what is no property of AMQP is passed over.
+    """Convert py-amqp message properties to the broker's, ignoring non-AMQP keys.
 
-    Raises amqp.exceptions.FrameSyntaxError that names what AMQP cannot carry.
+    Raises:
+        amqp.exceptions.FrameSyntaxError: A value cannot be encoded in AMQP.
     """
     values = {name: properties.get(name) for name in PLAIN}
     given = properties.get(HEADERS)
@@ -85,7 +86,7 @@ def record_of(properties: Mapping[str, Any]) -> Properties:
     record = Properties(headers=headers, timestamp=_time(properties.get("timestamp")), **values)
     try:
         record.encoded = encode_properties(record)
-        record.checked = True  # the headers are a copy
+        record.checked = True  # safe because the headers are a private copy
     except (TypeError, ValueError) as error:
         raise exceptions.FrameSyntaxError(str(error)) from error
     return record
@@ -96,12 +97,12 @@ def _time(seconds: Any) -> Any:
         return seconds
     try:
         return datetime.fromtimestamp(int(seconds), UTC)
-    except (OverflowError, OSError, ValueError):  # such as milliseconds, taken for seconds
+    except (OverflowError, OSError, ValueError):  # such as milliseconds passed as seconds
         return FarTimestamp(seconds)
 
 
 def body_of(message: Any) -> bytes:
-    """The bytes of a message of py-amqp; text says in its properties how it was encoded."""
+    """Return a py-amqp message's body as bytes. For a string, also set `content_encoding`."""
     body = message.body
     if not isinstance(body, str):
         return bytes(body)
@@ -111,9 +112,9 @@ def body_of(message: Any) -> bytes:
 
 
 def message_of(message: Message, auto_decode: bool) -> Any:
-    """A message of py-amqp, from one of the broker.
+    """Convert a broker message to a py-amqp message.
 
-    With `auto_decode` its body is text where its content encoding says how to get it.
+    With `auto_decode`, the body is decoded to a string if its content encoding allows it.
     """
     record = message.properties
     properties = record.as_dict()
@@ -131,7 +132,7 @@ def message_of(message: Message, auto_decode: bool) -> Any:
 def _decoded(body: bytes, encoding: str) -> str | bytes:
     try:
         return body.decode(encoding)
-    except (LookupError, ValueError):  # "binary" and the like, or not what it says
+    except (LookupError, ValueError):  # not a codec ("binary"), or the wrong codec
         return body
 
 

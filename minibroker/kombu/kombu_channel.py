@@ -1,7 +1,7 @@
-"""A channel with py-amqp's API, which Kombu is written for, on a channel of the broker.
+"""A broker channel wrapped in py-amqp's API, which Kombu expects.
 
-Where py-amqp learns of an error only with the next answer of the broker, here it is raised by the
-call that made it: to publish to an exchange that is not there, or to ack what was acked before.
+py-amqp reports some errors only with the broker's next reply, such as publishing to a missing
+exchange or acking a delivery twice. Here, the call that causes the error raises it.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ logger = logging.getLogger(__name__)
 
 
 class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
-    """One channel. Any thread may publish and settle on it."""
+    """A py-amqp-compatible channel. Any thread may publish and settle deliveries on it."""
 
     Message = conversions.pyamqp.Message
 
@@ -52,15 +52,17 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         self.events: defaultdict[str, set[Callable[..., object]]] = defaultdict(set)
         """Callbacks for `basic_return`, `basic_ack` and `basic_nack`."""
         self._outstanding: dict[int, list[bool]] = {}
-        """Publishes that have no answer yet, each with the list in which its thread expects it."""
+        """The unconfirmed publishes by tag, each with the list that receives its confirm."""
 
     @property
     def is_open(self) -> bool:
-        """Whether it may be used."""
+        """Whether the channel is open."""
         return self.connection is not None and not self.inner.closed
 
     def call(self, method: type, function: Callable[..., T], *args: Any, **kwargs: Any) -> T:
-        """Call the broker; an error closes what AMQP closes for it, and is raised as py-amqp's."""
+        """Call a broker function. On error, apply AMQP's closing rules and raise
+        py-amqp's error.
+        """
         connection = self.connection
         if connection is None:
             raise already_closed("connection")
@@ -71,11 +73,11 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
             raise self._failed(connection, error, method) from error
 
     def _failed(self, connection: Connection, error: MiniBrokerError, method: type) -> Any:
-        """What to raise for an error of the broker, after closing what AMQP closes for it."""
+        """Close the channel or connection as AMQP requires, and return the error to raise."""
         if connection.inner.closed:
             return connection.already_closed()
         inner = self.inner
-        if inner.closed:  # by the broker itself: why, unless somebody has heard that already
+        if inner.closed:  # closed by the broker: report the reason unless it was already reported
             why = connection.take_end_of(inner)
             if why is None:
                 return already_closed("channel")
@@ -89,10 +91,10 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         return conversions.as_amqp_error(error, method)
 
     def ask(self, method: spec.MethodRecord) -> Any:
-        """Have the broker do what a method says; its answer. Raises as `call`."""
+        """Execute an AMQP method on the broker and return the reply. Raises like `call`."""
         return self.call(type(method), call, self.inner, method)
 
-    # -- publishing
+    # -- Publishing
 
     def prepare_message(
         self,
@@ -103,7 +105,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         headers: Mapping[str, Any] | None = None,
         properties: Mapping[str, Any] | None = None,
     ) -> Any:
-        """A message as `basic_publish` takes it."""
+        """Build a py-amqp message for `basic_publish`."""
         return conversions.amqp.Message(
             body,
             priority=priority,
@@ -123,11 +125,12 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         timeout: float | None = None,
         confirm_timeout: float | None = None,
     ) -> None:
-        """basic.publish; with `confirm_publish` of the connection it waits for the confirm.
+        """Publish a message. With the `confirm_publish` option, wait for its confirm.
 
-        `timeout` is in seconds, for a broker that takes no message now. Raises MessageNacked.
+        `timeout` is the number of seconds to wait while the broker blocks publishers. Raises
+        `MessageNacked` if the broker rejects the message.
         """
-        body = body_of(msg)  # first: it may set the content encoding
+        body = body_of(msg)  # must come first: it may set the content encoding
         message = exchange, routing_key, body, record_of(msg.properties), mandatory
         connection = self.connection
         if connection is None or not connection.confirm_publish:
@@ -135,7 +138,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
             return
         answer: list[bool] = []
         connection.ensure_here()
-        with self.inner.guard:  # no other thread may deal with the confirm before it is awaited
+        with self.inner.guard:  # no other thread may handle the confirm before it is registered
             inner, outstanding = self.inner, self._outstanding
             if not inner.confirms:
                 self.confirm_select()
@@ -153,25 +156,25 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
             raise exceptions.MessageNacked(text)
 
     def confirm_select(self, nowait: bool = False) -> None:
-        """confirm.select: `events["basic_ack"]` and `events["basic_nack"]` hear the confirms."""
+        """Enable confirms, which are passed to `events["basic_ack"]` and `events["basic_nack"]`."""
         self.ask(spec.ConfirmSelect())
 
     def tx_select(self) -> None:
-        """tx.select."""
+        """Enable transactions on the channel."""
         self.ask(spec.TxSelect())
 
     def tx_commit(self) -> None:
-        """tx.commit."""
+        """Commit the current transaction."""
         self.ask(spec.TxCommit())
 
     def tx_rollback(self) -> None:
-        """tx.rollback."""
+        """Roll back the current transaction."""
         self.ask(spec.TxRollback())
 
-    # -- what comes
+    # -- Events
 
     def handle(self, event: Cancelled | ChannelClosed | Confirmed | Returned) -> None:
-        """Deal with an event of the broker about this channel."""
+        """Handle a broker event for this channel."""
         if isinstance(event, Confirmed):
             self._confirmed(event)
         elif isinstance(event, Returned):
@@ -183,7 +186,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
             raise conversions.as_amqp_error(event.error) from event.error
 
     def _confirmed(self, event: Confirmed) -> None:
-        with self.inner.guard:  # which a publisher keeps until it has noted its number
+        with self.inner.guard:  # a publisher holds this lock until it has registered its tag
             outstanding = self._outstanding
             for tag in list(outstanding):
                 if tag == event.tag or (event.multiple and tag < event.tag):
@@ -202,32 +205,32 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         for callback in tuple(callbacks):
             callback(error, event.message.exchange, event.message.routing_key, message)
 
-    # -- for Kombu
+    # -- Kombu's hooks
 
     def prepare_queue_arguments(self, arguments: Mapping[str, Any] | None, **kwargs: Any) -> Any:
-        """The arguments of a queue with Kombu's `expires`, `max_priority` and so on among them."""
+        """Merge Kombu's options (`expires`, `max_priority`, ...) into the queue arguments."""
         return base.to_rabbitmq_queue_arguments(arguments or {}, **kwargs)
 
     def message_to_python(self, raw_message: Any) -> Any:
-        """Kombu's message for one that was received."""
+        """Wrap a received py-amqp message in a Kombu message."""
         return self.Message(raw_message, channel=self)
 
-    # -- the channel itself
+    # -- Channel lifecycle
 
     def flow(self, active: bool) -> None:
-        """channel.flow: RabbitMQ knows no way to stop."""
+        """Handle `channel.flow`. As on RabbitMQ, `active=False` is not supported."""
         if not active:
             self.ask(spec.ChannelFlow(active=False))
 
     def _reopen(self) -> None:
-        """Go on with another channel of the broker, as py-amqp does when its own was closed."""
+        """Replace the broker channel with a new one, as py-amqp does after a channel error."""
         with self.inner.guard:
             if not self.inner.connection.closed:
                 self.inner = self.inner.connection.channel(self.channel_id)
-                self._outstanding = {}  # the new one counts from 1 again
+                self._outstanding = {}  # the new channel numbers its publishes from 1
 
     def close(self) -> None:
-        """channel.close. Closing twice does nothing."""
+        """Close the channel. Idempotent."""
         connection = self.connection
         if connection is None:
             return
@@ -237,14 +240,14 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         self.collect()
 
     def collect(self) -> None:
-        """Forget what belongs to an open channel, and tell the broker nothing."""
+        """Release the channel's local state without notifying the broker."""
         self.connection = None
         self.callbacks.clear()
         self.cancel_callbacks.clear()
         self.no_ack_consumers.clear()
         self.events.clear()
 
-    # -- consumers
+    # -- Consumers
 
     def basic_consume(  # noqa: PLR0913 -- py-amqp's parameters
         self,
@@ -258,10 +261,10 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         arguments: Mapping[str, Any] | None = None,
         on_cancel: Callable[[str], object] | None = None,
     ) -> str:
-        """basic.consume: the tag. `callback` gets each message, from `drain_events`."""
+        """Start a consumer and return its tag. `drain_events` passes each message to `callback`."""
         if nowait and not consumer_tag:
             raise ValueError("a consumer that is started with nowait needs a consumer tag")
-        with self.inner.guard:  # nothing is delivered before its callback is there
+        with self.inner.guard:  # no delivery may be handled before the callback is registered
             tag = self.call(
                 spec.BasicConsume,
                 self.inner.consume,
@@ -280,7 +283,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         return tag
 
     def basic_cancel(self, consumer_tag: str, nowait: bool = False) -> None:
-        """basic.cancel. What was under way goes to the callback before, as on a wire."""
+        """Cancel a consumer. As over TCP, prefetched messages are passed to its callback first."""
         connection = self.connection
         if connection is None:
             return
@@ -290,7 +293,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         try:
             while under_way:
                 self._delivered(under_way.popleft())
-        finally:  # when the callback raises, `drain_events` gives it the rest
+        finally:  # if the callback raises, `drain_events` delivers the remaining messages
             connection.inner.outbox.extendleft(reversed(under_way))
         self._forget(consumer_tag)
 
@@ -300,10 +303,10 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         return self.cancel_callbacks.pop(tag, None)
 
     def _delivered(self, entry: Entry) -> None:
-        """A delivery is dealt with. One that nobody wants any more goes back to its queue."""
+        """Pass a delivery to its consumer's callback, or requeue it if there is no callback."""
         consumer = entry.consumer
         if consumer is None or (consumer.channel is not self.inner and not consumer.no_ack):
-            return  # of a channel that the broker has closed: it is back in its queue
+            return  # the broker closed that channel and already requeued the message
         callback = self.callbacks.get(consumer.tag)
         if callback is not None:
             callback(self._received(entry, {"consumer_tag": consumer.tag}))
@@ -313,8 +316,8 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
             self.basic_reject(entry.tag, requeue=True)
 
     def _cancelled(self, tag: str) -> None:
-        """The broker has ended a consumer."""
-        if tag in self.inner.consumers:  # another one has the tag by now
+        """Handle a consumer that the broker cancelled."""
+        if tag in self.inner.consumers:  # a new consumer already reuses the tag
             return
         on_cancel = self._forget(tag)
         if on_cancel is None:
@@ -322,7 +325,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         on_cancel(tag)
 
     def basic_get(self, queue: str = "", no_ack: bool = False) -> Any:
-        """basic.get: a message, or None when none is ready."""
+        """Fetch one message, or return `None` if the queue has no ready message."""
         got = self.call(spec.BasicGet, self.inner.get, queue, no_ack)
         if got is None:
             return None
@@ -341,29 +344,29 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         }
         return made
 
-    # -- settling
+    # -- Settling
 
     def basic_ack(self, delivery_tag: int, multiple: bool = False) -> None:
-        """basic.ack."""
+        """Acknowledge a delivery, or with `multiple` all deliveries up to it."""
         self.call(spec.BasicAck, self.inner.ack, delivery_tag, multiple)
 
     def basic_reject(self, delivery_tag: int, requeue: bool) -> None:
-        """basic.reject."""
+        """Reject a delivery, and optionally requeue it."""
         self.call(spec.BasicReject, self.inner.reject, delivery_tag, requeue)
 
     def basic_recover(self, requeue: bool = False) -> None:
-        """basic.recover."""
+        """Redeliver the channel's unacked messages (`basic.recover`)."""
         self.ask(spec.BasicRecover(requeue))
 
     def basic_recover_async(self, requeue: bool = False) -> None:
-        """basic.recover-async."""
+        """Redeliver the channel's unacked messages (`basic.recover-async`)."""
         self.ask(spec.BasicRecoverAsync(requeue))
 
     def basic_qos(self, prefetch_size: int, prefetch_count: int, a_global: bool) -> None:
-        """basic.qos."""
+        """Set the prefetch limit."""
         self.ask(spec.BasicQos(prefetch_size, prefetch_count, a_global))
 
-    # -- exchanges
+    # -- Exchanges
 
     def exchange_declare(  # noqa: PLR0913 -- py-amqp's parameters
         self,
@@ -375,12 +378,12 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         nowait: bool = False,
         arguments: Mapping[str, Any] | None = None,
     ) -> None:
-        """exchange.declare."""
+        """Declare an exchange."""
         flags = passive, durable, auto_delete
         self.ask(spec.ExchangeDeclare(exchange, type, *flags, arguments=table_of(arguments)))
 
     def exchange_delete(self, exchange: str, if_unused: bool = False, nowait: bool = False) -> None:
-        """exchange.delete."""
+        """Delete an exchange."""
         self.ask(spec.ExchangeDelete(exchange, if_unused, nowait))
 
     def exchange_bind(
@@ -391,7 +394,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         nowait: bool = False,
         arguments: Mapping[str, Any] | None = None,
     ) -> None:
-        """exchange.bind."""
+        """Bind an exchange to another exchange."""
         self.ask(spec.ExchangeBind(destination, source, routing_key, nowait, table_of(arguments)))
 
     def exchange_unbind(
@@ -402,10 +405,10 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         nowait: bool = False,
         arguments: Mapping[str, Any] | None = None,
     ) -> None:
-        """exchange.unbind."""
+        """Remove a binding between two exchanges."""
         self.ask(spec.ExchangeUnbind(destination, source, routing_key, nowait, table_of(arguments)))
 
-    # -- queues
+    # -- Queues
 
     def queue_declare(  # noqa: PLR0913 -- py-amqp's parameters
         self,
@@ -417,7 +420,9 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         nowait: bool = False,
         arguments: Mapping[str, Any] | None = None,
     ) -> Any:
-        """queue.declare: its name, how many are ready, how many consume; None with `nowait`."""
+        """Declare a queue. Return its name, ready count and consumer count; `None`
+        with `nowait`.
+        """
         flags = passive, durable, exclusive, auto_delete, nowait
         declared = self.ask(spec.QueueDeclare(queue, *flags, table_of(arguments)))
         return None if nowait else conversions.amqp_protocol.queue_declare_ok_t(*declared)
@@ -430,7 +435,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         nowait: bool = False,
         arguments: Mapping[str, Any] | None = None,
     ) -> None:
-        """queue.bind."""
+        """Bind a queue to an exchange."""
         self.ask(spec.QueueBind(queue, exchange, routing_key, nowait, table_of(arguments)))
 
     def queue_unbind(
@@ -441,17 +446,17 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         nowait: bool = False,
         arguments: Mapping[str, Any] | None = None,
     ) -> None:
-        """queue.unbind."""
+        """Remove a binding between a queue and an exchange."""
         self.ask(spec.QueueUnbind(queue, exchange, routing_key, table_of(arguments)))
 
     def queue_purge(self, queue: str = "", nowait: bool = False) -> int | None:
-        """queue.purge: how many were ready; None with `nowait`."""
+        """Purge a queue. Return the number of messages removed, or `None` with `nowait`."""
         purged = self.ask(spec.QueuePurge(queue, nowait))
         return None if nowait else purged.message_count
 
     def queue_delete(
         self, queue: str = "", if_unused: bool = False, if_empty: bool = False, nowait: bool = False
     ) -> int | None:
-        """queue.delete: how many were ready; None with `nowait`."""
+        """Delete a queue. Return its number of ready messages, or `None` with `nowait`."""
         deleted = self.ask(spec.QueueDelete(queue, if_unused, if_empty, nowait))
         return None if nowait else deleted.message_count

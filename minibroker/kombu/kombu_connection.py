@@ -1,6 +1,6 @@
-"""A connection as Kombu's code for py-amqp expects it, on a connection within the process.
+"""An in-process connection wrapped in py-amqp's API, which Kombu expects.
 
-Its deliveries and events are dealt with one by one, by whoever calls `drain_events`, and never
+Deliveries and events are handled one at a time by the thread that calls `drain_events`, and never
 under the broker's lock.
 """
 
@@ -26,9 +26,10 @@ from .shared_names import why_not_here
 
 
 class Connection:
-    """One connection. One thread at a time should drain it; any may publish and settle.
+    """A py-amqp-compatible connection.
 
-    `client` is the `kombu.Connection` that it is of, which Kombu wants to find here.
+    Only one thread at a time should drain events; any thread may publish and settle deliveries.
+    `client` is the owning `kombu.Connection`, an attribute that Kombu requires.
     """
 
     heartbeat = 0
@@ -44,7 +45,7 @@ class Connection:
         self.on_unblocked: Callable[[], object] | None = options.get("on_unblocked")
         self.channels: dict[int, Channel] = {}
         self.elsewhere: int | None = None
-        """The process that has the broker, if this one was forked from it."""
+        """The id of the process that owns the broker, if this process was forked from it."""
         profile = broker.profile
         self.server_properties = {"product": profile.product, "version": profile.version}
         self.reader = OutboxReader(inner, self._deal_with, lambda _: self.why_closed())
@@ -54,30 +55,33 @@ class Connection:
 
     @property
     def connected(self) -> bool:
-        """Whether it is open, as far as anybody was told.
+        """Whether the connection is open, or its closing has not been reported yet.
 
-        Kombu connects anew without a word where this is False, and so its consumers would never
-        be started again if it were so before an error has said that they are gone.
+        Kombu reconnects silently when this is false. If it became false before an error was raised,
+        the application would never restart its consumers.
         """
         return self.elsewhere is None and not (self.inner.closed and self._noticed)
 
     def replace(self, reason: ConnectionForced) -> None:
-        """The broker leaves: who consumes is told by an error, all others only connect anew."""
+        """Close the connection because its broker is being replaced.
+
+        A connection with consumers raises an error; any other one reconnects silently.
+        """
         self._noticed = not any(channel.inner.consumers for channel in self.channels.values())
         self.inner.close(reason)
 
     def already_closed(self) -> Any:
-        """What to raise for anything done after it was closed."""
+        """Return the error to raise for an operation on the closed connection."""
         self._noticed = True
         return already_closed("connection")
 
     def why_closed(self) -> Any:
-        """What to raise for a wait that the end of the connection has ended."""
+        """Return the error to raise for a wait that was interrupted by the connection closing."""
         self._noticed = True
         return as_amqp_error(self.inner.ended_by())
 
     def fail(self) -> None:
-        """Close it for an error that is being raised, which AMQP closes a connection for."""
+        """Close the connection for a connection-level error that the caller is about to raise."""
         self._noticed = True
         self.inner.close()
 
@@ -95,17 +99,22 @@ class Connection:
         return made
 
     def ensure_here(self) -> None:
-        """Raises amqp.exceptions.NotAllowed in a child of the process that has the broker."""
+        """Raise `amqp.exceptions.NotAllowed` if this process was forked from the broker's."""
         if self.elsewhere is not None:
             raise exceptions.NotAllowed(why_not_here(self.elsewhere))
 
-    # -- what comes
+    # -- Events
 
     def drain_events(self, timeout: float | None = None) -> None:
-        """Deal with the next delivery or event; wait for it up to `timeout` seconds.
+        """Handle the next delivery or event. Exceptions from callbacks propagate.
 
-        None: for ever. Raises TimeoutError when nothing came, what the event is about when the
-        broker has ended a channel, a consumer or the connection, and whatever a callback raises.
+        Args:
+            timeout: Maximum time to wait, in seconds. `None` waits indefinitely.
+
+        Raises:
+            TimeoutError: Nothing arrived in time.
+            amqp.exceptions.AMQPError: The broker closed a channel or the connection, or cancelled a
+                consumer.
         """
         self.ensure_here()
         try:
@@ -116,18 +125,18 @@ class Connection:
         self._deal_with(item)
 
     def take_end_of(self, channel: Inner) -> AMQPError | None:
-        """Why the broker has closed a channel, unless that was taken out of the outbox before."""
+        """Remove and return the error that closed a channel, if its event is still queued."""
         with self.inner.vhost.guard:
             for item in list(self.inner.outbox):
                 if isinstance(item, ChannelClosed) and item.channel is channel:
-                    with suppress(ValueError):  # a thread that drains has taken it
+                    with suppress(ValueError):  # a draining thread took it first
                         self.inner.outbox.remove(item)
                         return item.error
         return None
 
     def _deal_with(self, item: Entry | Event | None) -> None:
         if isinstance(item, Entry):
-            item.consumer.callback(item)  # type: ignore[union-attr, misc]  # basic_consume gave one
+            item.consumer.callback(item)  # type: ignore[union-attr, misc]  # set by basic_consume
         elif isinstance(item, Blocked):
             if self.on_blocked is not None:
                 self.on_blocked(item.reason)
@@ -139,15 +148,15 @@ class Connection:
             if channel is not None and channel.inner is item.channel:
                 channel.handle(item)
 
-    # -- an event loop
+    # -- Event loop integration
 
     def _woken(self) -> None:
-        """Something was put into the outbox, or the connection was closed: under the lock."""
+        """Wake the hub for a new delivery or event, or a close. Runs under the broker's lock."""
         if self._pipe is not None:
             self._pipe.write()
 
     def watch(self, loop: Any, callback: Callable[..., object], *args: Any) -> None:
-        """Let a hub of Kombu call back whenever something may have come."""
+        """Register with a Kombu hub, which then calls `callback` whenever events may be pending."""
         with self.inner.vhost.guard:
             if self._pipe is None:
                 self._pipe = Pipe()
@@ -157,7 +166,7 @@ class Connection:
         loop.add_reader(pipe.fileno(), callback, *args)
 
     def unwatch(self, loop: Any = None) -> None:
-        """Stop that; without a hub the pipe is only closed."""
+        """Unregister from a Kombu hub, if one is given, and close the wakeup pipe."""
         with self.inner.vhost.guard:
             pipe, self._pipe = self._pipe, None
         if pipe is not None:
@@ -166,15 +175,15 @@ class Connection:
             pipe.close()
 
     def _calm(self) -> None:
-        """Let the hub sleep if there is nothing more for it: it asks for one thing at a time."""
+        """Clear the wakeup pipe once nothing is pending; the hub handles one event per wakeup."""
         with self.inner.vhost.guard:
             if self._pipe is not None and not self.inner.outbox and not self.inner.closed:
                 self._pipe.clear()
 
-    # -- the end
+    # -- Closing
 
     def close(self) -> None:
-        """Close it with its channels. Closing twice does nothing."""
+        """Close the connection and its channels. Idempotent."""
         self._noticed = True
         self.collect()
         if self.elsewhere is None:
@@ -182,14 +191,14 @@ class Connection:
             self.unwatch()
 
     def collect(self) -> None:
-        """Forget the channels, and tell the broker nothing: what a forked child may do."""
+        """Release the channels without notifying the broker, which is safe in a forked child."""
         channels, self.channels = self.channels, {}
         for channel in channels.values():
             channel.collect()
 
 
 class Pipe:
-    """A pipe with at most one byte in it. Whoever uses it holds a lock."""
+    """A pipe that wakes an event loop and holds at most one byte. Callers must hold a lock."""
 
     def __init__(self) -> None:
         self._reader, self._writer = os.pipe()
@@ -197,22 +206,22 @@ class Pipe:
         self._ready = False
 
     def fileno(self) -> int:
-        """What a loop waits for."""
+        """Return the file descriptor for the event loop to watch."""
         return self._reader
 
     def write(self) -> None:
-        """Make it ready, if it is not."""
+        """Make the pipe readable, unless it already is."""
         if not self._ready:
             self._ready = True
             os.write(self._writer, b"\0")
 
     def clear(self) -> None:
-        """Make it not ready."""
+        """Drain the pipe so that it is no longer readable."""
         if self._ready:
             self._ready = False
             os.read(self._reader, 1)
 
     def close(self) -> None:
-        """Give the descriptors back."""
+        """Close both file descriptors."""
         os.close(self._reader)
         os.close(self._writer)

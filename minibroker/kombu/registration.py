@@ -1,8 +1,12 @@
-"""How Kombu learns the names of the transport. Imports nothing of Kombu.
+"""Registers the transport's URL schemes with Kombu, without importing Kombu.
 
-Kombu has one table of transports, `kombu.transport.TRANSPORT_ALIASES`, and no entry points for it
-(Kombu 5.7). Names are put into it when it is there, or else when it gets there. See
-docs/decisions/0026-how-kombu-finds-the-transport.md.
+`Connection("minibroker://")` should work without an import or a setting. Kombu 5.7 looks up
+transports in one dict, `kombu.transport.TRANSPORT_ALIASES`, and has no entry points for them. Its
+serializer entry points are loaded too late for a program that imports only `Connection`.
+
+The wheel therefore installs a `.pth` file that imports `minibroker.kombu` when `kombu.transport` is
+imported. The schemes are added to the dict immediately if it exists, or else by an import hook.
+Where `.pth` files are not read, the entry point in `serializer` has the same effect.
 """
 
 from __future__ import annotations
@@ -15,12 +19,16 @@ from types import ModuleType
 
 TABLE = "kombu.transport"
 NAMES = ("minibroker", "minibroker+memory")
-"""The second one is asked for where a URL of a failover list is taken as it stands."""
+"""Kombu looks up the second name when it uses a URL from a failover list unparsed."""
 CLASS = "minibroker.kombu.transport:Transport"
 
 
 def make_known() -> None:
-    """Let Kombu resolve `NAMES`, now or once it is imported. Doing it twice does nothing."""
+    """Register the `minibroker://` and `minibroker+memory://` URL schemes with Kombu.
+
+    If Kombu is not imported yet, they are registered when it is. Importing `minibroker.kombu` calls
+    this function. Idempotent.
+    """
     module = sys.modules.get(TABLE)
     if module is not None:
         _enter(module)
@@ -30,18 +38,18 @@ def make_known() -> None:
 
 def _enter(module: ModuleType) -> None:
     aliases: dict[str, str] | None = getattr(module, "TRANSPORT_ALIASES", None)
-    if aliases is not None:  # not while it is being imported, by a thread or a module below it
+    if aliases is not None:  # missing while another thread or a submodule is still importing it
         for name in NAMES:
             aliases.setdefault(name, CLASS)
 
 
 class _ImportHook:
-    """Finds nothing: it waits for one module, and goes when that one is imported."""
+    """A meta path finder that waits for `kombu.transport` to be imported, then removes itself."""
 
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """The spec as anybody else finds it, with something to do after the module is run."""
+        """Return the module's regular spec, with a loader that also registers the URL schemes."""
         if fullname != TABLE:
             return None
         sys.meta_path.remove(self)
@@ -56,5 +64,5 @@ class _ImportHook:
             run(module)
             _enter(module)
 
-        loader.exec_module = run_and_enter  # type: ignore[method-assign]  # of this one alone
+        loader.exec_module = run_and_enter  # type: ignore[method-assign]  # this instance only
         return spec

@@ -1,7 +1,7 @@
-"""A serializer for Kombu: bodies as AMQP's own field tables.
+"""A Kombu serializer that encodes message bodies as AMQP field tables.
 
-Kombu loads it by its entry point `kombu.serializers`, and comes upon the transport that way. See
-docs/decisions/0026-how-kombu-finds-the-transport.md.
+Kombu loads it through the `kombu.serializers` entry point. That imports `minibroker.kombu`, which
+registers the transport even where `.pth` files are not read; see `registration`.
 """
 
 from __future__ import annotations
@@ -16,18 +16,20 @@ CODEC = "minibroker.wire.amqp"
 
 
 def encode(value: Any) -> bytes:
-    """Text, bytes, numbers, decimals, aware datetimes, None, and lists and dicts of these.
+    """Encode a value as an AMQP field table.
 
-    Raises TypeError and ValueError that name what has no place in a field table.
+    Strings, bytes, numbers, decimals, aware datetimes, `None`, and lists and dicts of these are
+    supported. Other values raise `TypeError` or `ValueError`.
     """
-    encoded: bytes = import_module(CODEC).encode_table({FIELD: value})  # not with every `celery`
+    # lazy: Celery loads this module
+    encoded: bytes = import_module(CODEC).encode_table({FIELD: value})
     return encoded
 
 
 def decode(data: bytes) -> Any:
-    """What `encode` was given; tuples are lists. Runs no code of whoever sent it."""
+    """Decode a value written by `encode`; tuples become lists. Never executes the sender's code."""
     return import_module(CODEC).decode_table(bytes(data))[0][FIELD]
 
 
 AMQP_TABLE = (encode, decode, "application/x-amqp-table", "binary")
-"""What `kombu.serialization.register` takes after the name, which is `amqp-table`."""
+"""The arguments for `kombu.serialization.register`, after the name `amqp-table`."""

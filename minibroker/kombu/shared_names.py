@@ -1,6 +1,6 @@
-"""Which names have a broker in a process, for its children to see, however early they were forked.
+"""Shares the names of a process's brokers with its children, even children forked earlier.
 
-A worker of Celery forks the processes of its pool before it connects.
+This is needed because a Celery worker forks its pool processes before it connects.
 """
 
 from __future__ import annotations
@@ -11,11 +11,11 @@ import os
 from ..common import forks
 
 SIZE = 4096
-"""Bytes, 8 for each name. Children do not see the names beyond that."""
+"""The size of the shared memory in bytes, 8 per name. Further names are not visible to children."""
 
 
 class SharedNames:
-    """Names that this process adds and discards. Its children read them."""
+    """A set of broker names in shared memory, written by this process and read by its children."""
 
     def __init__(self) -> None:
         self._own = _memory()
@@ -23,11 +23,11 @@ class SharedNames:
         forks.on_fork(self)
 
     def add(self, name: str) -> None:
-        """From now on there is a broker of this name."""
+        """Record that this process has a broker with this name."""
         self._replace(0, _number(name))
 
     def discard(self, name: str) -> None:
-        """There is none any more."""
+        """Record that this process no longer has a broker with this name."""
         self._replace(_number(name), 0)
 
     def _replace(self, old: int, new: int) -> None:
@@ -39,7 +39,7 @@ class SharedNames:
                 return
 
     def process_of(self, name: str) -> int | None:
-        """The process that has a broker of this name, among those that this one comes from."""
+        """Return the id of the ancestor process that has a broker with this name, or `None`."""
         number = _number(name)
         for process, names in self._inherited.items():
             if number in names:
@@ -47,18 +47,18 @@ class SharedNames:
         return None
 
     def forget_inherited(self) -> None:
-        """The names of other processes mean brokers of this one from now on."""
+        """Ignore the ancestors' names, so that this process can create brokers with these names."""
         self._inherited.clear()
 
     def forked(self, parent: int) -> None:
-        """In a child: what was written is the parent's, and goes on to be."""
+        """Switch to new memory in a forked child, and keep the parent's memory for reading."""
         self._inherited[parent] = self._own
         self._own = _memory()
         forks.on_fork(self)
 
 
 def why_not_here(parent: int) -> str:
-    """What is wrong in a child, and what to do."""
+    """Return the error message for using a parent process's broker in a forked child."""
     return (
         f"the broker is in the memory of process {parent}, from which this one ({os.getpid()}) was "
         "forked: let processes share a broker by serving it, server = broker.listen(port=0), and "
@@ -67,14 +67,14 @@ def why_not_here(parent: int) -> str:
 
 
 def _memory() -> memoryview:
-    """Memory that a forked child shares; nothing where there are no forks."""
+    """Allocate memory that is shared with forked children; empty on platforms without fork."""
     return memoryview(mmap.mmap(-1, SIZE) if hasattr(os, "fork") else b"").cast("Q")
 
 
 def _number(name: str) -> int:
-    """A number for a name, the same one in a child, and never 0."""
+    """Return a nonzero hash of a name that is the same in a forked child."""
     return hash(name) % (2**64 - 1) + 1
 
 
 names = SharedNames()
-"""Those of this process."""
+"""The broker names of this process."""

@@ -1,4 +1,4 @@
-"""The transport: what Kombu asks for connections, and what it may expect of them."""
+"""The Kombu transport class, which creates connections and declares their capabilities."""
 
 from __future__ import annotations
 
@@ -15,23 +15,25 @@ from .kombu_channel import Channel
 from .kombu_connection import Connection
 
 OWN_CHOICE = (3, 3), (4, 0)
-"""Since the first of these versions, and until the last, RabbitMQ's `global` of qos was its own."""
+"""The range of RabbitMQ versions (end exclusive) in which `global` in qos is nonstandard."""
 LONGEST_SLEEP = 0.1
-"""Seconds for which a loop sleeps at most. A worker of Celery that is told to end looks for that
-when its loop wakes, which no socket does here: with a task whose time has not come that took 10 s.
+"""The maximum time that the event loop sleeps, in seconds.
+
+A Celery worker checks for a shutdown request only when its loop wakes, and there is no socket
+traffic here to wake it. Without this limit, shutting down with a pending ETA task took 10 s.
 """
 OPTIONS = frozenset({
     "callback", "confirm_publish", "connect_retries_timeout", "connect_timeout", "errback",
     "interval_max", "interval_start", "interval_step", "max_retries", "on_blocked", "on_unblocked",
 })  # fmt: skip
-"""The transport options that are read here, and those that Kombu reads itself."""
+"""The transport options that this transport or Kombu itself reads."""
 
 
 class Management(base.Management):  # type: ignore[misc]  # Kombu has no type hints
-    """Looks into the virtual host of a connection: for `celery list bindings`, for instance."""
+    """Kombu's management interface for a virtual host, as used by `celery list bindings`."""
 
     def get_bindings(self) -> list[dict[str, Any]]:
-        """All bindings, but those of the default exchange, by exchange and place in it."""
+        """Return all bindings except the default exchange's, ordered by exchange name."""
         vhost = self.transport.client.connection.inner.vhost
         with vhost.guard:
             return [
@@ -49,7 +51,7 @@ class Management(base.Management):  # type: ignore[misc]  # Kombu has no type hi
 
 
 def _warn_of_misspelled(options: Mapping[str, Any]) -> None:
-    """Warn of options that are like one of these; others are for other transports of Kombu."""
+    """Warn about likely typos in option names. Other unknown options are for other transports."""
     for name in options:
         like = None if name in OPTIONS else nearest(name, OPTIONS)
         if like is not None:
@@ -57,9 +59,9 @@ def _warn_of_misspelled(options: Mapping[str, Any]) -> None:
 
 
 class Transport(base.Transport):  # type: ignore[misc]  # Kombu has no type hints
-    """`minibroker://name/vhost`: the broker of that name in this process.
+    """The Kombu transport for `minibroker://name/vhost`, which uses the in-process broker `name`.
 
-    Errors are those of py-amqp, so that what was written for `amqp://` catches them.
+    It raises py-amqp's exceptions, so error handling written for `amqp://` works unchanged.
     """
 
     Management = Management
@@ -70,7 +72,7 @@ class Transport(base.Transport):  # type: ignore[misc]  # Kombu has no type hint
     recoverable_channel_errors = pyamqp.Transport.recoverable_channel_errors
 
     driver_type = "amqp"
-    """By which Celery knows that priorities, delays and mandatory publishes are RabbitMQ's."""
+    """Signals to Celery that priorities, delays and mandatory publishes work as on RabbitMQ."""
     driver_name = "minibroker"
 
     _waker: Any = None
@@ -83,14 +85,18 @@ class Transport(base.Transport):  # type: ignore[misc]  # Kombu has no type hint
     )
 
     def driver_version(self) -> str:
-        """The version of MiniBroker."""
+        """Return MiniBroker's version."""
         return __version__
 
     def establish_connection(self) -> Connection:
-        """Connect to the broker of the URL, which is made if there is none of its name.
+        """Connect to the broker named in the URL, creating the broker if necessary.
 
-        Raises amqp.exceptions.NotAllowed for a virtual host that is not there, or not for this
-        user, and in a child of the process that has the broker.
+        Returns:
+            A connection with py-amqp's API.
+
+        Raises:
+            amqp.exceptions.NotAllowed: The virtual host does not exist, the user has no access to
+                it, or this process was forked from the one that owns the broker.
         """
         _warn_of_misspelled(self.client.transport_options or {})
         address = address_of(self.client)
@@ -108,37 +114,39 @@ class Transport(base.Transport):  # type: ignore[misc]  # Kombu has no type hint
         return connection.channel()
 
     def close_channel(self, channel: Channel) -> None:
-        """Close one."""
+        """Close a channel."""
         channel.close()
 
     def drain_events(self, connection: Connection, **kwargs: Any) -> None:
-        """Deal with the next delivery or event; `timeout` is in seconds."""
+        """Handle the next delivery or event, waiting at most `timeout` seconds."""
         connection.drain_events(**kwargs)
 
     def verify_connection(self, connection: Connection) -> bool:
-        """Whether it is open."""
+        """Return whether a connection is open."""
         return connection.connected
 
     def close_connection(self, connection: Connection) -> None:
-        """Close it."""
+        """Close a connection."""
         connection.client = None
         connection.close()
 
     def _collect(self, connection: Connection | None) -> None:
-        """Drop a connection. What a child has of its parent's is only forgotten."""
+        """Drop a connection. In a forked child, an inherited connection is only
+        released locally.
+        """
         if connection is not None:
             connection.close()
 
-    # -- an event loop
+    # -- Event loop integration
 
     def register_with_event_loop(self, connection: Connection, loop: Any) -> None:
-        """Let a hub of Kombu deal with what comes."""
+        """Register a connection with a Kombu hub, which then handles its deliveries and events."""
         connection.watch(loop, self.on_readable, connection, loop)
         self._stop_waking()
         self._waker = loop.call_repeatedly(LONGEST_SLEEP, lambda: None)
 
     def unregister_from_event_loop(self, connection: Connection, loop: Any) -> None:
-        """Stop that."""
+        """Unregister a connection from a Kombu hub."""
         connection.unwatch(loop)
         self._stop_waking()
 
@@ -146,10 +154,10 @@ class Transport(base.Transport):  # type: ignore[misc]  # Kombu has no type hint
         if self._waker is not None:
             self._waker.cancel()
 
-    # -- about the broker
+    # -- Broker capabilities
 
     def qos_semantics_matches_spec(self, connection: Connection) -> bool:
-        """Whether `global` of qos is AMQP's, as it is in the RabbitMQ that the broker is like."""
+        """Return whether `global` in qos follows the AMQP spec in the emulated RabbitMQ version."""
         first, last = OWN_CHOICE
         version = text.version_string_as_tuple(connection.server_properties["version"])
         return not first <= tuple(version) < last
