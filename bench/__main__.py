@@ -1,4 +1,4 @@
-"""`python -m bench`: MiniBroker side by side with others, or with another commit of itself."""
+"""Compare MiniBroker with other brokers and libraries, or with another commit of itself."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 def _benchmarks() -> Iterator[tuple[str, str]]:
-    """The module and name of each comparison with others, as `words` find them."""
+    """Yield the module and name of each benchmark, as the `words` argument matches them."""
     for path in sorted(Path(__file__).parent.glob("bench_*.py")):
         for found in re.finditer(
             r"^def bench_(\w+)", path.read_text(encoding="utf-8"), re.MULTILINE
@@ -27,7 +27,7 @@ def _benchmarks() -> Iterator[tuple[str, str]]:
 
 
 def main() -> int:
-    """Run what the command line asks for."""
+    """Run the benchmarks selected on the command line."""
     parser = argparse.ArgumentParser(prog="python -m bench", description=__doc__)
     parser.add_argument(
         "words", nargs="*", help="run only what has one of these words in its name: client, log …"
@@ -53,7 +53,7 @@ def main() -> int:
     only = ["-k", " or ".join(given.words)] if given.words else []
     here = str(Path(__file__).parent)
     quiet = ["-q", "--benchmark-only", "--benchmark-quiet", "-o", "faulthandler_timeout=300"]
-    # In a process of its own: pytest wants to see the product's modules before they are imported.
+    # Use a subprocess: pytest must start before MiniBroker's modules are imported.
     return subprocess.call([sys.executable, "-m", "pytest", here, *quiet, *only])
 
 

@@ -1,6 +1,6 @@
-"""The brokers that are measured over AMQP: MiniBroker as its command starts it, and a RabbitMQ.
+"""The brokers that are measured over AMQP: `minibroker serve` and RabbitMQ.
 
-Both run in processes of their own. Where there is no RabbitMQ, what compares with it is skipped.
+Each runs in its own process. Comparisons with RabbitMQ are skipped if it is not installed.
 """
 
 from __future__ import annotations
@@ -15,36 +15,38 @@ import pytest
 
 __all__ = ["SERVERS", "Brokers", "processor_time", "require_rabbitmq", "resident"]
 
-# Tests are no package, but what starts servers for them is wanted here as well.
+# `tests` is not a package, but its server launchers are reused here.
 SERVERS: Any = import_module("tests.interop.servers")
 REQUIRED = os.environ.get("MINIBROKER_REQUIRE_SERVERS") == "1"
 
 
 def resident(pid: int) -> int:
-    """Bytes of memory that a process has."""
+    """Return a process's resident memory in bytes."""
     status = Path(f"/proc/{pid}/status").read_text(encoding="ascii")
     line = next(line for line in status.splitlines() if line.startswith("VmRSS"))
     return int(line.split()[1]) << 10
 
 
 def processor_time(pid: int) -> dict[str, float]:
-    """Seconds that a process has computed by itself, and in the kernel."""
+    """Return a process's CPU time in seconds, split into user ("Python") and kernel time."""
     fields = Path(f"/proc/{pid}/stat").read_text(encoding="ascii").rpartition(")")[2].split()
     tick = os.sysconf("SC_CLK_TCK")
     return {"Python": int(fields[11]) / tick, "kernel": int(fields[12]) / tick}
 
 
 class Brokers:
-    """Starts each broker when it is asked for first."""
+    """A set of broker processes, each started on first use."""
 
     def __init__(self, directory: Path, disk: Path) -> None:
-        """`directory` for what they write besides, `disk` for their logs."""
+        """Store the brokers' data under `disk` and their other files under `directory`."""
         self._directory = directory
         self._disk = disk
         self._running: dict[str, Any] = {}
 
     def minibroker(self, loop: str = "asyncio", *, durable: bool = False) -> Any:
-        """MiniBroker on an event loop, with a log or without."""
+        """Return a MiniBroker server on the given event loop, with a data directory
+        if `durable`.
+        """
         if loop == "uvloop" and find_spec("uvloop") is None:
             _missing("uvloop is not installed: pip install 'minibroker[speed]'")
         name = f"minibroker-{loop}-{durable}"
@@ -54,7 +56,7 @@ class Brokers:
         return self._started(name, SERVERS.MiniBrokerServer, *options)
 
     def rabbitmq(self) -> Any:
-        """The RabbitMQ of the tests."""
+        """Return a server of the RabbitMQ version that the tests use."""
         require_rabbitmq()
         return self._started("rabbitmq", SERVERS.RabbitMQServer)
 
@@ -68,13 +70,13 @@ class Brokers:
         return self._running[name]
 
     def close(self) -> None:
-        """End all of them."""
+        """Stop all brokers."""
         for server in self._running.values():
             server.close()
 
 
 def require_rabbitmq() -> None:
-    """Skip the benchmark where there is none."""
+    """Skip the benchmark if RabbitMQ is not installed."""
     if not SERVERS.rabbitmq_command().exists():
         _missing("there is no RabbitMQ: apt-get install rabbitmq-server")
 

@@ -1,7 +1,7 @@
-"""A load for AMQP brokers: frames that were encoded before, over plain sockets.
+"""A load generator for AMQP brokers that sends pre-encoded frames over plain sockets.
 
-What is measured is the broker, not a client: a publisher writes blocks of whole publishes, a
-consumer counts bytes, for deliveries of one length need not be read.
+The aim is to measure the broker, not a client. The publisher writes blocks of complete publishes.
+The consumer only counts bytes, because all deliveries have the same length.
 """
 
 from __future__ import annotations
@@ -25,16 +25,16 @@ __all__ = ["BODY", "Line", "Link", "cycle", "latencies"]
 
 BODY = b"x" * 100
 BLOCK = 100
-"""Publishes in one write, and deliveries for one ack."""
+"""The number of publishes per write, and of deliveries per ack."""
 FRAME_MAX = 131_072
 PATIENCE = 60
-"""Seconds after which a broker is given up."""
+"""Seconds to wait for the broker before failing."""
 TAG = "c"
 _names = count(1)
 
 
 class Link:
-    """A connection with channel 1 open."""
+    """A minimal AMQP connection with channel 1 open."""
 
     def __init__(self, port: int) -> None:
         self.socket = socket.create_connection(("127.0.0.1", port), timeout=PATIENCE)
@@ -54,12 +54,12 @@ class Link:
         self.socket.sendall(method_frame(channel, method))
 
     def call(self, method: MethodRecord) -> MethodRecord:
-        """Send a method on channel 1, and return the answer."""
+        """Send a method on channel 1 and return the reply."""
         self.send(method)
         return self.answer()
 
     def answer(self) -> MethodRecord:
-        """The next frame, which has to be a method."""
+        """Read the next frame, which must be a method frame."""
         kind, _, size = struct.unpack(">BHI", self.read(7))
         assert kind == 1, kind
         method = decode_method(self.read(size + 1)[:-1])
@@ -67,7 +67,7 @@ class Link:
         return method
 
     def read(self, size: int) -> bytes:
-        """So many bytes."""
+        """Read exactly `size` bytes."""
         data = b""
         while len(data) < size:
             more = self.socket.recv(size - len(data))
@@ -81,14 +81,14 @@ class Link:
 
 
 class Line:
-    """A queue with a publisher and, in most cases, a consumer, each on a connection of its own."""
+    """A queue with a publisher and usually a consumer, each on its own connection."""
 
     def __init__(self, port: int, *, durable: bool = False, no_ack: bool = False) -> None:
         self.queue = f"load{next(_names)}-{time.time_ns()}"
         self.publisher, self.consumer = Link(port), Link(port)
         self.no_ack = no_ack
         self.tag = 0
-        """Publishes that were confirmed, deliveries that were acked."""
+        """The number of publishes confirmed, or of deliveries acked, so far."""
         self.publisher.call(spec.QueueDeclare(self.queue, durable=durable))
         header = encode_properties(Properties(delivery_mode=2 if durable else 1))
         self._one = b"".join(map(bytes, self._content(header)))
@@ -100,29 +100,29 @@ class Line:
         return content_frames(1, spec.BasicPublish("", self.queue), header, BODY, FRAME_MAX)
 
     def confirm(self) -> None:
-        """Turn confirms on."""
+        """Enable publisher confirms."""
         self.publisher.call(spec.ConfirmSelect())
 
     def consume(self) -> None:
-        """Start the consumer: with prefetch 1,000 where it acks."""
+        """Start the consumer, with a prefetch of 1,000 unless it uses auto-ack."""
         if not self.no_ack:
             self.consumer.call(spec.BasicQos(0, 1000))
         self.consumer.call(spec.BasicConsume(self.queue, TAG, no_ack=self.no_ack))
         self.tag = 0
 
     def publish(self, number: int) -> None:
-        """Publish so many, without waiting for anything."""
+        """Publish `number` messages without waiting for the broker."""
         block = self._one * BLOCK
         for _ in range(number // BLOCK):
             self.publisher.socket.sendall(block)
         self.publisher.socket.sendall(self._one * (number % BLOCK))
 
     def settled(self) -> None:
-        """Return when the broker has everything that was published."""
+        """Block until the broker has processed all publishes."""
         self.publisher.call(spec.QueueDeclare(self.queue, passive=True))
 
     def publish_confirmed(self, number: int, outstanding: int = 1000) -> None:
-        """Publish so many, with as many outstanding as may be, until all are confirmed."""
+        """Publish `number` messages with a window of `outstanding`, and wait for all confirms."""
         link, sent, confirmed, rest = self.publisher, 0, 0, b""
         first = self.tag
         while confirmed < number:
@@ -139,7 +139,7 @@ class Line:
         self.tag += number
 
     def receive(self, number: int) -> None:
-        """Take so many deliveries, and ack every hundredth and all before it."""
+        """Receive `number` deliveries, sending one `multiple` ack per hundred."""
         wanted, got, acked = number * self._size, 0, 0
         link = self.consumer.socket
         while got < wanted:
@@ -154,7 +154,7 @@ class Line:
         self.tag += number
 
     def through(self, number: int) -> None:
-        """Publish in one thread, and receive in this one."""
+        """Publish `number` messages in another thread while receiving them in this one."""
         thread = threading.Thread(target=self.publish, args=(number,))
         thread.start()
         self.receive(number)
@@ -169,7 +169,7 @@ class Line:
 
 
 def latencies(line: Line, number: int, rate: int) -> list[float]:
-    """Seconds from publishing to delivery, of so many messages, so many a second."""
+    """Publish `number` messages at `rate` per second, and return their latencies in seconds."""
     sent: deque[float] = deque()
     times: list[float] = []
 
@@ -194,7 +194,7 @@ def latencies(line: Line, number: int, rate: int) -> list[float]:
 
 
 def cycle(port: int, queue: str) -> None:
-    """Connect, declare, publish, and close as AMQP wants it."""
+    """Connect, declare a queue, publish one message and close cleanly."""
     link = Link(port)
     link.call(spec.QueueDeclare(queue))
     header = encode_properties(Properties())

@@ -1,4 +1,4 @@
-"""Two asyncio clients that do the same: publish with confirms, consume with acks."""
+"""Two asyncio clients with the same workload: publish with confirms, consume with acks."""
 
 from __future__ import annotations
 
@@ -13,37 +13,37 @@ __all__ = ["AioPika", "Ours"]
 
 PREFETCH = 1000
 TOGETHER = 100
-"""Publishes that wait for their confirms at one time."""
+"""The number of publishes that await their confirms concurrently."""
 BODY = b"x" * 100
 
 
 class Ours:
-    """minibroker_client.aio."""
+    """The workload implemented with `minibroker_client.aio`."""
 
     name = "minibroker_client.aio"
 
     async def open(self, url: str) -> None:
-        """Connect, and make the queue."""
+        """Connect and declare the queue."""
         self._connection = await aio.connect(url)
         self._channel = await self._connection.channel()
         await self._channel.qos(PREFETCH)
         self._queue = await self._channel.declare_queue("bench-ours")
 
     async def publish(self, number: int) -> None:
-        """Publish so many; each is confirmed."""
+        """Publish `number` messages and wait for their confirms."""
         publish, queue = self._channel.publish, self._queue.name
         for first in range(0, number, TOGETHER):
             count = min(TOGETHER, number - first)
             await asyncio.gather(*(publish("", queue, BODY) for _ in range(count)))
 
     async def consume(self, number: int) -> None:
-        """Consume and ack so many."""
+        """Consume and ack `number` messages."""
         async with self._queue.iterator() as messages:
             for _ in range(number):
                 (await anext(messages)).ack()
 
     async def purge(self) -> None:
-        """Empty the queue."""
+        """Purge the queue."""
         await self._queue.purge()
 
     async def close(self) -> None:
@@ -52,32 +52,32 @@ class Ours:
 
 
 class AioPika:
-    """aio-pika, with its confirms, as it is by default."""
+    """The workload implemented with aio-pika, which enables confirms by default."""
 
     name = "aio-pika"
 
     async def open(self, url: str) -> None:
-        """Connect, and make the queue."""
+        """Connect and declare the queue."""
         self._connection: Any = await aio_pika.connect(url)
         self._channel = await self._connection.channel()
         await self._channel.set_qos(PREFETCH)
         self._queue = await self._channel.declare_queue("bench-theirs")
 
     async def publish(self, number: int) -> None:
-        """Publish so many; each is confirmed."""
+        """Publish `number` messages and wait for their confirms."""
         publish, queue = self._channel.default_exchange.publish, self._queue.name
         for first in range(0, number, TOGETHER):
             count = min(TOGETHER, number - first)
             await asyncio.gather(*(publish(aio_pika.Message(BODY), queue) for _ in range(count)))
 
     async def consume(self, number: int) -> None:
-        """Consume and ack so many."""
+        """Consume and ack `number` messages."""
         async with self._queue.iterator() as messages:
             for _ in range(number):
                 await (await anext(messages)).ack()
 
     async def purge(self) -> None:
-        """Empty the queue."""
+        """Purge the queue."""
         await self._queue.purge()
 
     async def close(self) -> None:

@@ -1,6 +1,4 @@
-"""One program in an event loop that works on a queue of a system: with our client, or with the
-system's own asyncio library.
-"""
+"""An asyncio workload on a backend queue, using our client or the backend's own library."""
 
 from __future__ import annotations
 
@@ -18,36 +16,36 @@ __all__ = ["End", "NatsPy", "Ours", "RedisPy", "do"]
 
 PREFETCH = 100
 SECONDS = 60
-"""How long the next message may take."""
+"""Seconds to wait for the next message."""
 BODY = b"x" * 100
 
 
 class End(Protocol):
-    """A connection with a queue of its own."""
+    """An asyncio client with its own connection and queue."""
 
     name: str
 
     async def open(self, url: str) -> None:
-        """Connect, and make the queue."""
+        """Connect and create the queue."""
 
     async def publish(self) -> None:
-        """Publish a message, until the system has it."""
+        """Publish a message and wait until the backend has stored it."""
 
     async def get(self) -> None:
         """Fetch one message and ack it."""
 
     async def consume(self, number: int) -> None:
-        """Consume and ack so many."""
+        """Consume and ack `number` messages."""
 
     async def purge(self) -> None:
-        """Empty the queue."""
+        """Purge the queue."""
 
     async def close(self) -> None:
         """Delete the queue, and disconnect."""
 
 
 async def do(step: Callable[[], Coroutine[Any, Any, None]], number: int, together: int) -> None:
-    """Take a step so often, by so many tasks."""
+    """Run `step` a total of `number` times, spread over `tasks` concurrent tasks."""
 
     async def work() -> None:
         for _ in range(number // together):
@@ -57,7 +55,7 @@ async def do(step: Callable[[], Coroutine[Any, Any, None]], number: int, togethe
 
 
 class Ours:
-    """minibroker_client.aio."""
+    """The workload implemented with `minibroker_client.aio`."""
 
     name = "minibroker_client.aio"
 
@@ -89,7 +87,7 @@ class Ours:
 
 
 class NatsPy:
-    """nats-py on a work queue stream with a pull consumer."""
+    """The workload implemented with nats-py: a work-queue stream and a pull consumer."""
 
     name = "nats-py"
 
@@ -127,7 +125,7 @@ class NatsPy:
 
 
 class RedisPy:
-    """redis.asyncio on a stream with a consumer group."""
+    """The workload implemented with `redis.asyncio`: a stream and a consumer group."""
 
     name = "redis.asyncio"
 

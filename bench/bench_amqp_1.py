@@ -1,6 +1,6 @@
-"""AMQP 1.0 against AMQP 0-9-1, both of MiniBroker's server: from bytes to bytes, without sockets.
+"""Compares the server's AMQP 1.0 with its AMQP 0-9-1, from input to output bytes, without sockets.
 
-The same messages are published with confirms, and delivered to a consumer that settles nothing.
+The same messages are published with confirms and delivered to an auto-ack consumer.
 """
 
 from __future__ import annotations
@@ -44,35 +44,37 @@ if TYPE_CHECKING:
 
 MESSAGES = 5000
 TURN = 100
-"""Messages in one turn of the loop."""
+"""The number of messages per event-loop iteration."""
 BODY = b"x" * 100
 ROUNDS = 9
 
 
 class Nobody:
-    """The owner of a socket that there is not."""
+    """A no-op owner for a server connection that has no socket."""
 
     def woken(self) -> None:
-        """Nobody sleeps."""
+        """Ignore the wakeup."""
 
     def told(self, event: str, **fields: object) -> None:
-        """Nobody logs."""
+        """Ignore the log event."""
 
 
 def turns(connection: AMQPConnection | AMQP1Connection, blocks: Sequence[bytes]) -> None:
-    """Each block is a turn of the loop."""
+    """Feed blocks to a connection, one per simulated event-loop iteration, and discard
+    the output.
+    """
     for block in blocks:
         connection.receive(block)
         connection.take()
 
 
 def in_blocks(messages: Sequence[bytes]) -> list[bytes]:
-    """What comes in each turn."""
+    """Join messages into one block per event-loop iteration."""
     return [b"".join(messages[at : at + TURN]) for at in range(0, len(messages), TURN)]
 
 
 def amqp_1(broker: Broker, ids: Sequence[str | None]) -> Callable[[], None]:
-    """Publish and consume over AMQP 1.0."""
+    """Return a function that publishes and consumes over AMQP 1.0."""
     connection = AMQP1Connection(broker, ServerSettings(), Peer(loopback=True), Nobody())
     connection.receive(SASL_GREETING + frame(0, SaslInit("ANONYMOUS").encoded(), SASL) + GREETING)
 
@@ -106,7 +108,7 @@ def amqp_1(broker: Broker, ids: Sequence[str | None]) -> Callable[[], None]:
 
 
 def amqp_0_9_1(broker: Broker, ids: Sequence[str | None]) -> Callable[[], None]:
-    """Publish and consume over AMQP 0-9-1."""
+    """Return a function that publishes and consumes over AMQP 0-9-1."""
     connection = AMQPConnection(broker, ServerSettings(), Peer(loopback=True), Nobody())
     connection.receive(PROTOCOL_HEADER)
     methods: list[tuple[int, MethodRecord]] = [

@@ -1,4 +1,4 @@
-"""The asyncio client against aio-pika on the same broker, and how long each holds up its loop."""
+"""Compares the asyncio client with aio-pika on one broker: throughput and event-loop pauses."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ NUMBER = 2000
 BACKLOG = 50_000
 ROUNDS = 5
 TICK = 0.001
-"""Seconds that a task sleeps again and again: what it sleeps longer is a pause of the loop."""
+"""The sleep interval of the monitoring task, in seconds. Any extra delay is an event-loop pause."""
 
 
 @pytest.fixture(scope="module")
@@ -41,7 +41,7 @@ async def watched(
     pauses: list[float],
     clock: Callable[[], float] = time.perf_counter,
 ) -> None:
-    """Do it, and note the longest pause of the loop."""
+    """Await `work`, and append the longest event-loop pause during it to `pauses`."""
     longest = 0.0
 
     async def tick() -> None:
@@ -60,7 +60,7 @@ async def watched(
 
 def contender(runner: asyncio.Runner, end: Ours | AioPika, work: str, number: int,
               pauses: list[float]) -> Contender:  # fmt: skip
-    """One library that publishes, or consumes what it has published before."""
+    """Return a contender that publishes, or that consumes messages it published beforehand."""
 
     def publish() -> None:
         runner.run(watched(end.publish(number), pauses))
@@ -103,7 +103,7 @@ def bench_asyncio_same_broker(
 def bench_asyncio_long_backlog(
     url: str, report: Report, sized: Sized, benchmark: BenchmarkFixture
 ) -> None:
-    """How long the loop works without a pause: what other programs take from it is not counted."""
+    """Measure the longest event-loop pause in CPU time, so other processes do not affect it."""
     number = sized(BACKLOG)
     end = Ours()
     pauses: list[float] = []
@@ -114,7 +114,7 @@ def bench_asyncio_long_backlog(
             runner.run(watched(end.publish(number), pauses, time.thread_time))
             runner.run(watched(end.consume(number), pauses, time.thread_time))
 
-        benchmark.pedantic(both, rounds=1)  # type: ignore[no-untyped-call]  # theirs
+        benchmark.pedantic(both, rounds=1)  # type: ignore[no-untyped-call]  # untyped
         runner.run(end.close())
     report([
         Finding(f"{work} {number:,} messages, longest work of the loop in ms",

@@ -1,4 +1,4 @@
-"""The asyncio client on NATS and Redis against their own asyncio libraries, on the same server."""
+"""Compares the asyncio client on NATS and Redis with their own asyncio libraries, on one server."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ if TYPE_CHECKING:
 
 NUMBER = 200
 TOGETHER = 50
-"""Tasks that work at one time."""
+"""The number of concurrent tasks."""
 ROUNDS = 7
 PEERS: dict[str, type[End]] = {"nats": NatsPy, "redis": RedisPy}
-# Tests are no package, but what starts servers for them is wanted here as well.
+# `tests` is not a package, but its server launchers are reused here.
 SERVERS: Any = import_module("tests.external.servers")
 
 
@@ -38,7 +38,7 @@ def server(
 
 
 def contender(runner: asyncio.Runner, end: End, work: str, number: int) -> Contender:
-    """One client that does one kind of work."""
+    """Return a contender that runs one workload with one client."""
     what, _, tasks = work.partition(", ")
     together = TOGETHER if tasks else 1
 

@@ -1,8 +1,7 @@
-"""A bridge from a directory to RabbitMQ, against publishing there with confirms from this process.
+"""Compares a bridge from a data directory to RabbitMQ with publishing there directly with confirms.
 
 The bridge reads each message from a durable queue, publishes it, waits for the confirm and deletes
-it; the publisher has only to publish and to wait. Messages are persistent, with a durable queue at
-the target, for both.
+it. The direct publisher only publishes and waits. Both send persistent messages to a durable queue.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ _numbers = count(1)
 
 @pytest.fixture(scope="module")
 def target(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The URL of a RabbitMQ."""
+    """Start RabbitMQ and yield its URL."""
     DISK.mkdir(exist_ok=True)
     made = Brokers(tmp_path_factory.mktemp("bridge-brokers"), tmp_path_factory.mktemp("bridge"))
     yield made.rabbitmq().url
@@ -45,7 +44,7 @@ def target(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 class End:
-    """A durable queue of a broker, and how to fill it."""
+    """A durable queue on a broker, with a publisher to fill it."""
 
     def __init__(self, url: str, window: int) -> None:
         options = {"confirm_publish": True, "confirm_window": window}
@@ -57,7 +56,7 @@ class End:
         self._publish = self.connection.Producer(channel).publish
 
     def fill(self, number: int) -> None:
-        """Publish so many messages, until all are confirmed."""
+        """Publish `number` messages and wait for all confirms."""
         for _ in range(number):
             self._publish(BODY, routing_key=self.name, delivery_mode=PERSISTENT)
         self.connection.wait_for_confirms()
@@ -69,7 +68,7 @@ class End:
 
 
 def through(link: BridgeLink, number: int) -> None:
-    """Have a bridge forward so many messages."""
+    """Run a bridge until it has forwarded `number` messages."""
     look_again = threading.Event()
     with Bridge(link) as bridge:
         while bridge.health()[link.name].forwarded < number:

@@ -1,6 +1,6 @@
-"""The client against Kombu, both with `memory://`: publish, the consumer's callback, ack.
+"""Compares the client with Kombu, both on `memory://`: publish, consumer callback, ack.
 
-What stands between publishing and the ack is the same code for both, in `clients.py`.
+Both libraries run the same benchmark code, in `clients.py`.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ TASK = {
     "args": [1, 2, 3],
     "kwargs": {"dry": False, "to": "a" * 9},
 }
-"""100 bytes of json."""
+"""A payload that is 100 bytes long as JSON."""
 TARGET = at_least(6)
 
 
 def _race(case: str, number: int, clients: list[Client], work: Work, target: Target | None) -> Race:
-    """The same work of both clients, ours first."""
+    """Return a race that runs the same work on both clients. `clients` lists ours first."""
     ours, kombu = clients
     return Race(
         f"client, {case}",
@@ -51,13 +51,13 @@ def _one_by_one(number: int, body: Any = BODY, **arguments: Any) -> Work:
 
 
 def bench_bytes(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
-    """As `publish(body)`: what it is has to be found out."""
+    """Publish bytes without a content type, so that the library has to detect it."""
     number = sized(MESSAGES)
     run_race(_race("bytes", number, _consuming(open_client), _one_by_one(number), TARGET))
 
 
 def bench_bytes_with_content_type(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
-    """As those do who encode bodies themselves."""
+    """Publish bytes with a content type, as applications do that encode bodies themselves."""
     number = sized(MESSAGES)
     content = {"content_type": "application/data", "content_encoding": "binary"}
     work = _one_by_one(number, **content)
@@ -65,7 +65,7 @@ def bench_bytes_with_content_type(run_race: RunRace, open_client: OpenClient, si
 
 
 def bench_bytes_to_an_exchange(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
-    """With the names of exchange and routing key."""
+    """Publish with an explicit exchange name and routing key."""
     number = sized(MESSAGES)
 
     def work(client: Client) -> None:
@@ -75,7 +75,7 @@ def bench_bytes_to_an_exchange(run_race: RunRace, open_client: OpenClient, sized
 
 
 def bench_batches_of_100(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
-    """Publish 100, then drain 100."""
+    """Publish 100 messages, then drain them."""
     number = sized(MESSAGES)
 
     def work(client: Client) -> None:
@@ -85,9 +85,9 @@ def bench_batches_of_100(run_race: RunRace, open_client: OpenClient, sized: Size
 
 
 def bench_json(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
-    """A dictionary that json makes 100 bytes of: encoded and decoded by either library.
+    """Publish a dict that each library encodes to 100 bytes of JSON and decodes again.
 
-    The json of the standard library, which both use, takes 4 us of that alone.
+    The standard library's `json`, which both use, accounts for 4 us per message.
     """
     number = sized(MESSAGES)
     work = _one_by_one(number, TASK, serializer="json")
@@ -95,7 +95,7 @@ def bench_json(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None
 
 
 def bench_text(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
-    """Encoded by its sender, and decoded for its consumer."""
+    """Publish text that the sender has already encoded; it is decoded for the consumer."""
     number = sized(MESSAGES)
     content = {"content_type": "application/text", "content_encoding": "utf-8"}
     work = _one_by_one(number, **content)
@@ -103,7 +103,7 @@ def bench_text(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None
 
 
 def bench_headers(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
-    """A request: three headers, a correlation id, and where its answer goes."""
+    """Publish an RPC request: three headers, a correlation id and a reply-to."""
     number = sized(MESSAGES)
     headers = {"id": "0b4c", "task": "orders.send", "retries": 0}
     work = _one_by_one(number, headers=headers, correlation_id="0b4c", reply_to="answers")
@@ -111,7 +111,7 @@ def bench_headers(run_race: RunRace, open_client: OpenClient, sized: Sized) -> N
 
 
 def bench_retry_and_declare(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
-    """A dictionary, as Kombu's guide publishes it: with `retry=True`, and what it needs."""
+    """Publish a dict as Kombu's guide recommends, with `retry=True` and `declare`."""
     number = sized(MESSAGES)
 
     def work(client: Client) -> None:
@@ -122,7 +122,7 @@ def bench_retry_and_declare(run_race: RunRace, open_client: OpenClient, sized: S
 
 
 def bench_simple_queue(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
-    """`put`, `get` and `ack` of a dictionary."""
+    """Put, get and ack a dict with `SimpleQueue`."""
     number = sized(MESSAGES)
     clients = [open_client(library) for library in (OURS, KOMBU)]
 
@@ -133,7 +133,7 @@ def bench_simple_queue(run_race: RunRace, open_client: OpenClient, sized: Sized)
 
 
 def bench_prefetch_1(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
-    """Batches to a consumer that may hold one message."""
+    """Publish batches to a consumer with a prefetch of 1."""
     number = sized(MESSAGES)
     clients = [open_client(library).consume(prefetch=1) for library in (OURS, KOMBU)]
 
@@ -144,21 +144,21 @@ def bench_prefetch_1(run_race: RunRace, open_client: OpenClient, sized: Sized) -
 
 
 def bench_priorities(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
-    """With a priority on each message; the queue has none."""
+    """Publish messages with a priority to a queue that has no priorities."""
     number = sized(MESSAGES)
     work = _one_by_one(number, priority=5)
     run_race(_race("bytes, priority given", number, _consuming(open_client), work, None))
 
 
 def bench_get(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
-    """Without a consumer: publish, `queue.get()`, ack."""
+    """Publish, `queue.get()` and ack, without a consumer."""
     number = sized(MESSAGES)
     clients = [open_client(library) for library in (OURS, KOMBU)]
     run_race(_race("get", number, clients, lambda client: client.fetch(number, BODY), None))
 
 
 def bench_fan_out_to_10(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
-    """One message to ten queues, and ten deliveries."""
+    """Route each message to ten queues and consume all ten deliveries."""
     number = sized(MESSAGES // 5)
     clients = [open_client(library, "fanout", queues=10).consume() for library in (OURS, KOMBU)]
     run_race(_race("fan-out to 10", number, clients, _one_by_one(number), None), rounds=11)
@@ -166,11 +166,12 @@ def bench_fan_out_to_10(run_race: RunRace, open_client: OpenClient, sized: Sized
 
 @pytest.mark.parametrize("shared", [True, False], ids=["one broker", "eight brokers"])
 def bench_publishing_from_8_threads(run_race: RunRace, sized: Sized, shared: bool) -> None:
-    """Each with a connection and a queue, against one thread that does it all.
+    """Compare eight publishing threads, each with its own connection and queue, with one thread.
 
-    With a broker for each they share nothing but the interpreter: that shows what the lock costs.
+    With one broker per thread they share only the interpreter, which shows the cost of the broker's
+    lock.
     """
-    number = sized(40 * MESSAGES)  # each thread works for several of Python's time slices
+    number = sized(40 * MESSAGES)  # each thread runs for several of Python's time slices
 
     def publish(queue: Any, count: int) -> None:
         send = queue.channel.connection.Producer(routing_key=queue.name).publish

@@ -1,4 +1,4 @@
-"""The broker without its client: `Channel.publish`, `drain`, `Channel.ack`."""
+"""Measures the broker core without the client: `Channel.publish`, `drain`, `Channel.ack`."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class Core:
         self.channel.declare_queue(name, durable=True, arguments=arguments)
 
     def consume(self, prefetch: int = 0) -> Core:
-        """Start the consumer; returns the core itself."""
+        """Start the consumer and return `self`."""
         self.channel.qos(prefetch)
         self.channel.consume(self.name)
         return self
@@ -50,7 +50,7 @@ class Core:
             ack(drain(0).tag)  # type: ignore[union-attr]  # there are no events here
 
     def in_batches(self, number: int, size: int) -> None:
-        """Publish `size`, then drain and ack them; `number` in all."""
+        """Publish `number` messages in batches of `size`, draining and acking after each batch."""
         name = self.name
         publish, drain, ack = self.channel.publish, self.connection.drain, self.channel.ack
         for start in range(0, number, size):
@@ -70,7 +70,7 @@ class Core:
             channel.ack(got.entry.tag)
 
     def confirmed(self, number: int) -> None:
-        """Publish, take the confirm and the delivery, and ack, `number` times."""
+        """Publish, drain the confirm and the delivery, and ack, `number` times."""
         channel, drain = self.channel, self.connection.drain
         for _ in range(number):
             channel.publish("", self.name, BODY)
@@ -81,7 +81,7 @@ class Core:
 
 
 def put_and_get(through: queue.Queue[bytes], number: int) -> None:
-    """What the standard library has for handing over within a process."""
+    """Put and get `number` items with the standard library's in-process queue."""
     for _ in range(number):
         through.put(BODY)
         through.get()
@@ -89,7 +89,7 @@ def put_and_get(through: queue.Queue[bytes], number: int) -> None:
 
 @contextmanager
 def threads(work: list[Any]) -> Iterator[None]:
-    """Run functions in threads of their own, and wait for all."""
+    """Run each function in its own thread, and join the threads on exit."""
     running = [threading.Thread(target=each) for each in work]
     for thread in running:
         thread.start()
@@ -127,7 +127,7 @@ def bench_batches_of_100(run_race: RunRace, open_client: OpenClient, sized: Size
 
 
 def _beside_plain(case: str, broker: Broker, contender: Contender) -> Race:
-    """Against the plain loop on a plain queue of the same broker: what a feature costs."""
+    """Return a race against a plain queue on the same broker, which shows a feature's cost."""
     plain = Core(broker).consume()
     number = contender.units
     return Race(
@@ -205,7 +205,7 @@ def bench_fan_out_to_10(run_race: RunRace, sized: Sized) -> None:
 
 
 def bench_8_threads(run_race: RunRace, sized: Sized) -> None:
-    """Eight connections on one broker, each with a queue and a thread of its own."""
+    """Run eight connections on one broker, each with its own queue and thread."""
     number = sized(MESSAGES // 4)
     with Broker() as broker:
         cores = [Core(broker, f"q{index}").consume() for index in range(8)]

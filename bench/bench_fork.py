@@ -1,4 +1,4 @@
-"""A broker with a costly topology: forked from a snapshot, against declared anew for each test."""
+"""Compares forking a broker from a snapshot with redeclaring a large topology for each test."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ WORK: Table = {
 
 
 def _declared(queues: int, messages: int, arguments: Table | None = None) -> Broker:
-    """A broker with so many queues, each bound to a topic exchange and with so many messages."""
+    """Return a broker with `queues` queues bound to a topic exchange, each holding `messages`."""
     broker = Broker(clock=ManualClock())
     channel = broker.connect().channel()
     channel.declare_exchange("work", "topic", durable=True)
@@ -45,12 +45,12 @@ def _declared(queues: int, messages: int, arguments: Table | None = None) -> Bro
 
 
 def _forked(snapshot: Snapshot) -> Broker:
-    """What the fixture `broker` is where there is a `broker_topology`."""
+    """Fork a broker, as the `broker` fixture does when `broker_topology` is defined."""
     return TestBroker(state=snapshot)
 
 
 class _Case:
-    """A size of topology."""
+    """A topology of one size, with its snapshot."""
 
     def __init__(self, name: str, queues: int, messages: int, arguments: Table | None) -> None:
         self.name = name
@@ -58,10 +58,10 @@ class _Case:
         self.anew = lambda: _declared(queues, messages, arguments)
 
     def race(self) -> Race:
-        """A fork against the same declared anew.
+        """Return a race between forking the topology and redeclaring it.
 
-        One in each turn, as in each test: of several the later ones would pay for the garbage
-        that the earlier ones have become.
+        Each turn creates one broker, as a test does. With several, the later ones would pay for
+        garbage-collecting the earlier ones.
         """
         snapshot = self.snapshot
         ours = Contender("fork", lambda: _forked(snapshot), 1)

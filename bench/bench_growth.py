@@ -1,7 +1,6 @@
-"""Ten times the work: how many times as long it takes, by the processor's time of this process.
+"""Checks that operations scale linearly, measured in this process's CPU time.
 
-Everything is done for a number of messages and for ten times as many. A figure near ten says that
-time grows with the work.
+Each operation runs on N messages and on 10 N. A time ratio near ten means linear growth.
 """
 
 from __future__ import annotations
@@ -32,14 +31,14 @@ if TYPE_CHECKING:
 
 NUMBER = 5_000
 ROUNDS = 3
-"""Of the small number: what disturbs them counts more there."""
+"""The number of rounds for the small size, where noise matters more."""
 LINEAR = at_most(20)
-"""Ten, and what the processor's caches and the collector add to it."""
+"""Ten, plus an allowance for CPU caches and the garbage collector."""
 KEPT = Properties(delivery_mode=2)
 
 
 class Place:
-    """A broker in a directory or in memory, which can be opened again."""
+    """A broker, in memory or on a data directory, that can be reopened."""
 
     def __init__(self, directory: str | None) -> None:
         self.directory = directory
@@ -48,13 +47,13 @@ class Place:
         self.channel = self.broker.connect().channel()
 
     def open_again(self) -> None:
-        """Close the broker, and open what it has left."""
+        """Close the broker and reopen its data directory."""
         self.broker.close()
         self.broker = Broker(data=self.directory, clock=self.clock)
         self.channel = self.broker.connect().channel()
 
     def fill(self, number: int, size: int = 0, **arguments: Any) -> Channel:
-        """Make a queue `q` with so many messages, which dead-letters to `dead`."""
+        """Declare a queue `q` that dead-letters to `dead`, and publish `number` messages to it."""
         channel = self.channel
         channel.declare_queue("dead", durable=True)
         letters = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
@@ -67,18 +66,18 @@ class Place:
         return channel
 
 
-# -- acks, and what comes back
+# -- Acks and requeues
 
 
 def acks_of_all_up_to_here(place: Place, number: int) -> Work:
-    """So many deliveries, each acked with `multiple`."""
+    """Ack each of `number` deliveries with `multiple`."""
     channel = place.fill(number)
     channel.consume("q")
     return lambda: [channel.ack(tag, multiple=True) for tag in range(1, number + 1)]
 
 
 def giving_all_back(place: Place, number: int) -> Work:
-    """One `nack` for all deliveries, which go back to their places."""
+    """Requeue all deliveries to their original positions with one `nack`."""
     channel = place.fill(number)
     for _ in range(number):
         channel.get("q")
@@ -86,7 +85,7 @@ def giving_all_back(place: Place, number: int) -> Work:
 
 
 def rejecting_all(place: Place, number: int) -> Work:
-    """One `nack` for all deliveries, which are dead-lettered."""
+    """Dead-letter all deliveries with one `nack`."""
     channel = place.fill(number)
     for _ in range(number):
         channel.get("q")
@@ -94,7 +93,7 @@ def rejecting_all(place: Place, number: int) -> Work:
 
 
 def delivery_limit(place: Place, number: int) -> Work:
-    """The same for a quorum queue, whose messages have come back too often."""
+    """Recover all deliveries of a quorum queue, so that each exceeds its delivery limit."""
     channel = place.fill(number, queue_type="quorum", delivery_limit=0)
     for _ in range(number):
         channel.get("q")
@@ -102,7 +101,7 @@ def delivery_limit(place: Place, number: int) -> Work:
 
 
 def transaction(place: Place, number: int) -> Work:
-    """The commit of so many messages."""
+    """Commit a transaction of `number` messages."""
     channel = place.fill(0)
     channel.tx_select()
     for _ in range(number):
@@ -111,7 +110,7 @@ def transaction(place: Place, number: int) -> Work:
 
 
 def closing_with_much_undelivered(place: Place, number: int) -> Work:
-    """A connection whose channels have so many deliveries that nobody looked at."""
+    """Close a connection whose channels have `number` deliveries that were never drained."""
     connection = place.fill(number).connection
     for _ in range(number // 100):
         consuming = connection.channel()
@@ -120,11 +119,11 @@ def closing_with_much_undelivered(place: Place, number: int) -> Work:
     return connection.close
 
 
-# -- consumers
+# -- Consumers
 
 
 def consumers_on_one_channel(place: Place, number: int) -> Work:
-    """A tenth as many queues, each with a message, consumed from."""
+    """Start consumers on `number / 10` queues that hold one message each."""
     channel = place.channel
     queues = [channel.declare_queue().queue for _ in range(number // 10)]
     for queue in queues:
@@ -133,7 +132,7 @@ def consumers_on_one_channel(place: Place, number: int) -> Work:
 
 
 def readers_of_a_stream(place: Place, number: int) -> Work:
-    """Ten messages to a stream with a hundredth as many readers."""
+    """Publish ten messages to a stream with `number / 100` consumers."""
     channel = place.channel
     channel.declare_queue("s", durable=True, arguments={"x-queue-type": "stream"})
     channel.qos(1000)
@@ -143,7 +142,7 @@ def readers_of_a_stream(place: Place, number: int) -> Work:
 
 
 def shared_prefetch(place: Place, number: int) -> Work:
-    """100 messages to a channel at its limit, with a hundredth as many consumers."""
+    """Publish 100 messages to `number / 100` consumers that share a channel's prefetch limit."""
     channel = place.channel
     channel.qos(1, global_=True)
     names = [channel.declare_queue().queue for _ in range(number // 100)]
@@ -159,7 +158,7 @@ def shared_prefetch(place: Place, number: int) -> Work:
 
 
 def shared_prefetch_on_one_queue(place: Place, number: int) -> Work:
-    """100 messages that wait for the limit of a hundredth as many consumers of their queue."""
+    """Publish messages that wait for a prefetch limit shared by `number / 100` consumers."""
     channel = place.fill(0)
     channel.qos(1, global_=True)
     for _ in range(number // 100):
@@ -176,7 +175,7 @@ def shared_prefetch_on_one_queue(place: Place, number: int) -> Work:
 
 
 def shared_prefetch_beside_others(place: Place, number: int) -> Work:
-    """The same where a consumer of another channel is beside them, which is at its limit."""
+    """Run `shared_prefetch_on_one_queue` with an extra, saturated consumer on another channel."""
     work = shared_prefetch_on_one_queue(place, number)
     other = place.broker.connect().channel()
     other.qos(1)
@@ -185,17 +184,17 @@ def shared_prefetch_beside_others(place: Place, number: int) -> Work:
     return work
 
 
-# -- time and limits
+# -- Time and limits
 
 
 def expiry_into_another_queue(place: Place, number: int) -> Work:
-    """So many messages that expire at one time, and are dead-lettered."""
+    """Expire and dead-letter `number` messages at the same instant."""
     place.fill(number, message_ttl=1000)
     return lambda: place.clock.advance("2s")
 
 
 def delayed_to_one_time(place: Place, number: int) -> Work:
-    """So many messages that an exchange lets go of at one time."""
+    """Release `number` messages from a delayed exchange at the same instant."""
     channel = place.fill(0)
     channel.declare_exchange("x", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
     channel.bind_queue("q", "x", "")
@@ -206,13 +205,13 @@ def delayed_to_one_time(place: Place, number: int) -> Work:
 
 
 def shorter_limit(place: Place, number: int) -> Work:
-    """A policy that leaves ten messages of so many."""
+    """Apply a policy that shortens a queue of `number` messages to ten."""
     place.fill(number)
     return lambda: place.broker.set_policy("p", "^q$", {"max-length": 10})
 
 
 def way_through_many_queues(place: Place, number: int) -> Work:
-    """A message that no queue of a fiftieth as many keeps."""
+    """Publish a message that is dead-lettered through a chain of `number / 50` queues."""
     channel, queues = place.channel, number // 50
     for each in range(queues):
         letters = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": str(each + 1)}
@@ -223,22 +222,22 @@ def way_through_many_queues(place: Place, number: int) -> Work:
 
 
 def unrelated_policy(place: Place, number: int) -> Work:
-    """A policy for another queue than the one with so many messages and a limit of bytes."""
+    """Apply a policy that does not match a byte-limited queue of `number` messages."""
     place.fill(number, size=1000, max_length_bytes=1 << 40)
     return lambda: place.broker.set_policy("p", "^other$", {"max-length": 10})
 
 
-# -- what goes, and what comes again
+# -- Deleting and reopening
 
 
 def purging(place: Place, number: int) -> Work:
-    """A queue with so many messages."""
+    """Purge a queue of `number` messages."""
     channel = place.fill(number)
     return lambda: channel.purge_queue("q")
 
 
 def deleting_bound_queues(place: Place, number: int) -> Work:
-    """A tenth as many, each with a binding to a topic exchange."""
+    """Delete `number / 10` queues, each bound to a topic exchange."""
     channel = place.channel
     names = [channel.declare_queue().queue for _ in range(number // 10)]
     for name in names:
@@ -247,7 +246,7 @@ def deleting_bound_queues(place: Place, number: int) -> Work:
 
 
 def deleting_a_virtual_host(place: Place, number: int) -> Work:
-    """With so many messages in a hundredth as many queues."""
+    """Delete a virtual host with `number` messages in `number / 100` queues."""
     place.broker.add_vhost("v")
     channel = place.broker.connect("v").channel()
     names = [channel.declare_queue(durable=True).queue for _ in range(number // 100)]
@@ -257,7 +256,7 @@ def deleting_a_virtual_host(place: Place, number: int) -> Work:
 
 
 def opening(place: Place, number: int) -> Work:
-    """A log with so many messages, of which a tenth had been delivered."""
+    """Reopen a data directory with `number` messages, a tenth of which were delivered."""
     channel = place.fill(number)
     for _ in range(number // 10):
         channel.get("q")
@@ -265,7 +264,7 @@ def opening(place: Place, number: int) -> Work:
 
 
 def opening_many_queues(place: Place, number: int) -> Work:
-    """A log with a tenth as many queues, each with ten messages."""
+    """Reopen a data directory with `number / 10` queues of ten messages each."""
     channel = place.channel
     for each in range(number // 10):
         channel.declare_queue(str(each), durable=True)
@@ -276,7 +275,7 @@ def opening_many_queues(place: Place, number: int) -> Work:
 
 
 def fanout_after_a_restart(place: Place, number: int) -> Work:
-    """Ten messages that went to a hundredth as many queues, read from each."""
+    """After a restart, read ten fanned-out messages from each of `number / 100` queues."""
     channel = place.channel
     names = [str(each) for each in range(number // 100)]
     for name in names:
@@ -300,11 +299,11 @@ ON_A_LOG: list[Prepare] = [
     way_through_many_queues, purging, opening, opening_many_queues, fanout_after_a_restart,
 ]  # fmt: skip
 CONSTANT: list[Prepare] = [unrelated_policy]
-"""What does not depend on the number: the figure is near one."""
+"""Operations whose time does not depend on the size, so their ratio is near one."""
 
 
 def seconds(prepare: Prepare, number: int, on_a_log: bool, rounds: int = 1) -> float:
-    """The least time that the work took in some rounds."""
+    """Return the shortest CPU time of an operation over several rounds."""
     least = float("inf")
     for _ in range(rounds):
         with tempfile.TemporaryDirectory() as directory:
@@ -326,7 +325,7 @@ def seconds(prepare: Prepare, number: int, on_a_log: bool, rounds: int = 1) -> f
 def bench_growth(
     prepare: Prepare, on_a_log: bool, report: Report, sized: Sized, benchmark: BenchmarkFixture
 ) -> None:
-    """Everything is done for a number of messages, and for ten times as many."""
+    """Compare an operation's time on N messages with its time on ten times as many."""
     number = max(sized(NUMBER), 100)
 
     def grow() -> tuple[float, float]:

@@ -1,4 +1,4 @@
-"""What consuming large bodies from Redis takes at most at one time (tracemalloc)."""
+"""Measures peak memory use (with tracemalloc) while consuming large bodies from Redis."""
 
 from __future__ import annotations
 

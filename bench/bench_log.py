@@ -1,7 +1,7 @@
-"""A broker with a log against persistent queues of others, and against the bare disk.
+"""Compares a broker on a data directory with other persistent queues and with raw disk writes.
 
-Everything is on one disk, in a directory that is removed again. Messages are persistent, bodies are
-100 bytes, and a confirm says what `fsync` promises.
+All contenders use the same disk, in a temporary directory. Messages are persistent, bodies are 100
+bytes, and a confirm gives the guarantee of the `fsync` setting.
 """
 
 from __future__ import annotations
@@ -29,11 +29,12 @@ if TYPE_CHECKING:
 MESSAGES = 20_000
 PUTS = 1000
 SETTLED = 300
-"""Puts of a peer that also takes them out: up to 3 ms each."""
+"""The number of puts for a peer that also gets and acks, which takes up to 3 ms per message."""
 SYNCS = 300
 OUTSTANDING = 1000
-"""Publishes that wait for their confirm at the most. All of these at once beat half of them: one
-sync is for more."""
+"""The maximum number of unconfirmed publishes. Sending the full window at once is faster than
+sending half of it, because each fsync covers more messages.
+"""
 PREFETCH = 500
 ROUNDS = 11
 PERSISTENT = Properties(delivery_mode=2)
@@ -57,19 +58,19 @@ class Publisher:
         self.tag = self.confirmed = 0
 
     def wait(self) -> None:
-        """Take the next confirm, which stands for all before it."""
+        """Wait for the next confirm, which also covers all earlier publishes."""
         event = self.connection.drain(60)
         assert isinstance(event, Confirmed), event
         assert event.ok, event
         self.confirmed = event.tag
 
     def wait_for_all(self) -> None:
-        """Take confirms until there is none outstanding."""
+        """Wait until all publishes are confirmed."""
         while self.confirmed < self.tag:
             self.wait()
 
     def publish(self, number: int) -> None:
-        """Publish so many, with as many outstanding as may be; all are confirmed in the end."""
+        """Publish `number` messages with a full confirm window, and wait for all confirms."""
         name, publish = self.name, self.channel.publish
         end = self.tag + number
         while self.tag < end:
@@ -80,14 +81,16 @@ class Publisher:
         self.wait_for_all()
 
     def one_by_one(self, number: int) -> None:
-        """Publish a message and wait for its confirm, so many times."""
+        """Publish a message and wait for its confirm, `number` times."""
         name, publish, wait = self.name, self.channel.publish, self.wait
         for _ in range(number):
             self.tag = publish("", name, BODY, PERSISTENT)
             wait()
 
     def through_a_consumer(self, number: int) -> None:
-        """As `publish`, and a consumer on a connection of its own acks each message."""
+        """Publish with a confirm window while a consumer on another connection acks
+        each message.
+        """
         name, publish = self.name, self.channel.publish
         with self.broker.connect() as connection:
             channel = connection.channel()
@@ -102,19 +105,19 @@ class Publisher:
             self.wait_for_all()
 
     def empty(self) -> None:
-        """Start a turn with nothing in the queue, and nothing to be written."""
+        """Purge the queue and flush pending writes before a turn."""
         self.channel.purge_queue(self.name)
         self.broker.sync()
 
     @property
     def position(self) -> int:
-        """Where the log ends."""
+        """The end position of the append-only log."""
         durability = self.broker._durability
         assert durability is not None
         return durability.committer.log.end
 
     def bytes_written(self) -> int:
-        """How much is written for one message that is waited for."""
+        """Return the number of bytes written for one individually confirmed message."""
         self.empty()
         before = self.position
         self.one_by_one(1)
@@ -123,7 +126,7 @@ class Publisher:
 
 @pytest.fixture
 def peers(directory: Path) -> Iterator[list[tuple[Peer, Target]]]:
-    """One queue of each of the others, not opened yet, and what we want to be against it."""
+    """Yield each peer queue, not yet opened, with our performance target against it."""
     with ExitStack() as stack:
         opened = [(peer(directory), target) for peer, target in TARGETS]
         for each, _ in opened:
@@ -132,7 +135,7 @@ def peers(directory: Path) -> Iterator[list[tuple[Peer, Target]]]:
 
 
 def _turn(peer: Peer, puts: int, settled: bool) -> Contender:
-    """A peer's turn, with an empty queue at its start."""
+    """Return a contender for a peer that starts each turn with an empty queue."""
     if settled:
         name, run = f"{peer.name}, {peer.takes}", peer.put_take_settle
     else:
@@ -143,7 +146,7 @@ def _turn(peer: Peer, puts: int, settled: bool) -> Contender:
 def bench_many_outstanding(
     run_race: RunRace, sized: Sized, directory: Path, peers: list[tuple[Peer, Target]]
 ) -> None:
-    """Peers wait for each put: they have no other way, short of a transaction of one's own."""
+    """Compare windowed confirms with peers, which can only batch puts in explicit transactions."""
     number, puts = sized(MESSAGES), sized(PUTS)
     with Broker(data=directory / "log") as broker:
         publisher = Publisher(broker)
@@ -155,7 +158,7 @@ def bench_many_outstanding(
 def bench_publish_consume_ack(
     run_race: RunRace, sized: Sized, directory: Path, peers: list[tuple[Peer, Target]]
 ) -> None:
-    """All in one thread. Peers take out what they have just put, which is the best for them."""
+    """Publish, consume and ack in one thread. Peers get each item right away, their best case."""
     number, puts = sized(MESSAGES), sized(SETTLED)
     with Broker(data=directory / "log") as broker:
         publisher = Publisher(broker)
@@ -177,7 +180,7 @@ def _against_the_disk(
 
 
 def bench_one_at_a_time(run_race: RunRace, sized: Sized, directory: Path) -> None:
-    """Against as many bytes as the log gets, written and synced without anything around it."""
+    """Compare single confirmed publishes with a raw write and fsync of the same number of bytes."""
     number = sized(SYNCS)
     with Broker(data=directory / "log") as broker:
         publisher = Publisher(broker)
@@ -193,7 +196,7 @@ def bench_one_at_a_time(run_race: RunRace, sized: Sized, directory: Path) -> Non
 def bench_one_at_a_time_through_the_client(
     run_race: RunRace, sized: Sized, directory: Path
 ) -> None:
-    """`Producer.publish` returns when the message is on the disk (`confirm_publish`)."""
+    """Measure `Producer.publish` with `confirm_publish`, which waits for the disk."""
     number = sized(SYNCS)
     with Broker(data=directory / "other") as broker:
         size = Publisher(broker).bytes_written()
@@ -218,7 +221,7 @@ def bench_one_at_a_time_through_the_client(
 def bench_without_waiting_for_the_disk(
     run_race: RunRace, sized: Sized, directory: Path, fsync: str
 ) -> None:
-    """What a put promises with diskcache: that it outlives the process, not the machine."""
+    """Compare with diskcache at its guarantee: a put survives a process crash, not a power cut."""
     number, puts = sized(MESSAGES), sized(PUTS)
     with ExitStack() as stack:
         peer = DiskCache(directory)

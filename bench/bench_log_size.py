@@ -1,6 +1,6 @@
-"""A log that is large: memory, opening it, and the room that it takes on the disk.
+"""Measures a large data directory: memory use, time to open it, and disk usage.
 
-What needs a process of its own is in `log_child.py`.
+Measurements that need their own process are in `log_child.py`.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ RECORDS = 400_000
 FANNED_OUT = 5000
 LIVE = 5000
 CHURN = 20
-"""Times the live messages are replaced."""
+"""How many times all live messages are replaced."""
 KIBIBYTE = bytes(1024)
 PERSISTENT = Properties(delivery_mode=2)
 
@@ -52,7 +52,7 @@ def _in_a_child(what: str, directory: Path, number: int) -> dict[str, float]:
 def _rounds(
     benchmark: BenchmarkFixture, work: Callable[[], dict[str, float]], rounds: int
 ) -> list[dict[str, float]]:
-    """What each round of the work found."""
+    """Run `work` for several rounds and return each round's measurements."""
     found: list[dict[str, float]] = []
     repeat(benchmark, lambda: found.append(work()), lambda: None, rounds)
     return found
@@ -63,7 +63,7 @@ def _one(case: str, value: float, limit: float) -> Finding:
 
 
 def size_of(directory: Path) -> int:
-    """Bytes of all files, while others may be made and deleted."""
+    """Return the total size of a directory's files, tolerating concurrent deletions."""
     size = 0
     for path in directory.iterdir():
         with suppress(FileNotFoundError):
@@ -76,9 +76,9 @@ def size_of(directory: Path) -> int:
 def bench_a_backlog(
     benchmark: BenchmarkFixture, report: Report, sized: Sized, directory: Path, number: int
 ) -> None:
-    """Memory while it is queued, and after a clean close the time to the first delivery.
+    """Measure memory use with a backlog, and the time to first delivery after a clean close.
 
-    Each opening is in a process of its own, without its imports. Files are in the page cache.
+    Each reopen runs in a new process, and import time is excluded. The files are in the page cache.
     """
     messages = sized(number)
     filled = _in_a_child("fill", directory, messages)
@@ -95,7 +95,7 @@ def bench_a_backlog(
 def bench_after_a_kill(
     benchmark: BenchmarkFixture, report: Report, sized: Sized, directory: Path
 ) -> None:
-    """Opening a log without a checkpoint: every record is read."""
+    """Measure opening a data directory without a checkpoint, which reads every record."""
     records = sized(RECORDS)
     _in_a_child("kill", directory, records)
     rounds = _rounds(benchmark, lambda: _in_a_child("recover", directory, records), rounds=7)
@@ -124,7 +124,7 @@ def bench_after_a_kill(
 def bench_fan_out_on_the_disk(
     benchmark: BenchmarkFixture, report: Report, sized: Sized, directory: Path
 ) -> None:
-    """All files after closing, so with the checkpoint: 10 queues of a message against one."""
+    """Compare disk usage after a close (including the checkpoint) for ten queues and for one."""
     messages = sized(FANNED_OUT)
 
     def published(queues: int) -> int:
@@ -144,7 +144,7 @@ def bench_fan_out_on_the_disk(
 
 
 class Churn:
-    """A queue whose messages are unacked, and replaced in any order."""
+    """A queue of unacked messages that are replaced in random order."""
 
     def __init__(self, broker: Broker, live: int) -> None:
         self.connection = broker.connect()
@@ -159,7 +159,7 @@ class Churn:
         self.tags = [self.publish() for _ in range(live)]
 
     def publish(self) -> int:
-        """Publish a message and take its delivery; the delivery tag."""
+        """Publish a message, receive it, and return its delivery tag."""
         tag = self.publishing.publish("", "q", KIBIBYTE, PERSISTENT)
         while tag - self.confirmed >= 1000:
             event = self.publisher.drain(60)
@@ -169,7 +169,7 @@ class Churn:
         return delivered
 
     def replace(self, number: int) -> None:
-        """Ack a message, whichever, and publish another, so many times."""
+        """Ack a random message and publish a new one, `number` times."""
         tags, choose = self.tags, self.random.randrange
         for _ in range(number):
             index = choose(len(tags))
@@ -180,12 +180,12 @@ class Churn:
 def bench_room_after_churn(
     benchmark: BenchmarkFixture, report: Report, sized: Sized, directory: Path
 ) -> None:
-    """Bytes of all files, reserve and checkpoint too, against what is allowed: twice the records of
-    the live messages, and two segments.
+    """Compare disk usage with its limit: twice the size of the live records plus two segments.
 
-    While: the most that was seen each time as many had come and gone as are alive. After: when the
-    broker has had half a second without work. Which message goes is drawn, so that no segment is
-    ever without live ones by itself.
+    Usage includes the disk reserve and the checkpoint. It is sampled each time as many messages
+    have been replaced as are live. The peak is reported, and so is the usage after the broker has
+    been idle for half a second. Messages are acked at random, so no segment becomes empty without
+    compaction.
     """
     live, segment = sized(LIVE), MEBIBYTE
     log = directory / "log"
@@ -212,7 +212,7 @@ def bench_room_after_churn(
 
 
 def _weight(broker: Broker) -> int:
-    """Bytes of the records of live messages."""
+    """Return the total size of the live messages' records, in bytes."""
     durability = broker._durability
     assert durability is not None
     return durability.committer.log.weight

@@ -1,7 +1,7 @@
-"""The HTTP API: how long a page takes where there are many queues, and what messages pay for it.
+"""Measures the HTTP API: the time to list a page of many queues, and its overhead per message.
 
-Measured by the processor's time: of the process for a page, in which both ends are, and of one
-thread for messages.
+Times are CPU times: of the whole process for a page (client and server), and of one thread for
+messages.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ PAGES = {
 
 
 class Asking:
-    """A client that keeps its connection, as monitoring does, until the broker closes."""
+    """An HTTP API client that keeps its connection open, as monitoring tools do."""
 
     def __init__(self, broker: Broker) -> None:
         address = serve(broker, "127.0.0.1", 0).url.removeprefix("http://")
@@ -65,7 +65,7 @@ def bench_page(
     sized: Sized,
     report: Callable[[list[Finding]], None],
 ) -> None:
-    """A page of 100 queues."""
+    """Measure fetching one page of 100 queues."""
     number = max(sized(QUEUES), 5_000)
     channel = broker.connect().channel()
     for each in range(number):
@@ -86,7 +86,7 @@ def bench_page(
 
 
 def flow(broker: Broker, number: int) -> Callable[[], None]:
-    """Publish, get and ack so many messages."""
+    """Return a function that publishes, receives and acks `number` messages."""
     channel = broker.connect().channel()
     channel.declare_queue("q")
     consumer = broker.connect()
@@ -107,7 +107,7 @@ def bench_flow_with_the_api(
     sized: Sized,
     report: Callable[[list[Finding]], None],
 ) -> None:
-    """Messages through a broker whose API has been asked, and through one without."""
+    """Compare message throughput with and without an HTTP API that has served a request."""
     number = sized(MESSAGES)
     ask = Asking(broker)
     ask("/overview")

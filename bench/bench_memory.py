@@ -1,4 +1,4 @@
-"""What a ready message takes, beyond the bytes of its body (tracemalloc)."""
+"""Measures the memory overhead of a ready message beyond its body (with tracemalloc)."""
 
 from __future__ import annotations
 
@@ -28,14 +28,14 @@ SIZE = 100
 
 
 def _bodies(number: int) -> Iterator[bytes]:
-    """Each one an object of its own, as from a socket or a serializer."""
+    """Return bodies that are distinct objects, as they would be from a socket or serializer."""
     return (b"%0*d" % (SIZE, index) for index in range(number))
 
 
 def _over_the_body(fill: Callable[[], object], number: int) -> float:
-    """Bytes per message that are allocated and stay, without the bytes that were published.
+    """Return the bytes retained per message, excluding the body's payload.
 
-    The 33 bytes of the object around a body count: they are not the publisher's.
+    The 33-byte header of the `bytes` object counts as overhead.
     """
     gc.collect()
     tracemalloc.start()

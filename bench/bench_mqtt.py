@@ -1,7 +1,7 @@
-"""The server's MQTT against Mosquitto and RabbitMQ's plugin, and the memory of idle devices.
+"""Compares MQTT throughput with Mosquitto and RabbitMQ's plugin, and measures idle-client memory.
 
-One device publishes 100 bytes to another one over plain sockets, 100 messages at a time. All keep
-what they have in memory.
+One device publishes 100-byte messages to another over plain sockets, 100 at a time. All servers
+keep their state in memory.
 """
 
 from __future__ import annotations
@@ -30,8 +30,8 @@ IDLE = 2000
 ROUNDS = 7
 
 
-class Mosquitto(EXTERNAL.MosquittoServer):  # type: ignore[misc]  # tests are no package
-    """Debian's Mosquitto, which writes no file."""
+class Mosquitto(EXTERNAL.MosquittoServer):  # type: ignore[misc]  # imported as Any
+    """Debian's Mosquitto, configured without persistence."""
 
     def _command(self) -> list[str | Path]:
         program, option, settings = super()._command()
@@ -47,7 +47,7 @@ def closing() -> Iterator[ExitStack]:
 
 
 def started(closing: ExitStack, server: Any) -> Any:
-    """A server that ends with the benchmark."""
+    """Start a server that is stopped at the end of the benchmark."""
     closing.callback(server.close)
     server.directory.mkdir(exist_ok=True)
     server.start()
@@ -55,7 +55,7 @@ def started(closing: ExitStack, server: Any) -> Any:
 
 
 def minibroker(closing: ExitStack, directory: Path) -> tuple[Any, int]:
-    """Ours, and its port for MQTT."""
+    """Start MiniBroker, and return the server and its MQTT port."""
     (port,) = SERVERS.free_ports(1)
     options = ["--mqtt", f"127.0.0.1:{port}", "--no-management", "--log-level", "error"]
     return started(closing, SERVERS.MiniBrokerServer(directory, *options)), port
@@ -100,6 +100,6 @@ def bench_idle_devices(
             closing.callback(device.close)
 
     before = resident(server.pid)
-    benchmark.pedantic(connect, rounds=1)  # type: ignore[no-untyped-call]  # theirs
+    benchmark.pedantic(connect, rounds=1)  # type: ignore[no-untyped-call]  # untyped
     each = (resident(server.pid) - before) / number
     report([Finding("bytes per idle device of MQTT", Spread.of([each]), at_most(40 << 10))])

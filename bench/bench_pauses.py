@@ -1,7 +1,7 @@
-"""The longest time for which others wait for the broker's lock, with 100,000 messages in memory.
+"""Measures the longest time that the broker's lock is held, with 100,000 messages in memory.
 
-In processor time of the thread that has the lock, so that other programs do not count; without that
-of Python's garbage collector, which stops all threads, whoever has the lock.
+Times are the CPU time of the thread that holds the lock, so other processes do not affect them.
+Garbage collection is excluded, because it stops all threads regardless of the lock.
 """
 
 from __future__ import annotations
@@ -37,9 +37,9 @@ SHORT = at_most(0.05)
 
 
 class Lock:
-    """A lock that knows the longest time for which it was kept, and what of it was the collector's.
+    """An `RLock` that records its longest hold time, and the garbage collection time within it.
 
-    Used as `threading.RLock` is, also by a condition.
+    It also works as the lock of a `threading.Condition`.
     """
 
     def __init__(self) -> None:
@@ -47,7 +47,7 @@ class Lock:
         self._depth = 0
         self._begun = self._collected = 0.0
         self.collecting = 0.0
-        """Seconds that the collector has taken."""
+        """The total seconds spent in garbage collection."""
         self.longest = 0.0, 0.0
 
     def acquire(self, blocking: bool = True) -> bool:
@@ -78,7 +78,7 @@ class Lock:
         self.longest = max(self.longest, (took, collected))
 
     def _is_owned(self) -> bool:
-        return self._lock._is_owned()  # type: ignore[attr-defined]  # a condition asks for it
+        return self._lock._is_owned()  # type: ignore[attr-defined]  # used by Condition
 
     def _release_save(self) -> tuple[int, Any]:
         self._end()
@@ -91,12 +91,12 @@ class Lock:
         self._begin()
 
     def watch(self, phase: str, _: object) -> None:
-        """The collector begins or has ended."""
+        """Accumulate garbage collection time; a callback for `gc.callbacks`."""
         self.collecting += time.thread_time() if phase == "stop" else -time.thread_time()
 
 
 def declared(broker: Broker, **arguments: Any) -> Channel:
-    """A channel, with a queue `q` that dead-letters to `dead`."""
+    """Declare a queue `q` that dead-letters to `dead`, and return the channel."""
     channel = broker.connect().channel()
     channel.declare_queue("dead", durable=True)
     letters = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
@@ -106,7 +106,7 @@ def declared(broker: Broker, **arguments: Any) -> Channel:
 
 
 def filled(broker: Broker, number: int) -> Channel:
-    """The same, with messages in `q`."""
+    """Declare `q`, publish `number` messages to it, and return the channel."""
     channel = declared(broker)
     for each in range(number):
         channel.publish("", "q", b"%d" % each, KEPT)
@@ -114,7 +114,7 @@ def filled(broker: Broker, number: int) -> Channel:
 
 
 def got(broker: Broker, number: int, transaction: bool = False) -> Channel:
-    """The same, with all of them unacked on the channel."""
+    """Fill `q`, fetch all its messages without acking, and return the channel."""
     channel = filled(broker, number)
     if transaction:
         channel.tx_select()
@@ -124,7 +124,7 @@ def got(broker: Broker, number: int, transaction: bool = False) -> Channel:
 
 
 def in_transaction(channel: Channel, number: int, exchange: str = "") -> Work:
-    """The commit of so many messages."""
+    """Publish `number` messages in a transaction, and return the function that commits it."""
     channel.tx_select()
     for each in range(number):
         channel.publish(exchange, "q", b"%d" % each, KEPT)
@@ -132,24 +132,24 @@ def in_transaction(channel: Channel, number: int, exchange: str = "") -> Work:
 
 
 def commit(broker: Broker, number: int) -> Work:
-    """To a classic queue."""
+    """Commit publishes to a classic queue."""
     return in_transaction(declared(broker), number)
 
 
 def commit_to_a_full_queue(broker: Broker, number: int) -> Work:
-    """Which refuses what is over its limit."""
+    """Commit publishes that fill a queue with `reject-publish` overflow to its limit."""
     return in_transaction(declared(broker, max_length=number, overflow="reject-publish"), number)
 
 
 def commit_to_a_stream(broker: Broker, number: int) -> Work:
-    """Which says of each message when it came."""
+    """Commit publishes to a stream, which timestamps each message."""
     channel = broker.connect().channel()
     channel.declare_queue("q", durable=True, arguments={"x-queue-type": "stream"})
     return in_transaction(channel, number)
 
 
 def commit_to_two_queues(broker: Broker, number: int) -> Work:
-    """Each message to both."""
+    """Commit publishes that are each routed to two queues."""
     channel = declared(broker)
     for name in ("q", "dead"):
         channel.bind_queue(name, "amq.fanout")
@@ -157,42 +157,42 @@ def commit_to_two_queues(broker: Broker, number: int) -> Work:
 
 
 def commit_of_acks(broker: Broker, number: int) -> Work:
-    """Of what `get` took."""
+    """Commit the acks of fetched messages."""
     channel = got(broker, number, transaction=True)
     channel.ack(0, multiple=True)
     return channel.tx_commit
 
 
 def commit_of_dead_letters(broker: Broker, number: int) -> Work:
-    """The same, rejected."""
+    """Commit the rejection of fetched messages, which dead-letters them."""
     channel = got(broker, number, transaction=True)
     channel.nack(0, multiple=True, requeue=False)
     return channel.tx_commit
 
 
 def giving_back(broker: Broker, number: int) -> Work:
-    """A `nack` of what `get` took."""
+    """Requeue all fetched messages with one `nack`."""
     channel = got(broker, number)
     return lambda: channel.nack(0, multiple=True)
 
 
 def giving_back_for_two(broker: Broker, number: int) -> Work:
-    """A `nack` of what two consumers have, and get again."""
+    """Requeue the deliveries of two consumers, which then receive them again."""
     channel = filled(broker, number)
     channel.consume("q")
     channel.consume("q")
-    channel.connection.outbox.clear()  # the client has it all
+    channel.connection.outbox.clear()  # as if the client had received all deliveries
     return lambda: channel.nack(0, multiple=True)
 
 
 def rejecting(broker: Broker, number: int) -> Work:
-    """The same, dead-lettered."""
+    """Dead-letter all fetched messages with one `nack`."""
     channel = got(broker, number)
     return lambda: channel.nack(0, multiple=True, requeue=False)
 
 
 def closing_many_channels(broker: Broker, number: int) -> Work:
-    """A hundredth as many, with all undelivered."""
+    """Close a connection with `number / 100` channels whose deliveries were never drained."""
     connection = filled(broker, number).connection
     for _ in range(number // 100):
         channel = connection.channel()
@@ -202,13 +202,13 @@ def closing_many_channels(broker: Broker, number: int) -> Work:
 
 
 def purging(broker: Broker, number: int) -> Work:
-    """All of it."""
+    """Purge the whole queue."""
     channel = filled(broker, number)
     return lambda: channel.purge_queue("q")
 
 
 def moving(broker: Broker, number: int) -> Work:
-    """All of it, to another queue."""
+    """Move all messages to another queue."""
     filled(broker, number)
     return lambda: broker.contents.move("q", "dead")
 
@@ -224,7 +224,7 @@ WORKS: list[Prepare] = [
 def bench_pauses(
     prepare: Prepare, report: Report, sized: Sized, benchmark: BenchmarkFixture
 ) -> None:
-    """How long others wait, and how much of that is Python's garbage collector."""
+    """Report the longest lock hold time, and the garbage collection time during that hold."""
     number = max(sized(NUMBER), 100)
 
     def longest() -> tuple[float, float]:

@@ -1,4 +1,4 @@
-"""Routing and declaring, when there is much of it."""
+"""Measures routing with many bindings, and declaring many queues."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ STEP = 1000
 
 
 class Topics:
-    """A topic exchange with a number of bindings, of which one matches each of ten keys."""
+    """A topic exchange with many bindings, of which exactly one matches each of ten keys."""
 
     def __init__(self, broker: Broker, bindings: int) -> None:
         self.name = f"topics-{bindings}"
@@ -33,7 +33,7 @@ class Topics:
         self.serial = 0
 
     def publish(self, number: int) -> None:
-        """The same keys again and again."""
+        """Publish `number` messages, cycling through the same ten keys."""
         publish, name = self.channel.publish, self.name
         keys = [f"shop.{index}.order.paid" for index in range(KEYS)]
         for _ in range(number // KEYS):
@@ -41,14 +41,14 @@ class Topics:
                 publish(name, key, BODY)
 
     def publish_new_keys(self, number: int) -> None:
-        """A key that was not seen before with each message."""
+        """Publish `number` messages, each with a new routing key."""
         publish, name, serial = self.channel.publish, self.name, self.serial
         self.serial += number
         for unseen in range(serial, serial + number):
             publish(name, f"shop.{unseen % KEYS}.order.{unseen}", BODY)
 
     def empty(self) -> None:
-        """Take away what was published."""
+        """Purge the queue."""
         self.channel.purge_queue(self.name)
 
 
@@ -83,7 +83,7 @@ def bench_topic_keys_that_are_new(run_race: RunRace, sized: Sized) -> None:
 
 
 class Declaring:
-    """Declares and binds queues on a new broker in each turn."""
+    """A workload that declares and binds queues on a new broker in each turn."""
 
     def __init__(self, before: int, step: int) -> None:
         self.before = before
@@ -91,14 +91,14 @@ class Declaring:
         self.broker: Broker | None = None
 
     def prepare(self) -> None:
-        """A new broker that has some queues already."""
+        """Create a new broker that already has `before` queues."""
         self.close()
         self.broker = Broker()
         self.channel = self.broker.connect().channel()
         self._declare(0, self.before)
 
     def declare(self) -> None:
-        """Add the queues that are counted."""
+        """Declare the queues that are timed."""
         self._declare(self.before, self.step)
 
     def _declare(self, first: int, number: int) -> None:

@@ -1,7 +1,7 @@
-"""The AMQP server against RabbitMQ, over loopback, both with their default settings.
+"""Compares the AMQP server with RabbitMQ over loopback, both with default settings.
 
-MiniBroker has one process with one busy thread, and a thread for its log; RabbitMQ uses both cores.
-The load takes the rest: what it sends was encoded before.
+MiniBroker is one process with one busy thread and a storage thread; RabbitMQ uses both cores. The
+load generator uses the remaining CPU time and sends pre-encoded frames.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ VHOST = "%2F"
 
 
 class Lines:
-    """Makes lines to brokers, and closes them after the benchmark."""
+    """A factory for `AmqpLoad` objects that closes them after the benchmark."""
 
     def __init__(self) -> None:
         self._made: list[Line] = []
@@ -54,7 +54,7 @@ class Lines:
         return made
 
     def close(self) -> None:
-        """Close all of them."""
+        """Close all load generators."""
         for each in self._made:
             each.close()
 
@@ -130,7 +130,7 @@ def bench_latency(
     report: Report,
     loop: str,
 ) -> None:
-    """Median and p99 at 2,000 messages a second, and what each is of RabbitMQ's."""
+    """Compare median and p99 latency with RabbitMQ's at 2,000 messages per second."""
     number = sized(TIMED)
     found: dict[str, list[tuple[float, float]]] = {"ours": [], "theirs": []}
     made = {
@@ -145,7 +145,7 @@ def bench_latency(
             times = latencies(line, number, RATE)
             found[name].append((median(times), quantiles(times, n=100)[98]))
 
-    benchmark.pedantic(turn, rounds=5)  # type: ignore[no-untyped-call]  # theirs
+    benchmark.pedantic(turn, rounds=5)  # type: ignore[no-untyped-call]  # untyped
     for index, what in enumerate(("median", "p99")):
         ours = [each[index] for each in found["ours"]]
         theirs = [each[index] for each in found["theirs"]]
@@ -156,11 +156,11 @@ def bench_latency(
         )
 
 
-# -- as clients see it
+# -- With real clients
 
 
 def with_pika(port: int, number: int, stack: ExitStack) -> Callable[[], None]:
-    """Publish with pika, then consume and ack."""
+    """Return a function that publishes with pika, then consumes and acks."""
     pika = pytest.importorskip("pika")
     connection = pika.BlockingConnection(pika.URLParameters(f"amqp://127.0.0.1:{port}/{VHOST}"))
     stack.callback(connection.close)
@@ -181,7 +181,7 @@ def with_pika(port: int, number: int, stack: ExitStack) -> Callable[[], None]:
 
 
 def with_kombu(port: int, number: int, stack: ExitStack) -> Callable[[], None]:
-    """Publish with Kombu, then consume and ack."""
+    """Return a function that publishes with Kombu, then consumes and acks."""
     kombu = pytest.importorskip("kombu")
     connection = kombu.Connection(f"amqp://guest:guest@127.0.0.1:{port}/{VHOST}")
     stack.callback(connection.close)
@@ -239,11 +239,11 @@ def bench_connections_that_come_and_go(brokers: Brokers, run_race: RunRace, size
     run_race(Race("connect, declare, publish, close", ours, (theirs, at_least(1))), ROUNDS)
 
 
-# -- what it takes
+# -- Resource use
 
 
 def bench_start(benchmark: BenchmarkFixture, report: Report) -> None:
-    """Seconds from starting the process to its `ready` line, and its memory then."""
+    """Measure the time from process start to the `ready` line, and the memory at that point."""
     seconds: list[float] = []
     memory: list[float] = []
     command = [sys.executable, "-m", "minibroker", "serve", "--port", "0", "--log-level", "error"]
@@ -259,7 +259,7 @@ def bench_start(benchmark: BenchmarkFixture, report: Report) -> None:
         process.wait()
         process.stdout.close()
 
-    benchmark.pedantic(turn, rounds=9)  # type: ignore[no-untyped-call]  # theirs
+    benchmark.pedantic(turn, rounds=9)  # type: ignore[no-untyped-call]  # untyped
     report(
         [
             Finding("seconds from exec to ready", Spread.of(seconds), at_most(0.5)),
@@ -271,7 +271,7 @@ def bench_start(benchmark: BenchmarkFixture, report: Report) -> None:
 def bench_idle_connections(
     benchmark: BenchmarkFixture, brokers: Brokers, sized: Sized, report: Report
 ) -> None:
-    """KiB that a server grows for each connection with one channel."""
+    """Measure the server's memory growth per idle connection with one channel, in KiB."""
     number = sized(IDLE)
     server = brokers.minibroker()
     found: list[float] = []
@@ -284,5 +284,5 @@ def bench_idle_connections(
         for link in links:
             link.close()
 
-    benchmark.pedantic(turn, rounds=1)  # type: ignore[no-untyped-call]  # theirs
+    benchmark.pedantic(turn, rounds=1)  # type: ignore[no-untyped-call]  # untyped
     report([Finding(f"KiB each of {number} idle connections", Spread.of(found), at_most(40))])

@@ -1,7 +1,7 @@
-"""The client over sockets: its native protocol and AMQP against the clients of other brokers.
+"""Compares the client over TCP (native protocol and AMQP) with the clients of other brokers.
 
-End to end means a publishing process, a consuming process and the broker, each by itself, on the
-two cores of this machine: what any of them costs counts.
+"End to end" means that the publisher, the consumer and the broker are separate processes that share
+this machine's two cores, so the CPU cost of each one counts.
 """
 
 from __future__ import annotations
@@ -48,13 +48,13 @@ def closing() -> Iterator[ExitStack]:
 
 
 def native(brokers: Brokers) -> str:
-    """The URL of MiniBroker in its own protocol."""
+    """Return MiniBroker's native-protocol URL."""
     url: str = brokers.minibroker().url
     return url.replace("amqp://", "minibroker://", 1)
 
 
 def line(closing: ExitStack, name: str, library: str, url: str, number: int) -> Contender:
-    """End to end with one library."""
+    """Return an end-to-end contender for one client library."""
     made = ProcessLine(library, url)
     closing.callback(made.close)
     return Contender(name, lambda: made.through(number), number)
@@ -62,12 +62,12 @@ def line(closing: ExitStack, name: str, library: str, url: str, number: int) -> 
 
 @dataclass(frozen=True, slots=True)
 class Way:
-    """One of our ways through a broker of ours, and who is beside it."""
+    """An end-to-end comparison: our client on MiniBroker, and its peer."""
 
     case: str
     scheme: str
     ours: str
-    """As `socket_child` knows it."""
+    """The library name in `socket_child`."""
     name: str
     theirs: str
     target: Target | None
@@ -111,7 +111,7 @@ def bench_whose_time(
     brokers: Brokers, closing: ExitStack, report: Report, sized: Sized,
     benchmark: BenchmarkFixture,
 ) -> None:  # fmt: skip
-    """Who computes how long for a message from process to process by `minibroker://`."""
+    """Measure each process's CPU time per message, end to end over `minibroker://`."""
     number = sized(10 * OURS)
     made = ProcessLine("ours", native(brokers))
     closing.callback(made.close)
@@ -162,7 +162,7 @@ def bench_confirms(brokers: Brokers, closing: ExitStack, run_race: RunRace, size
     _race_filling(closing, run_race, number, ours, theirs, case, at_least(1.2))
 
 
-def _race_filling(  # noqa: PLR0913 -- what the three races share
+def _race_filling(  # noqa: PLR0913 -- shared by several races
     closing: ExitStack, run_race: RunRace, number: int, ours: Any, theirs: Any, case: str,
     target: Target,
 ) -> None:  # fmt: skip
@@ -193,7 +193,7 @@ def bench_consume(brokers: Brokers, closing: ExitStack, run_race: RunRace, sized
     run_race(Race(case, contenders[0], (contenders[1], at_least(1.5))), ROUNDS)
 
 
-# -- latency and memory
+# -- Latency and memory
 
 
 def bench_round_trip(
@@ -216,7 +216,7 @@ def bench_round_trip(
             for name, side in sides.items():
                 medians[name].append(median(side.times(number)))
 
-    benchmark.pedantic(rounds, rounds=1)  # type: ignore[no-untyped-call]  # theirs
+    benchmark.pedantic(rounds, rounds=1)  # type: ignore[no-untyped-call]  # untyped
     findings = []
     for name in ("native", "amqp:// on RabbitMQ"):
         ratios = [a / b for a, b in zip(medians[name], medians["pika"], strict=True)]
@@ -233,7 +233,7 @@ def bench_idle_connections(
     closing: ExitStack, report: Report, sized: Sized, benchmark: BenchmarkFixture, tmp_path: Path
 ) -> None:
     number = sized(IDLE)
-    # A new broker: one that was busy has memory left over, and would grow by a third less.
+    # Use a new broker: one that was busy reuses freed memory and would grow a third less.
     brokers = Brokers(tmp_path, tmp_path)
     closing.callback(brokers.close)
     server = brokers.minibroker()
@@ -248,6 +248,6 @@ def bench_idle_connections(
             made.append(connection)
 
     before = resident(server.pid)
-    benchmark.pedantic(connect, rounds=1)  # type: ignore[no-untyped-call]  # theirs
+    benchmark.pedantic(connect, rounds=1)  # type: ignore[no-untyped-call]  # untyped
     each = (resident(server.pid) - before) / number
     report([Finding("bytes per idle native connection", Spread.of([each]), at_most(30 << 10))])

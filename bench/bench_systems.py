@@ -1,8 +1,8 @@
-"""The client on other systems against Kombu, on the same server: publish, then consume and ack.
+"""Compares the client with Kombu on each backend's server: publish, then consume and ack.
 
-Everything runs in this process but the server. In each round each side connects, makes a queue,
-publishes so many messages, and consumes them; what is compared is one round's publishing and one
-round's consuming, and all that was sent has to arrive, once.
+Everything except the server runs in this process. In each round, each side connects, declares a
+queue, publishes messages and consumes them. Publishing and consuming are compared separately, round
+by round, and every message must arrive exactly once.
 """
 
 from __future__ import annotations
@@ -34,11 +34,11 @@ if TYPE_CHECKING:
     Report = Callable[[list[Finding]], None]
 
 ROUNDS = 7
-pytestmark = pytest.mark.filterwarnings("default")  # of Kombu and of the libraries of systems
+pytestmark = pytest.mark.filterwarnings("default")  # Kombu and the backend libraries emit warnings
 
 
 class Side:
-    """One way to do it, and how long a message took in each round."""
+    """One contender, with its time per message in each round."""
 
     def __init__(self, opens: Callable[[], End], bodies: list[bytes]) -> None:
         self._opens = opens
@@ -47,8 +47,9 @@ class Side:
         self.consuming: list[float] = []
 
     def round(self) -> None:
-        """Publish all and consume all, on a new connection. The first message is not counted: what
-        is opened or made on first use is there then.
+        """Publish and consume all messages on a new connection.
+
+        The first message is not timed, so that lazy initialization is excluded.
         """
         first, *others = self._bodies
         end = self._opens()
@@ -68,13 +69,13 @@ class Side:
         self.consuming.append((consumed - published) / len(others))
 
     def forget(self) -> None:
-        """Forget the rounds so far."""
+        """Discard the measurements so far."""
         self.publishing.clear()
         self.consuming.clear()
 
 
 class Sides:
-    """All that take turns, and what comes of it."""
+    """All contenders for one backend, and their results."""
 
     def __init__(self, system: System, ends: Ends, bodies: list[bytes]) -> None:
         self._system = system
@@ -88,7 +89,7 @@ class Sides:
             self._all.append(self._their_window)
 
     def run(self, rounds: int, *, warm_up: bool) -> None:
-        """Take turns: in one order, and in the other in the next round."""
+        """Run the contenders in turns, reversing the order each round."""
         if warm_up:
             for side in self._all:
                 side.round()
@@ -98,7 +99,7 @@ class Sides:
                 side.round()
 
     def findings(self) -> list[Finding]:
-        """One for each thing that is compared."""
+        """Return one result per comparison."""
         system, ours, theirs = self._system, self._ours, self._theirs
         windowed, their_window = self._windowed.publishing, self._their_window.publishing
         window = f"publish, {WINDOW} confirms outstanding"
@@ -125,7 +126,7 @@ class Sides:
 
 @pytest.fixture
 def place() -> Iterator[Path]:
-    """A directory for what a server writes, on the disk of the repository."""
+    """Yield a directory for a server's data, on the same disk as the repository."""
     DISK.mkdir(exist_ok=True)
     made = Path(tempfile.mkdtemp(prefix="system-", dir=DISK))
     yield made
@@ -150,5 +151,5 @@ def bench_system(  # noqa: PLR0913 -- fixtures
     def rounds() -> None:
         sides.run(ROUNDS if measured else 1, warm_up=measured)
 
-    benchmark.pedantic(rounds, rounds=1)  # type: ignore[no-untyped-call]  # theirs
+    benchmark.pedantic(rounds, rounds=1)  # type: ignore[no-untyped-call]  # untyped
     report(sides.findings())

@@ -1,4 +1,6 @@
-"""What a test pays for a broker of its own: here, and on a RabbitMQ with a fresh virtual host."""
+"""Measures the cost of isolating a test: with the test kit, and with a new RabbitMQ
+virtual host.
+"""
 
 from __future__ import annotations
 
@@ -37,14 +39,14 @@ pika: Any = pytest.importorskip("pika")
 ROUNDS = 21
 OUR_TESTS = 1000
 THEIR_TESTS = 100
-"""Fewer, as each takes much longer; what is compared is the time of one."""
+"""Fewer tests, because each takes much longer. The comparison is per test."""
 TOLD_TESTS = 3
-"""The same with `rabbitmqctl`, which takes seconds for each."""
+"""The number of tests with `rabbitmqctl`, which takes seconds per test."""
 
 
 @pytest.fixture(autouse=True)
 def bytecode(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Processes that are started here may keep what they compile, as they do elsewhere."""
+    """Let subprocesses cache their bytecode, as they normally would."""
     monkeypatch.delenv("PYTHONDONTWRITEBYTECODE", raising=False)
 
 
@@ -54,7 +56,7 @@ def connect(url: str) -> None:
 
 
 class _TimesItself(Contender):
-    """`run` returns the seconds that count; it is long enough to need no warming up."""
+    """A contender whose `run` returns its own time in seconds. It is too long to need a warm-up."""
 
     __slots__ = ()
 
@@ -72,11 +74,11 @@ def _in_milliseconds(case: str, seconds: list[float], limit: float) -> Finding:
     return Finding(f"ms of {case}", spread, at_most(limit))
 
 
-# -- what has no peer
+# -- Absolute times
 
 
 class Timed(Protocol):
-    """Reports the milliseconds of one piece of work; `units` are done in a turn."""
+    """A function that reports the milliseconds per call of `work`, with `units` calls per turn."""
 
     def __call__(
         self, case: str, work: Callable[[], object], units: int, limit: float, clock: Clock = ...
@@ -101,7 +103,7 @@ def timed(benchmark: BenchmarkFixture, report: Report, sized: Sized) -> Timed:
     return run
 
 
-# What waits for nobody is measured in processor time, which other programs hardly change.
+# Work that never blocks is measured in CPU time, which other processes barely affect.
 
 
 def bench_a_fresh_broker(timed: Timed) -> None:
@@ -140,7 +142,7 @@ def bench_a_fresh_virtual_host_with_a_connection(timed: Timed) -> None:
 def bench_the_plugin_where_it_is_not_used(
     run_race: RunRace, report: Report, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """In processor time, too, and without other plugins: it is a small difference."""
+    """Measure the plugin's small startup cost in CPU time, with other plugins disabled."""
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
     (tmp_path / "test_nothing.py").write_text("def test_nothing(): pass\n", encoding="ascii")
     (tmp_path / "empty.py").write_text("", encoding="ascii")
@@ -159,7 +161,7 @@ def bench_the_plugin_where_it_is_not_used(
     report([_in_milliseconds("the plugin in a run that does not use it", costs, 20)])
 
 
-# -- against RabbitMQ
+# -- Compared with RabbitMQ
 
 
 @pytest.fixture(scope="module")
@@ -183,7 +185,7 @@ def rabbitmq(disk: Path) -> Iterator[ManagedRabbitMQ]:
 def bench_isolated_tests(
     rabbitmq: ManagedRabbitMQ, run_race: RunRace, sized: Sized, tmp_path: Path, client: str
 ) -> None:
-    """One publish and one consume each, in a virtual host that is made for it."""
+    """Run tests that each publish and consume one message in their own virtual host."""
 
     def contender(name: str, fixture: str, number: int) -> Contender:
         directory = tmp_path / name
@@ -203,7 +205,7 @@ def bench_isolated_tests(
 def bench_setting_up_and_tearing_down(
     rabbitmq: ManagedRabbitMQ, run_race: RunRace, sized: Sized
 ) -> None:
-    """What isolates a test, without any connection of its own."""
+    """Measure only the isolation of a test, without any client connection."""
     hosts, brokers = sized(10), sized(100)
 
     def with_a_broker() -> None:
@@ -228,7 +230,7 @@ def bench_setting_up_and_tearing_down(
 
 
 def bench_start(benchmark: BenchmarkFixture, report: Report, disk: Path) -> None:
-    """Until it accepts connections: in this process, as a command, and a RabbitMQ that is new."""
+    """Measure the time until connections are accepted: in process, as a command, and RabbitMQ."""
     require_rabbitmq()
     seconds: dict[str, list[float]] = {}
 
@@ -248,11 +250,11 @@ def bench_start(benchmark: BenchmarkFixture, report: Report, disk: Path) -> None
         note("TestBroker().url", serve, lambda: made.pop().close())
         command = SERVERS.MiniBrokerServer(Path(tempfile.mkdtemp(dir=disk)))
         note("minibroker serve", command.start, command.close)
-        if benchmark.enabled:  # it takes seconds, and is seen to run by the benchmarks above
+        if benchmark.enabled:  # takes seconds, and the benchmarks above already start RabbitMQ
             rabbitmq = SERVERS.RabbitMQServer(Path(tempfile.mkdtemp(dir=disk)))
             note("RabbitMQ", rabbitmq.start, rabbitmq.close)
 
-    benchmark.pedantic(turn, rounds=3)  # type: ignore[no-untyped-call]  # theirs
+    benchmark.pedantic(turn, rounds=3)  # type: ignore[no-untyped-call]  # untyped
     theirs = seconds.pop("RabbitMQ", [])
     if theirs:
         report([_start(name, ours, theirs) for name, ours in seconds.items()])

@@ -1,7 +1,7 @@
-"""The longest wait of a client of `minibroker serve`, while another one moves 100,000 messages.
+"""Measures a client's longest wait while another client moves 100,000 messages on the server.
 
-By the clock, with everything that a client feels: the lock, the log's thread, the garbage
-collector.
+Times are wall-clock times and include every cause of delay: the lock, the storage thread and the
+garbage collector.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ print(longest)
 
 @contextmanager
 def other_client(url: str, waits: list[float]) -> Iterator[None]:
-    """A process that publishes and gets, again and again; its longest wait goes into the list."""
+    """Run a process that publishes and gets in a loop, and append its longest wait to `waits`."""
     command = [sys.executable, "-c", OTHER_CLIENT, url]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
         assert child.stdout is not None
@@ -67,7 +67,7 @@ def fill(queue: Queue, number: int, **properties: Any) -> None:
     publish = Producer(queue.channel, routing_key=queue.name).publish
     for _ in range(number):
         publish(bytes(100), **properties)
-    size(queue)  # all have arrived
+    size(queue)  # a round trip, so all publishes have arrived
 
 
 def until_full(queue: Queue, number: int) -> None:
@@ -76,7 +76,7 @@ def until_full(queue: Queue, number: int) -> None:
 
 
 def consume(queue: Queue, number: int) -> None:
-    """Take so many, and ack none."""
+    """Consume `number` messages without acking them."""
     left = [None] * number
     with Consumer(queue.channel, queue, on_message=lambda _: left.pop()):
         while left:
@@ -84,14 +84,14 @@ def consume(queue: Queue, number: int) -> None:
 
 
 def expiry(queue: Queue, dead: Queue, number: int) -> Work:
-    """All expire behind a message that does not, and go to another queue when that is taken."""
+    """Dead-letter expired messages all at once, by fetching the unexpired one in front of them."""
     fill(queue, 1)
     fill(queue, number, expiration=0.001)
     return lambda: (queue.get(no_ack=True), until_full(dead, number))
 
 
 def delivering(queue: Queue, _: Queue, number: int) -> Work:
-    """To a consumer without a prefetch limit."""
+    """Deliver all messages to a consumer without a prefetch limit."""
     fill(queue, number)
     return lambda: consume(queue, number)
 

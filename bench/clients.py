@@ -1,4 +1,4 @@
-"""One client of either library: the same code with the same arguments, for ours and for Kombu's."""
+"""A benchmark client that runs the same code with `minibroker_client` or with Kombu."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import minibroker_client
 __all__ = ["KOMBU", "OURS", "Client", "Library"]
 
 Library: TypeAlias = Any
-"""A module that has Kombu's names."""
+"""A module with Kombu's API."""
 
 OURS: Library = minibroker_client
 KOMBU: Library = kombu
@@ -21,9 +21,9 @@ _numbers = count(1)
 
 
 class Client:
-    """A connection to `memory://` with a producer, and a consumer whose callback acks.
+    """A `memory://` connection with a producer, and a consumer whose callback acks.
 
-    It has an exchange, and `queues` queues bound to it, all with names that nobody else has.
+    It declares an exchange and `queues` queues bound to it, all with unique names.
     """
 
     def __init__(self, library: Library, exchange_type: str = "direct", queues: int = 1) -> None:
@@ -45,19 +45,19 @@ class Client:
         )
 
     def on_message(self, _body: Any, message: Any) -> None:
-        """What a consumer does at the least."""
+        """Ack and count a message; the minimal consumer callback."""
         message.ack()
         self.received += 1
 
     def consume(self, prefetch: int | None = None) -> Client:
-        """Start the consumer; returns the client itself."""
+        """Start the consumer and return `self`."""
         if prefetch is not None:
             self.consumer.qos(prefetch_count=prefetch)
         self.consumer.consume()
         return self
 
     def one_by_one(self, number: int, body: Any, **arguments: Any) -> None:
-        """Publish a message and drain until each queue has handed it out, `number` times."""
+        """Publish a message and drain its delivery from every queue, `number` times."""
         publish, drain = self.producer.publish, self.connection.drain_events
         copies = len(self.queues)
         expected = self.received + number * copies
@@ -68,7 +68,7 @@ class Client:
         assert self.received == expected
 
     def in_batches(self, number: int, size: int, body: Any) -> None:
-        """Publish `size` messages, then drain them; `number` in all."""
+        """Publish `number` messages in batches of `size`, draining after each batch."""
         publish, drain = self.producer.publish, self.connection.drain_events
         expected = self.received + number
         for start in range(0, number, size):
@@ -96,18 +96,18 @@ class Client:
                 message.ack()
 
     def fill(self, bodies: Any) -> None:
-        """Publish messages that stay."""
+        """Publish messages without consuming them."""
         publish = self.producer.publish
         for body in bodies:
             publish(body)
 
     def purge(self) -> None:
-        """Empty all queues."""
+        """Purge all queues."""
         for queue in self.queues:
             queue.purge()
 
     def close(self) -> None:
-        """Delete what it declared, and disconnect."""
+        """Delete the queues and the exchange, and disconnect."""
         for queue in self.queues:
             queue.delete()
         self.exchange.delete()

@@ -1,7 +1,7 @@
-"""What the benchmarks share: races that pytest-benchmark runs, and one table of all findings.
+"""Shared fixtures: races run by pytest-benchmark, and one table of all results.
 
-The rounds are those of pytest-benchmark, whose own table has the times of ours; between them the
-peers take their turns. `--benchmark-json=FILE` writes both. Nothing here fails because of a time.
+pytest-benchmark drives the rounds and shows our times in its own table; the peers run between its
+rounds. `--benchmark-json=FILE` writes both sets of results. No benchmark fails because of a timing.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ if TYPE_CHECKING:
 
 FINDINGS = pytest.StashKey[list[Finding]]()
 DISK = Path(__file__).parent.parent / ".benchmarks"
-"""Where files are written; git does not see it."""
+"""The directory for files that benchmarks write. Git ignores it."""
 SMOKE = 50
-"""With `--benchmark-disable` everything is done once, and so many times smaller."""
+"""With `--benchmark-disable`, each benchmark runs once, with its size divided by this factor."""
 
 
 def repeat(
@@ -39,25 +39,25 @@ def repeat(
     """Let pytest-benchmark time `work`, with `prepare` before each round."""
 
     def setup() -> None:
-        prepare()  # what it returns would be taken for arguments of `work`
+        prepare()  # pytest-benchmark would treat a return value as arguments for `work`
 
-    benchmark.pedantic(work, setup=setup, rounds=rounds)  # type: ignore[no-untyped-call]  # theirs
+    benchmark.pedantic(work, setup=setup, rounds=rounds)  # type: ignore[no-untyped-call]  # untyped
 
 
 class RunRace(Protocol):
-    """Runs a race and reports what it found."""
+    """A function that runs a race and reports its results."""
 
     def __call__(self, race: Race, rounds: int = 21) -> None: ...
 
 
 class Sized(Protocol):
-    """A number of units for this run."""
+    """A function that scales a workload size for this run."""
 
     def __call__(self, units: int) -> int: ...
 
 
 class OpenClient(Protocol):
-    """Opens a client of one of the libraries, which is closed after the benchmark."""
+    """A function that opens a client of either library, closed after the benchmark."""
 
     def __call__(
         self, library: Library, exchange_type: str = "direct", queues: int = 1
@@ -66,7 +66,7 @@ class OpenClient(Protocol):
 
 @pytest.fixture
 def sized(benchmark: BenchmarkFixture) -> Sized:
-    """The number of units as given, or a small one when it only has to be seen that all runs."""
+    """Return a function that keeps a size as given, or reduces it for a smoke run."""
     return lambda units: units if benchmark.enabled else max(units // SMOKE, 1)
 
 
@@ -74,7 +74,7 @@ def sized(benchmark: BenchmarkFixture) -> Sized:
 def report(
     benchmark: BenchmarkFixture, pytestconfig: pytest.Config
 ) -> Callable[[list[Finding]], None]:
-    """Add findings to the table, and to what `--benchmark-json` writes."""
+    """Return a function that adds results to the table and to the `--benchmark-json` output."""
 
     def add(findings: list[Finding]) -> None:
         if not benchmark.enabled:
@@ -93,7 +93,7 @@ def report(
 
 @pytest.fixture
 def run_race(benchmark: BenchmarkFixture, report: Callable[[list[Finding]], None]) -> RunRace:
-    """Run a race in rounds of pytest-benchmark."""
+    """Return a function that runs a race in pytest-benchmark's rounds."""
 
     def run(race: Race, rounds: int = 21) -> None:
         if benchmark.enabled:
@@ -106,7 +106,7 @@ def run_race(benchmark: BenchmarkFixture, report: Callable[[list[Finding]], None
 
 @pytest.fixture
 def directory() -> Iterator[Path]:
-    """A new directory on the disk that the repository is on; /tmp may be memory. It is removed."""
+    """Yield a temporary directory on the repository's disk, because /tmp may be in memory."""
     DISK.mkdir(exist_ok=True)
     made = Path(tempfile.mkdtemp(prefix="log-", dir=DISK))
     yield made
@@ -115,7 +115,7 @@ def directory() -> Iterator[Path]:
 
 @pytest.fixture(scope="module")
 def brokers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Brokers]:
-    """Servers that the benchmarks of one module share, with their logs on that disk."""
+    """Yield the servers shared by one module's benchmarks, with data on the repository's disk."""
     DISK.mkdir(exist_ok=True)
     disk = Path(tempfile.mkdtemp(prefix="brokers-", dir=DISK))
     made = Brokers(tmp_path_factory.mktemp("brokers"), disk)
@@ -126,7 +126,7 @@ def brokers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Brokers]:
 
 @pytest.fixture
 def open_client() -> Iterator[OpenClient]:
-    """Open a client of one of the libraries."""
+    """Yield a function that opens a client of either library."""
     with ExitStack() as stack:
 
         def opened(library: Library, exchange_type: str = "direct", queues: int = 1) -> Client:
@@ -140,7 +140,7 @@ def open_client() -> Iterator[OpenClient]:
 def pytest_terminal_summary(
     terminalreporter: pytest.TerminalReporter, config: pytest.Config
 ) -> None:
-    """Print the table of findings after that of pytest-benchmark."""
+    """Print the table of results after pytest-benchmark's table."""
     findings = config.stash.get(FINDINGS, [])
     if not findings:
         return

@@ -1,6 +1,6 @@
-"""A suite of isolated tests that pytest runs in a process of its own: the same on any broker.
+"""A suite of isolated tests that runs in a pytest subprocess and is identical for every broker.
 
-Each test connects, declares a queue, publishes a message, consumes and acks it.
+Each test connects, declares a queue, publishes a message, then consumes and acks it.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ def test_a_job_arrives(broker_connection, number):
     message.ack()
 """
 TESTS = {"pika": WITH_PIKA, "py-amqp": WITH_PY_AMQP, "minibroker_client": WITH_OURS}
-"""By the client that they use: ours is in the process of the broker, where that can be."""
+"""The test sources by client library. Our client connects in process where possible."""
 TIMER = """
 import time
 from pathlib import Path
@@ -94,8 +94,8 @@ OF_THE_KIT = """
 def url(broker_vhost):
     return broker_vhost.url
 """
-"""A virtual host for each test, by a fixture of MiniBroker's plugin. The one for our client is
-there, too: it has a broker for each test.
+"""A `url` fixture with one virtual host per test, from MiniBroker's plugin. The plugin also
+provides `broker_connection` for our client, with one broker per test.
 """
 OVER_AMQP = """
 @pytest.fixture
@@ -108,7 +108,7 @@ def broker_connection(url):
 
 
 def of_rabbitmq(api: int, amqp: int) -> str:
-    """The fixture that makes a virtual host for each test, and deletes it."""
+    """Return the source of a fixture that creates a virtual host per test through the HTTP API."""
     return f"""
 from bench.virtual_hosts import VirtualHosts
 
@@ -128,7 +128,7 @@ def url(vhosts):
 
 
 def of_rabbitmqctl(command: str, environment: Mapping[str, str], amqp: int) -> str:
-    """The same by RabbitMQ's own command, as most people do it."""
+    """Return the source of a fixture that creates a virtual host per test with `rabbitmqctl`."""
     return f"""
 import os
 import subprocess
@@ -154,7 +154,7 @@ def url():
 
 
 class Suite:
-    """The tests of a client with a fixture `url`, in a directory of their own."""
+    """One client's tests and a `url` fixture, in their own directory."""
 
     def __init__(self, directory: Path, fixture: str, client: str) -> None:
         self._directory = directory
@@ -162,9 +162,10 @@ class Suite:
         (directory / "conftest.py").write_text(TIMER + fixture, encoding="utf-8")
 
     def run(self, number: int) -> float:
-        """Seconds that so many tests take, without the start of Python and pytest.
+        """Run `number` tests and return the seconds taken, excluding Python and pytest startup.
 
-        Both suites run with the same plugin and no other. Raises RuntimeError if a test fails.
+        Every suite runs with MiniBroker's plugin and no other. Raises `RuntimeError` if a test
+        fails.
         """
         tests = f"NUMBER = {number}\n{self._tests}"
         (self._directory / "test_isolated.py").write_text(tests, encoding="utf-8")

@@ -1,7 +1,6 @@
-"""What has to be measured in a process of its own: `python log_child.py WHAT DIRECTORY [NUMBER]`.
+"""Measurements that need their own process: `python log_child.py ACTION DIRECTORY NUMBER`.
 
-Prints one JSON object. Importing is over before anything is timed. Linux alone: memory is what
-/proc says.
+Prints one JSON object. Import time is excluded. Linux only, because memory use is read from /proc.
 """
 
 from __future__ import annotations
@@ -19,12 +18,12 @@ from minibroker.events import Confirmed
 KIBIBYTE = 1024
 OUTSTANDING = 1000
 ONE_SEGMENT = 1 << 31
-"""The largest segment: as long as it is not full, there is no checkpoint."""
+"""The maximum segment size. No checkpoint is written until a segment is full."""
 PERSISTENT = Properties(delivery_mode=2)
 
 
 def resident(field: str) -> int:
-    """Bytes of memory now (`VmRSS`), or at the most so far (`VmHWM`)."""
+    """Return the current (`VmRSS`) or peak (`VmHWM`) resident memory in bytes."""
     for line in Path("/proc/self/status").read_text(encoding="ascii").splitlines():
         name, _, value = line.partition(":")
         if name == field:
@@ -33,10 +32,9 @@ def resident(field: str) -> int:
 
 
 def fill(directory: str, number: int) -> dict[str, float]:
-    """Publish so many of 1 KiB, confirmed and up to 1,000 outstanding, and close.
+    """Publish `number` messages of 1 KiB with up to 1,000 unconfirmed, then close the broker.
 
-    `growth` is the most memory that the process ever had until all were queued, over what it had
-    after the first hundred.
+    In the result, `growth` is the peak memory minus the memory after the first hundred messages.
     """
     with Broker(data=directory) as broker:
         connection = broker.connect()
@@ -59,7 +57,7 @@ def fill(directory: str, number: int) -> dict[str, float]:
 
 
 def reopen(directory: str, number: int) -> dict[str, float]:
-    """Open, consume with a prefetch of 100, and take the first delivery; then close."""
+    """Time opening the broker and receiving the first delivery, with a prefetch of 100."""
     start = time.perf_counter()
     with Broker(data=directory) as broker:
         connection = broker.connect()
@@ -74,7 +72,7 @@ def reopen(directory: str, number: int) -> dict[str, float]:
 
 
 def kill(directory: str, number: int) -> dict[str, float]:
-    """Publish so many of 100 bytes, and let the process end without closing anything."""
+    """Publish `number` messages of 100 bytes and leave the broker open, to simulate a kill."""
     broker = Broker(data=directory, fsync="never", segment_size=ONE_SEGMENT)
     channel = broker.connect().channel()
     channel.declare_queue("q", durable=True)
@@ -85,7 +83,7 @@ def kill(directory: str, number: int) -> dict[str, float]:
 
 
 def recover(directory: str, number: int) -> dict[str, float]:
-    """Read all files for nothing but their checksum, then open them; nothing is closed."""
+    """Time reading and checksumming all files, then time opening the broker. It is left open."""
     start = time.perf_counter()
     for path in Path(directory).iterdir():
         checksum = 0
@@ -107,7 +105,7 @@ def main(what: str, directory: str, number: str) -> None:
     )
     sys.stdout.write(json.dumps(result))
     sys.stdout.flush()
-    os._exit(0)  # what was left open stays as it is
+    os._exit(0)  # skip cleanup, so that open brokers are not closed
 
 
 if __name__ == "__main__":

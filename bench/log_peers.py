@@ -1,8 +1,7 @@
-"""Persistent queues that others have written for one process, all on SQLite, as they come.
+"""Third-party persistent queues for a single process, all based on SQLite, with default settings.
 
-Only what they do for a message: one loop that puts, and one that puts, takes out and settles. Their
-settings are their own defaults. `diskcache` and `litequeue` do not sync on a put (`synchronous` is
-NORMAL), `persist-queue` does (FULL).
+Each has two loops: one that puts, and one that puts, gets and acks. `diskcache` and `litequeue` do
+not fsync on a put (`synchronous` is NORMAL); `persist-queue` does (FULL).
 """
 
 from __future__ import annotations
@@ -27,11 +26,11 @@ TEXT = "x" * len(BODY)
 
 
 class Peer(ABC):
-    """A queue in a directory of its own below another one."""
+    """A third-party queue in its own subdirectory."""
 
     name: ClassVar[str]
     takes: ClassVar[str]
-    """What taking a message out is called there."""
+    """The library's names for the put, get and ack operations, for the table."""
 
     def __init__(self, below: Path) -> None:
         self._below = below
@@ -40,7 +39,7 @@ class Peer(ABC):
         self._queue: Any = None
 
     def renew(self) -> None:
-        """Start over with an empty queue: what was settled stays with most of them, and slows."""
+        """Start over with a new queue, because most peers retain acked items and slow down."""
         self.close()
         self._directory = self._below / f"{type(self).__name__}-{next(self._numbers)}"
         self._directory.mkdir()
@@ -61,15 +60,15 @@ class Peer(ABC):
 
     @abstractmethod
     def put(self, number: int) -> None:
-        """Put so many messages."""
+        """Put `number` messages."""
 
     @abstractmethod
     def put_take_settle(self, number: int) -> None:
-        """Put a message, take it out and say that it is done, so many times."""
+        """Put, get and ack a message, `number` times."""
 
 
 class DiskCache(Peer):
-    """`diskcache.Deque`. It has no acks: what is taken out is gone."""
+    """`diskcache.Deque`, which has no acks: a popped item is deleted immediately."""
 
     name = "diskcache"
     takes = "append, popleft"
@@ -81,13 +80,13 @@ class DiskCache(Peer):
         self._queue.cache.close()
 
     def put(self, number: int) -> None:
-        """Put so many messages."""
+        """Put `number` messages."""
         append = self._queue.append
         for _ in range(number):
             append(BODY)
 
     def put_take_settle(self, number: int) -> None:
-        """Put a message and take it out, so many times."""
+        """Put and pop a message, `number` times."""
         append, take = self._queue.append, self._queue.popleft
         for _ in range(number):
             append(BODY)
@@ -104,13 +103,13 @@ class PersistQueue(Peer):
         return persistqueue.SQLiteAckQueue(directory)
 
     def put(self, number: int) -> None:
-        """Put so many messages."""
+        """Put `number` messages."""
         put = self._queue.put
         for _ in range(number):
             put(BODY)
 
     def put_take_settle(self, number: int) -> None:
-        """Put a message, take it out and say that it is done, so many times."""
+        """Put, get and ack a message, `number` times."""
         put, take, ack = self._queue.put, self._queue.get, self._queue.ack
         for _ in range(number):
             put(BODY)
@@ -118,7 +117,7 @@ class PersistQueue(Peer):
 
 
 class LiteQueue(Peer):
-    """`litequeue.LiteQueue`, which takes text."""
+    """`litequeue.LiteQueue`, which stores strings."""
 
     name = "litequeue"
     takes = "put, pop, done"
@@ -127,13 +126,13 @@ class LiteQueue(Peer):
         return litequeue.LiteQueue(f"{directory}/queue.db")
 
     def put(self, number: int) -> None:
-        """Put so many messages."""
+        """Put `number` messages."""
         put = self._queue.put
         for _ in range(number):
             put(TEXT)
 
     def put_take_settle(self, number: int) -> None:
-        """Put a message, take it out and say that it is done, so many times."""
+        """Put, pop and mark a message as done, `number` times."""
         put, take, done = self._queue.put, self._queue.pop, self._queue.done
         for _ in range(number):
             put(TEXT)
@@ -141,12 +140,12 @@ class LiteQueue(Peer):
 
 
 class BareFile:
-    """The least that a durable write can be: `write` and `fdatasync` on a file that grows."""
+    """The baseline for a durable write: `write` and `fdatasync` on a growing file."""
 
     name = "write, fdatasync"
 
     def __init__(self, below: Path, size: int) -> None:
-        """`size` is how many bytes one write has."""
+        """Prepare for writes of `size` bytes each."""
         self._path = below / "bare"
         self._data = b"y" * size
         self._file = -1
@@ -163,7 +162,7 @@ class BareFile:
             self._file = -1
 
     def put(self, number: int) -> None:
-        """Write so many times, each of them synced."""
+        """Write and sync `number` times."""
         write, sync, file, data = os.write, os.fdatasync, self._file, self._data
         for _ in range(number):
             write(file, data)

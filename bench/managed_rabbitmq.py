@@ -1,4 +1,4 @@
-"""Debian's RabbitMQ with what administrates it: the management plugin, and `rabbitmqctl`."""
+"""A RabbitMQ server with its management plugin and `rabbitmqctl`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ __all__ = ["ManagedRabbitMQ"]
 
 
 class ManagedRabbitMQ:
-    """Runs from when it is made until `close`. Skips the benchmark where there is no RabbitMQ."""
+    """A RabbitMQ that runs until `close`. Skips the benchmark if RabbitMQ is not installed."""
 
     def __init__(self, directory: Path) -> None:
         require_rabbitmq()
@@ -24,7 +24,7 @@ class ManagedRabbitMQ:
         self.vhosts = VirtualHosts(self.api, self.amqp)
         self.command = str(SERVERS.rabbitmq_command("rabbitmqctl"))
         self.environment: dict[str, str] = self._server._environment()
-        """Where the command finds the server."""
+        """The environment variables that let `rabbitmqctl` find the server."""
 
     def ctl(self, *arguments: str) -> None:
         """Run `rabbitmqctl`. Raises CalledProcessError."""
@@ -36,6 +36,6 @@ class ManagedRabbitMQ:
         )
 
     def close(self) -> None:
-        """End it."""
+        """Stop the server."""
         self.vhosts.close()
         self._server.close()

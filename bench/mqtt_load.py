@@ -1,4 +1,4 @@
-"""Devices that speak MQTT 3.1.1 over plain sockets, so that what takes time is the server."""
+"""Minimal MQTT 3.1.1 clients on plain sockets, so that the server dominates the measured time."""
 
 from __future__ import annotations
 
@@ -9,15 +9,15 @@ from minibroker.wire import mqtt
 __all__ = ["Line", "connected"]
 
 WINDOW = 100
-"""Messages that are on their way at one time: Mosquitto keeps 1,000 for a client."""
+"""The number of messages in flight. Mosquitto queues up to 1,000 per client."""
 TOPIC = b"sensors/7/temp"
 BODY = b"x" * 100
 ACK = 4
-"""Bytes of a PUBACK."""
+"""The size of a PUBACK in bytes."""
 
 
 def connected(port: int, name: str, topic: str = "", qos: int = 0) -> socket.socket:
-    """A client that has logged in, and subscribed if there is a topic."""
+    """Return a logged-in client socket, subscribed to `topic` if one is given."""
     made = socket.create_connection(("127.0.0.1", port), timeout=60)
     made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     login = mqtt.text(name) + 2 * mqtt.text("guest")
@@ -31,7 +31,7 @@ def connected(port: int, name: str, topic: str = "", qos: int = 0) -> socket.soc
 
 
 def _read(client: socket.socket, size: int) -> bytes:
-    """Exactly so many bytes."""
+    """Read exactly `size` bytes."""
     data = b""
     while len(data) < size:
         more = client.recv(size - len(data))
@@ -41,7 +41,7 @@ def _read(client: socket.socket, size: int) -> bytes:
 
 
 class Line:
-    """A device that publishes to another one by a server. `through` sends messages."""
+    """A publisher and a subscriber that are connected to the same MQTT server."""
 
     def __init__(self, port: int, qos: int) -> None:
         self._qos = qos
@@ -52,7 +52,7 @@ class Line:
         self._block = b"".join(packets)
 
     def through(self, number: int) -> None:
-        """Publish, until the last message has come and each of QoS 1 is acked on both sides."""
+        """Publish `number` messages and wait until all arrive and, for QoS 1, are acked."""
         for first in range(0, number, WINDOW):
             count = min(WINDOW, number - first)
             self._writer.sendall(self._block[: count * self._size])
@@ -65,7 +65,7 @@ class Line:
     def _take_and_ack(self, count: int) -> None:
         size, rest = self._size, b""
         at = 2 + 2 + len(TOPIC)
-        """Where the packet identifier stands."""
+        """The offset of the packet identifier."""
         while count:
             rest += self._reader.recv(1 << 16)
             whole = len(rest) // size
@@ -75,6 +75,6 @@ class Line:
             count -= whole
 
     def close(self) -> None:
-        """Leave."""
+        """Close both sockets."""
         self._reader.close()
         self._writer.close()

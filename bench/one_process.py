@@ -1,4 +1,4 @@
-"""Publishing, confirming and consuming on RabbitMQ in this process, by our client and by pika."""
+"""Single-process workloads on RabbitMQ for our client and for pika: publish, confirm, consume."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ BODY = b"x" * 100
 PREFETCH = 100
 WINDOW = 100
 _numbers = count(1)
-pika: Any = import_module("pika")  # it has no types
+pika: Any = import_module("pika")  # has no type hints
 
 
 class Ours:
-    """minibroker_client over `amqp://`."""
+    """The workload implemented with `minibroker_client` over `amqp://`."""
 
     def __init__(self, url: str, *, window: int = 0) -> None:
         self.queue = f"one-process-{next(_numbers)}"
@@ -34,7 +34,7 @@ class Ours:
         self._got = 0
 
     def fill(self, number: int) -> None:
-        """Publish, until the broker has it all."""
+        """Publish `number` messages and wait until the broker has them."""
         for _ in range(number):
             self._publish(BODY, routing_key=self.queue, delivery_mode=1)
         self._connection.wait_for_confirms()
@@ -45,7 +45,7 @@ class Ours:
         self._got += 1
 
     def empty(self, number: int) -> None:
-        """Consume and ack each."""
+        """Consume and ack `number` messages."""
         self._got = 0
         self._consumer.qos(prefetch_count=PREFETCH)
         with self._consumer:
@@ -54,7 +54,7 @@ class Ours:
         self._declared.queue_declare(passive=True)
 
     def purge(self) -> None:
-        """Remove everything."""
+        """Purge the queue."""
         self._declared.purge()
 
     def close(self) -> None:
@@ -64,7 +64,7 @@ class Ours:
 
 
 class Pika:
-    """pika's BlockingConnection."""
+    """The workload implemented with pika's `BlockingConnection`."""
 
     def __init__(self, url: str) -> None:
         self.queue = f"one-process-{next(_numbers)}"
@@ -74,7 +74,7 @@ class Pika:
         self._got = 0
 
     def fill(self, number: int) -> None:
-        """Publish, until the broker has it all."""
+        """Publish `number` messages and wait until the broker has them."""
         publish = self._channel.basic_publish
         for _ in range(number):
             publish("", self.queue, BODY)
@@ -85,7 +85,7 @@ class Pika:
         self._got += 1
 
     def empty(self, number: int) -> None:
-        """Consume and ack each."""
+        """Consume and ack `number` messages."""
         self._got = 0
         self._channel.basic_qos(prefetch_count=PREFETCH)
         tag = self._channel.basic_consume(self.queue, self._take)
@@ -95,7 +95,7 @@ class Pika:
         self._channel.queue_declare(self.queue, passive=True)
 
     def purge(self) -> None:
-        """Remove everything."""
+        """Purge the queue."""
         self._channel.queue_purge(self.queue)
 
     def close(self) -> None:
@@ -105,7 +105,7 @@ class Pika:
 
 
 class WindowedPika:
-    """pika's SelectConnection, with 100 publishes unconfirmed at the most."""
+    """A publisher on pika's `SelectConnection` with at most 100 unconfirmed messages."""
 
     def __init__(self, url: str) -> None:
         self.queue = f"one-process-{next(_numbers)}"
@@ -143,13 +143,13 @@ class WindowedPika:
             self._sent += 1
 
     def fill(self, number: int) -> None:
-        """Publish, until all is confirmed."""
+        """Publish `number` messages and wait for all confirms."""
         self._left = number
         self._send()
         self._connection.ioloop.start()
 
     def purge(self) -> None:
-        """Remove everything."""
+        """Purge the queue."""
         self._channel.queue_purge(self.queue, callback=self._stop)
         self._connection.ioloop.start()
 

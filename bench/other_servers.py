@@ -1,6 +1,6 @@
-"""Servers of other kinds that benchmarks race against: started on loopback, ended by whoever asked.
+"""Other servers that benchmarks compare against. They listen on loopback; the caller stops them.
 
-What is not installed is skipped.
+A benchmark is skipped if its server is not installed.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ def _free_port() -> int:
 
 
 class OtherServer:
-    """A redis-server or a nats-server; `with` ends it."""
+    """A `redis-server` or `nats-server` process that `with` stops on exit."""
 
     def __init__(self, kind: str, directory: Path) -> None:
         port = _free_port()
@@ -75,7 +75,7 @@ while size := sender.recv_into(buffer):
 
 
 class Pump:
-    """Bytes through a relay process and back, as fast as Python's sockets go."""
+    """A baseline that sends bytes through a relay process and back over plain Python sockets."""
 
     def __init__(self) -> None:
         self._relay = subprocess.Popen(
@@ -87,7 +87,7 @@ class Pump:
         self._receiver = socket.create_connection(("127.0.0.1", port))
 
     def through(self, number: int, size: int) -> None:
-        """Send so many times so many bytes, until they are back."""
+        """Send `number` blocks of `size` bytes and wait until they have all returned."""
         body = b"x" * size
         thread = threading.Thread(target=self._receive, args=(number * size,))
         thread.start()
@@ -101,7 +101,7 @@ class Pump:
             wanted -= self._receiver.recv_into(buffer)
 
     def close(self) -> None:
-        """End it."""
+        """Close the sockets and wait for the relay process to exit."""
         self._sender.close()
         self._receiver.close()
         self._relay.wait()

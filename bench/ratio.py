@@ -1,9 +1,8 @@
-"""Contenders measured side by side: their turns alternate, and each round is compared on its own.
+"""Side-by-side measurement: contenders take turns, and each round is compared separately.
 
-Two programs that are measured one after the other are measured on two machines, when the machine is
-shared or changes its speed: here that makes a factor of two. So each round has one turn of every
-contender, a ratio is taken within the round, and what is reported is the median of these ratios
-with their quartiles.
+On a shared machine, or one whose speed varies, two consecutive measurements are not comparable;
+here they differ by a factor of two. Each round therefore has one turn of every contender, and the
+ratio is computed within the round. The report shows the median and quartiles of these ratios.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ def _nothing() -> None:
 
 @dataclass(frozen=True, slots=True)
 class Spread:
-    """The median of some values, and their lower and upper quartile."""
+    """The median and the lower and upper quartiles of a sample."""
 
     low: float
     median: float
@@ -34,7 +33,7 @@ class Spread:
 
     @classmethod
     def of(cls, values: Sequence[float]) -> Spread:
-        """Of one value or more; ValueError without any."""
+        """Compute the spread of the values. Raises `ValueError` if there are none."""
         if not values:
             raise ValueError("no values")
         if len(values) == 1:
@@ -45,13 +44,13 @@ class Spread:
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """What a value has to reach, or must not exceed."""
+    """A lower or upper bound that a result should meet."""
 
     kind: Literal["at least", "at most"]
     limit: float
 
     def met(self, value: float) -> bool:
-        """Whether a value is good enough."""
+        """Return whether a value meets the target."""
         return value >= self.limit if self.kind == "at least" else value <= self.limit
 
     def __str__(self) -> str:
@@ -59,70 +58,71 @@ class Target:
 
 
 def at_least(limit: float) -> Target:
-    """A target to reach: how many times as fast as the peer."""
+    """Return a lower bound, usually for the speedup over the peer."""
     return Target("at least", limit)
 
 
 def at_most(limit: float) -> Target:
-    """A target not to exceed: how many times the cost of the peer, or how many bytes."""
+    """Return an upper bound, for the cost relative to the peer or for an absolute value."""
     return Target("at most", limit)
 
 
 @dataclass(slots=True)
 class Contender:
-    """Something that takes turns. `run` does `units` of the work and is timed."""
+    """One participant in a race. `run` is timed and performs `units` units of work."""
 
     name: str
     run: Callable[[], object]
     units: int
     prepare: Callable[[], object] = _nothing
-    """Called before each turn, and not timed."""
+    """An untimed setup function that is called before each turn."""
     seconds: list[float] = field(default_factory=list)
-    """Per unit, one for each turn."""
+    """The seconds per unit of each turn."""
 
     def get_ready(self) -> None:
-        """Prepare, and collect the garbage of the others, so that nobody pays for it."""
+        """Run the setup and collect garbage, so that earlier turns do not slow down this one."""
         self.prepare()
         gc.collect()
 
     def turn(self, clock: Callable[[], float] = time.perf_counter) -> None:
-        """Do the work once, and note how long a unit took."""
+        """Run the work once and record the time per unit."""
         start = clock()
         self.run()
         self.seconds.append((clock() - start) / self.units)
 
     def warm_up(self) -> None:
-        """Do the work once, without noting anything."""
+        """Run the work once without recording its time."""
         self.prepare()
         self.run()
 
 
 @dataclass(slots=True)
 class Finding:
-    """One line of the table: a value, and what it should be."""
+    """One row of the results table: a measured value and its target."""
 
     case: str
     value: Spread
     target: Target | None = None
     peer: str = ""
-    """Whom the value compares with; empty for a value that is no ratio."""
+    """The name of the peer; empty if the value is not a ratio."""
     ours: float | None = None
-    """Seconds per unit, as the peer's: medians over all rounds."""
+    """Our median seconds per unit over all rounds. `theirs` is the peer's."""
     theirs: float | None = None
 
     @property
     def verdict(self) -> str:
-        """`met` or `missed`, nothing without a target."""
+        """`met` or `missed`, or an empty string if there is no target."""
         if self.target is None:
             return ""
         return "met" if self.target.met(self.value.median) else "missed"
 
 
 class Race:
-    """Ours against one peer or more, in rounds.
+    """A comparison of our contender with one or more peers, in rounds.
 
-    Whoever runs it calls `get_ready` before each turn of ours and `finish` after the last one. The
-    peers run before ours in one round and after it in the next: with A for ours, BA AB BA AB.
+    The caller invokes `get_ready` before each of our turns and `finish` after the last one. The
+    peers run before us in one round and after us in the next. With A for ours, the order is BA AB
+    BA AB.
     """
 
     def __init__(self, case: str, ours: Contender, *peers: tuple[Contender, Target | None]) -> None:
@@ -131,18 +131,18 @@ class Race:
         self.peers = peers
 
     def warm_up(self) -> None:
-        """Let everybody run once without noting it."""
+        """Run every contender once without recording its time."""
         for contender in (*(peer for peer, _ in self.peers), self.ours):
             contender.warm_up()
 
     def get_ready(self) -> None:
-        """Let the peers take the turns that are due before the next one of ours."""
+        """Run the peers' turns that are due before our next turn, then prepare for ours."""
         done = len(self.ours.seconds)
         self._run_peers(done if done % 2 else done + 1)
         self.ours.get_ready()
 
     def finish(self) -> list[Finding]:
-        """Let the peers take the turns that are left; one finding for each of them."""
+        """Run the peers' remaining turns, and return one result per peer."""
         self._run_peers(len(self.ours.seconds))
         return [self._finding(peer, target) for peer, target in self.peers]
 
@@ -162,7 +162,7 @@ class Race:
 
 
 def _ratios(above: Iterable[float], below: Iterable[float]) -> list[float]:
-    """Round by round: the rounds of one machine at one time are compared, and no others."""
+    """Return the ratio for each round, so that only times from the same round are compared."""
     return [one / other for one, other in zip(above, below, strict=True)]
 
 
@@ -170,7 +170,7 @@ HEADINGS = ("case", "ours us", "peer us", "against", "value", "quartiles", "targ
 
 
 def table(findings: Iterable[Finding]) -> list[str]:
-    """The lines of a table of all findings."""
+    """Format the results as the lines of a table."""
     rows = [HEADINGS, *(_row(finding) for finding in findings)]
     widths = [max(len(cell) for cell in column) for column in zip(*rows, strict=True)]
     lines = ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]

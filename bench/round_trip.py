@@ -1,6 +1,6 @@
-"""Requests and replies by direct reply-to, each side in a process of its own.
+"""Request/reply over direct reply-to, with the replier in a separate process.
 
-python round_trip.py LIBRARY URL QUEUE      the side that replies; it says "ready"
+`python round_trip.py LIBRARY URL QUEUE` runs the replier, which prints "ready" when it has started.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ _numbers = count(1)
 
 
 def ours(url: str, queue: str) -> tuple[Any, Any]:
-    """A connection and a channel of minibroker_client."""
-    import minibroker_client  # noqa: PLC0415 -- each process has its own
+    """Open a `minibroker_client` connection and channel, and declare the queue."""
+    import minibroker_client  # noqa: PLC0415 -- each process imports one library
 
     connection = minibroker_client.Connection(url)
     channel = connection.channel()
@@ -29,8 +29,8 @@ def ours(url: str, queue: str) -> tuple[Any, Any]:
 
 
 def pika_channel(url: str, queue: str) -> tuple[Any, Any]:
-    """The same of pika."""
-    pika: Any = import_module("pika")  # it has no types
+    """Open a pika connection and channel, and declare the queue."""
+    pika: Any = import_module("pika")  # has no type hints
 
     connection = pika.BlockingConnection(pika.URLParameters(url))
     channel = connection.channel()
@@ -39,7 +39,7 @@ def pika_channel(url: str, queue: str) -> tuple[Any, Any]:
 
 
 def reply_with_ours(url: str, queue: str) -> None:
-    """Reply until killed."""
+    """Reply to requests with `minibroker_client` until the process is killed."""
     connection, channel = ours(url, queue)
 
     def answer(delivery: Any) -> None:
@@ -53,7 +53,7 @@ def reply_with_ours(url: str, queue: str) -> None:
 
 
 def reply_with_pika(url: str, queue: str) -> None:
-    """Reply until killed."""
+    """Reply to requests with pika until the process is killed."""
     _, channel = pika_channel(url, queue)
 
     def answer(_: Any, __: Any, properties: Any, body: bytes) -> None:
@@ -65,7 +65,7 @@ def reply_with_pika(url: str, queue: str) -> None:
 
 
 class RoundTrips:
-    """The side that asks, and the process that replies."""
+    """A requester in this process and its replier subprocess."""
 
     def __init__(self, library: str, url: str) -> None:
         queue = f"round-trip-{next(_numbers)}"
@@ -97,7 +97,7 @@ class RoundTrips:
         self._channel.basic_publish("", self._queue, b"x" * 100, properties)
 
     def times(self, number: int) -> list[float]:
-        """Seconds of so many requests, one after the other."""
+        """Send `number` sequential requests and return each round-trip time in seconds."""
         taken = []
         for _ in range(number):
             before, wanted = time.perf_counter(), self._got + 1
@@ -108,7 +108,7 @@ class RoundTrips:
         return taken
 
     def close(self) -> None:
-        """End both sides."""
+        """Close the connection and kill the replier."""
         self._connection.close()
         self._replier.kill()
         self._replier.wait()

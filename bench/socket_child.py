@@ -1,9 +1,9 @@
-"""One side of a benchmark of clients, in a process of its own: publishes, or consumes and acks.
+"""The publisher or consumer process of a client benchmark.
 
     python socket_child.py LIBRARY ROLE URL QUEUE
 
-Says "ready", then for each line "N SIZE" on its input it does N messages of SIZE bytes and says how
-many microseconds of its own processor a message took.
+It prints "ready". Then, for each input line "N SIZE", it publishes or consumes and acks N messages
+of SIZE bytes, and prints its own CPU time per message in microseconds.
 """
 
 from __future__ import annotations
@@ -17,21 +17,21 @@ from importlib import import_module
 from typing import Any, TypeAlias
 
 Side: TypeAlias = Callable[[int, int], None]
-"""Does so many messages of so many bytes."""
+"""A function that publishes or consumes messages, given their number and size in bytes."""
 PREFETCH = 1000
 PIPELINE = 100
 HEADERS = {"id": "0b4c", "task": "orders.send", "retries": 0}
 
 
 def ours(role: str, url: str, queue: str) -> Side:
-    """minibroker_client, with Kombu's calls."""
-    import minibroker_client  # noqa: PLC0415 -- each child has its own
+    """Set up `minibroker_client` through its Kombu-compatible API."""
+    import minibroker_client  # noqa: PLC0415 -- each child imports one library
 
     return _kombu_like(minibroker_client, role, url, queue)
 
 
 def window(role: str, url: str, queue: str) -> Side:
-    """The same, with confirms of which up to 1,000 are outstanding."""
+    """Set up `minibroker_client` with a window of 1,000 publisher confirms."""
     import minibroker_client  # noqa: PLC0415 -- as above
 
     options = {"confirm_publish": True, "confirm_window": 1000}
@@ -39,7 +39,10 @@ def window(role: str, url: str, queue: str) -> Side:
 
 
 def ours_requests(role: str, url: str, queue: str) -> Side:
-    """The same, with three headers, a reply-to, and another correlation id for each message."""
+    """Set up `minibroker_client` to publish with three headers, a reply-to and a correlation id.
+
+    The correlation id differs for each message.
+    """
     import minibroker_client  # noqa: PLC0415 -- as above
 
     if role != "publish":
@@ -57,7 +60,7 @@ def ours_requests(role: str, url: str, queue: str) -> Side:
 
 
 def kombu(role: str, url: str, queue: str) -> Side:
-    """Kombu."""
+    """Set up Kombu."""
     import kombu as library  # noqa: PLC0415 -- as above
 
     return _kombu_like(library, role, url, queue)
@@ -77,7 +80,7 @@ def _kombu_like(library: Any, role: str, url: str, queue: str, **options: Any) -
                 publish(body, routing_key=queue, delivery_mode=1)
             if options:
                 connection.wait_for_confirms()
-            declared.queue_declare(passive=True)  # everything has arrived
+            declared.queue_declare(passive=True)  # a round trip, so all publishes have arrived
 
         return send
     got = 0
@@ -97,14 +100,14 @@ def _kombu_like(library: Any, role: str, url: str, queue: str, **options: Any) -
         got = 0
         while got < number:
             drain(timeout=60)
-        declared.queue_declare(passive=True)  # the acks have arrived
+        declared.queue_declare(passive=True)  # a round trip, so all acks have arrived
 
     return receive
 
 
 def pika(role: str, url: str, queue: str, requests: bool = False) -> Side:
-    """Pika's BlockingConnection; with `requests` it publishes as `ours_requests` does."""
-    library: Any = import_module("pika")  # it has no types
+    """Set up pika's `BlockingConnection`. With `requests`, publish as `ours_requests` does."""
+    library: Any = import_module("pika")  # has no type hints
 
     connection = library.BlockingConnection(library.URLParameters(url))
     channel = connection.channel()
@@ -143,8 +146,8 @@ def pika(role: str, url: str, queue: str, requests: bool = False) -> Side:
 
 
 def redis(role: str, url: str, queue: str) -> Side:
-    """redis-py on a stream with a consumer group, pipelined by 100."""
-    library: Any = import_module("redis")  # not there where only types are checked
+    """Set up redis-py on a stream with a consumer group, in pipelines of 100."""
+    library: Any = import_module("redis")  # not installed for type checking
 
     client: Any = library.Redis.from_url(url)
     if role == "publish":
@@ -176,8 +179,8 @@ def redis(role: str, url: str, queue: str) -> Side:
 
 
 def nats(role: str, url: str, queue: str) -> Side:
-    """nats-py on JetStream: publishes with acks awaited by 100, a pull consumer by 100."""
-    library: Any = import_module("nats")  # as redis
+    """Set up nats-py on JetStream, publishing and pulling in batches of 100."""
+    library: Any = import_module("nats")  # not installed for type checking
 
     loop = asyncio.new_event_loop()
 
@@ -211,7 +214,7 @@ def nats(role: str, url: str, queue: str) -> Side:
 
 
 def aio(role: str, url: str, queue: str) -> Side:
-    """minibroker_client.aio."""
+    """Set up `minibroker_client.aio`."""
     from minibroker_client import aio as library  # noqa: PLC0415 -- as above
 
     loop = asyncio.new_event_loop()
@@ -243,7 +246,7 @@ def aio(role: str, url: str, queue: str) -> Side:
 
 
 def aio_pika(role: str, url: str, queue: str) -> Side:
-    """aio-pika, with its confirms, as it is by default."""
+    """Set up aio-pika, which enables confirms by default."""
     import aio_pika as library  # noqa: PLC0415 -- as above
 
     loop = asyncio.new_event_loop()
@@ -290,7 +293,7 @@ LIBRARIES = {
 
 
 def main() -> None:
-    """See the module."""
+    """Run the commands from standard input; see the module docstring."""
     library, role, url, queue = sys.argv[1:]
     side = LIBRARIES[library](role, url, queue)
     print("ready", flush=True)

@@ -1,4 +1,4 @@
-"""A publishing and a consuming process of one library, with a broker between them."""
+"""A publisher process and a consumer process that use the same library and broker."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _numbers = count(1)
 
 
 class ProcessLine:
-    """Both children, ready: `through` sends messages from one to the other."""
+    """A started publisher and consumer process. `transfer` sends messages between them."""
 
     def __init__(self, library: str, url: str) -> None:
         queue = f"bench-{next(_numbers)}"
@@ -23,11 +23,11 @@ class ProcessLine:
 
     @property
     def processes(self) -> dict[str, int]:
-        """The ids of both."""
+        """The process ids by role."""
         return {"publisher": self._publisher.pid, "consumer": self._consumer.pid}
 
     def through(self, number: int, size: int = 100) -> None:
-        """Publish so many messages of so many bytes, until the last one is acked."""
+        """Publish `number` messages of `size` bytes, and wait until the last one is acked."""
         for child in (self._consumer, self._publisher):
             assert child.stdin is not None
             child.stdin.write(f"{number} {size}\n")
@@ -37,7 +37,7 @@ class ProcessLine:
             assert child.stdout.readline(), "a child has ended"
 
     def close(self) -> None:
-        """End both."""
+        """Stop both processes."""
         for child in (self._publisher, self._consumer):
             assert child.stdin is not None
             child.stdin.close()

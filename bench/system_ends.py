@@ -1,7 +1,7 @@
-"""One program that publishes to a system and consumes there: with our client, with Kombu, or with
-the system's own library.
+"""A publish-and-consume workload on a backend, using our client, Kombu or the backend's library.
 
-Each has a queue that nobody else has. What it sends is numbered, so that what arrives can be told.
+Each client has its own queue. Message bodies are numbered, so that the received ones can be
+verified.
 """
 
 from __future__ import annotations
@@ -23,23 +23,25 @@ __all__ = ["End", "KombuEnd", "NatsEnd", "OurEnd", "StreamEnd", "bodies_of"]
 PREFETCH = 250
 WINDOW = 100
 SECONDS = 60
-"""How long the next message may take."""
+"""Seconds to wait for the next message."""
 BYTES = {"content_type": "application/octet-stream", "content_encoding": "binary"}
 
 
 def bodies_of(number: int) -> list[bytes]:
-    """So many bodies of 100 bytes, each another."""
+    """Return `number` distinct bodies of 100 bytes."""
     return [b"%0100d" % each for each in range(number)]
 
 
 class End(Protocol):
-    """A connection and a new queue."""
+    """A client with its own connection and a new queue."""
 
     def publish(self, bodies: Sequence[bytes]) -> None:
-        """Publish each, until the system has them all."""
+        """Publish the bodies and wait until the backend has stored them all."""
 
     def consume(self, number: int) -> list[bytes]:
-        """Consume and ack so many, until the system knows; what they were."""
+        """Consume `number` messages, wait until the backend has their acks, and return
+        the bodies.
+        """
         raise NotImplementedError
 
     def close(self) -> None:
@@ -47,7 +49,7 @@ class End(Protocol):
 
 
 class _LibraryEnd:
-    """What is the same with our client and with Kombu."""
+    """The code shared by our client and Kombu."""
 
     def __init__(self, library: Any, url: str, options: Mapping[str, Any]) -> None:
         self.name = f"bench{secrets.token_hex(6)}"
@@ -80,7 +82,7 @@ class _LibraryEnd:
 
 
 class OurEnd(_LibraryEnd):
-    """minibroker_client: each publish and ack by itself, or with a window of them."""
+    """`minibroker_client`, sending publishes and acks individually or in windows."""
 
     def __init__(self, url: str, window: int = 0) -> None:
         windows = {"confirm_publish": True, "confirm_window": window, "ack_window": window}
@@ -92,7 +94,7 @@ class OurEnd(_LibraryEnd):
 
     def consume(self, number: int) -> list[bytes]:
         got = super().consume(number)
-        self._consumer.cancel()  # which sends the acks that are left
+        self._consumer.cancel()  # flushes the remaining acks
         return got
 
     def close(self) -> None:
@@ -103,7 +105,7 @@ class OurEnd(_LibraryEnd):
 
 
 class KombuEnd(_LibraryEnd):
-    """Kombu, which waits for the system with each publish and each ack."""
+    """Kombu, which waits for the backend on every publish and ack."""
 
     def __init__(self, url: str, options: Mapping[str, Any]) -> None:
         super().__init__(kombu, url, options)
@@ -115,7 +117,7 @@ class KombuEnd(_LibraryEnd):
 
 
 class StreamEnd:
-    """redis-py on a stream with a consumer group: an XADD each, an XACK and XDEL for a batch."""
+    """redis-py on a stream with a consumer group: XADD per message, XACK and XDEL per batch."""
 
     def __init__(self, url: str) -> None:
         self._redis: Any = import_module("redis").Redis.from_url(url)
@@ -147,7 +149,7 @@ class StreamEnd:
 
 
 class NatsEnd:
-    """nats-py on a stream: publishes awaited by themselves or together, and a pull consumer."""
+    """nats-py on a stream, with individual or windowed publishes and a pull consumer."""
 
     def __init__(self, url: str, window: int = 1) -> None:
         self._loop = asyncio.new_event_loop()

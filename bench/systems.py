@@ -1,7 +1,7 @@
-"""The systems that the client's transports reach, each on a server, and Kombu made to run there.
+"""The backends to benchmark, each on its own server, and the setup that Kombu needs for them.
 
-What Kombu is helped with, because a stand-in has no more, is said where it is done. Each of these
-is done once for a queue or connection, and costs nothing for a message.
+Some emulators lack features that Kombu expects, so Kombu is patched as documented below. Each patch
+runs once per queue or connection and adds no cost per message.
 """
 
 from __future__ import annotations
@@ -27,27 +27,27 @@ if TYPE_CHECKING:
 
 __all__ = ["SYSTEMS", "Ends", "System", "ends_of"]
 
-# Tests are no package, but what starts servers for them is wanted here as well.
+# `tests` is not a package, but its server launchers are reused here.
 SERVERS: Any = import_module("tests.external.servers")
 
 
 @dataclass(frozen=True, slots=True)
 class System:
-    """One to measure."""
+    """A backend to benchmark, with its performance targets."""
 
     name: str
     kind: str
-    """Of the server."""
+    """The kind of server to start."""
     number: int
-    """How many messages a turn has: no more than take the slower one half a second."""
+    """Messages per turn, chosen so that the slower contender takes at most half a second."""
     publish: float | None = None
-    """How many times as fast as Kombu we are to be, one message at a time."""
+    """The target speedup over the peer for individual publishes; `consume` is for consuming."""
     consume: float | None = None
     window: float | None = None
     together: float | None = None
-    """The same with a window of confirms, and with one of acks."""
+    """The target speedups with a confirm window (`window`) and with an ack window."""
     synced: bool = False
-    """Whether the server writes each command to the disk before it answers."""
+    """Whether the server syncs each command to disk before it replies."""
     peer: str = "Kombu"
 
 
@@ -66,20 +66,20 @@ SYSTEMS = [
 
 @dataclass(frozen=True, slots=True)
 class Ends:
-    """How to open a connection with a queue of its own, of each contender."""
+    """For each contender, a function that opens a client with its own queue."""
 
     ours: Opens
     windowed: Opens
     theirs: Opens
-    """The peer."""
+    """Opens the peer's client."""
     their_window: Opens | None = None
-    """The peer with as many confirms outstanding, if it knows any."""
+    """Opens the peer's client with the same confirm window, if the peer supports one."""
 
 
 def ends_of(
     system: System, directory: Path, closing: ExitStack, monkeypatch: pytest.MonkeyPatch
 ) -> Ends:
-    """Start a server, and say how to connect to it."""
+    """Start a backend's server, and return the functions that connect to it."""
     server = _started(system, directory, closing)
     url = import_module("tests.client.remote.places").url_of(server)
     ours, windowed = partial(OurEnd, url), partial(OurEnd, url, WINDOW)
@@ -93,7 +93,7 @@ def ends_of(
 
 def _started(system: System, directory: Path, closing: ExitStack) -> Any:
     make = next(server for server in SERVERS.SERVERS if server.kind == system.kind)
-    # Locks of the stand-in outlast what is taken at once and acked one by one.
+    # The emulator's locks must outlast a batch that is received at once and acked one by one.
     server = make(directory, lock=60) if system.kind == "azureservicebus" else make(directory)
     closing.callback(server.close)
     server.start()
@@ -106,7 +106,7 @@ def _started(system: System, directory: Path, closing: ExitStack) -> Any:
 def _kombu(
     server: Any, url: str, monkeypatch: pytest.MonkeyPatch, closing: ExitStack
 ) -> tuple[str, dict[str, Any]]:
-    """Kombu's URL and transport options; what is polled only matters once a queue is empty."""
+    """Return Kombu's URL and transport options. Polling only matters once a queue is empty."""
     if server.system == "redis":
         return url, {"polling_interval": 0.1}
     if server.system == "sqs":
@@ -119,7 +119,7 @@ def _kombu(
 
 
 def _help_on_mongodb(monkeypatch: pytest.MonkeyPatch, closing: ExitStack) -> None:
-    """Close the clients of Kombu, which it does not."""
+    """Track Kombu's MongoDB clients in order to close them, because Kombu does not."""
     pymongo: Any = import_module("pymongo")
     theirs: Any = import_module("kombu.transport.mongodb")
 
@@ -132,21 +132,24 @@ def _help_on_mongodb(monkeypatch: pytest.MonkeyPatch, closing: ExitStack) -> Non
 
 
 class _NoManagement:
-    """In the place of Azure's HTTP management: the stand-in makes a queue on its first use."""
+    """A stub for Azure's HTTP management client. The emulator creates queues on first use."""
 
     def create_queue(self, **_: Any) -> None:
-        """Nothing to do."""
+        """Do nothing."""
 
     def get_queue_runtime_properties(self, _: str) -> Any:
-        """Nothing is known."""
+        """Report an empty queue."""
         return SimpleNamespace(total_message_count=0)
 
     def delete_queue(self, _: str) -> None:
-        """It is left there."""
+        """Do nothing; the queue is left in place."""
 
 
 def _help_on_service_bus(connection_string: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """No HTTP management, and a port of our own without TLS, for which Kombu has no URL."""
+    """Make Kombu use the emulator's port without TLS, which its URLs cannot express.
+
+    The HTTP management client is replaced with a stub.
+    """
     channel: Any = import_module("kombu.transport.azureservicebus").Channel
 
     def parse(self: Any) -> None:

@@ -1,9 +1,9 @@
-"""One version of MiniBroker at work in a process of its own: see `versions`.
+"""Runs workloads on one version of MiniBroker in a separate process; see `versions`.
 
     python version_child.py
 
-For each line "CASE N" on its input it does N messages of that case, and says "done". The version is
-the one that PYTHONPATH leads to; only what every release has is used.
+For each input line "CASE N", it runs that case with N messages and prints "done". PYTHONPATH
+selects the version, so this script must use only APIs that every release has.
 """
 
 from __future__ import annotations
@@ -34,12 +34,12 @@ _numbers = count(1)
 
 
 def new_queue(durable: bool = False) -> Queue:
-    """A queue that no other case has."""
+    """Return a queue with a unique name."""
     return Queue(f"bench-{next(_numbers)}", durable=durable)
 
 
 def one_by_one(connection: Any, body: Any, durable: bool = False, **said: Any) -> Work:
-    """Publish a message, and have its callback ack it. `said` is what `publish` is told."""
+    """Return a workload that publishes one message at a time and acks it in a callback."""
     queue = new_queue(durable)
     publish, drain = connection.Producer(routing_key=queue.name).publish, connection.drain_events
     consumer = connection.Consumer(queue, callbacks=[lambda _, message: message.ack()])
@@ -54,7 +54,7 @@ def one_by_one(connection: Any, body: Any, durable: bool = False, **said: Any) -
 
 
 def getting(connection: Any) -> Work:
-    """Publish a message, get it from its queue, and ack it."""
+    """Return a workload that publishes a message, gets it from its queue and acks it."""
     queue = new_queue()(connection.channel())
     queue.declare()
     publish = connection.Producer(routing_key=queue.name).publish
@@ -70,7 +70,7 @@ def getting(connection: Any) -> Work:
 
 
 def publishing(connection: Any) -> Work:
-    """Publish, until the broker has it all."""
+    """Return a workload that publishes messages and waits until the broker has them all."""
     queue = new_queue()(connection.channel())
     queue.declare()
     publish = connection.Producer(routing_key=queue.name).publish
@@ -86,7 +86,7 @@ def publishing(connection: Any) -> Work:
 
 
 def consuming(connection: Any) -> Work:
-    """Fill a queue by batches, have callbacks ack it all."""
+    """Return a workload that fills a queue with windowed confirms, then consumes and acks it."""
     queue = new_queue()(connection.channel())
     queue.declare()
     got = 0
@@ -115,7 +115,7 @@ def consuming(connection: Any) -> Work:
 
 
 def simple(connection: Any) -> Work:
-    """`SimpleQueue.put`, `get` and `ack`."""
+    """Return a workload that calls `SimpleQueue.put`, `get` and `ack`."""
     queue = connection.SimpleQueue(new_queue())
 
     def work(number: int) -> None:
@@ -154,11 +154,11 @@ CASES: dict[str, tuple[str, dict[str, Any], Callable[[Any], Work]]] = {
     "amqp, publish, consume, ack": ("amqp://", {}, consuming),
     "amqp, SimpleQueue": ("amqp://", {}, simple),
 }
-"""By name: where, with which transport options, and what is done."""
+"""The cases by name: URL scheme, transport options and workload factory."""
 
 
 def main() -> None:
-    """See the module."""
+    """Run the commands from standard input; see the module docstring."""
     with ExitStack() as stack:
         served = subprocess.Popen(
             [sys.executable, "-m", "minibroker", "serve", "--port", "0"],

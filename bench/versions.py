@@ -1,4 +1,4 @@
-"""Two versions of the project side by side: the same cases, in turns, in one run."""
+"""Compares two versions of the project by running the same cases in turns within one run."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ MESSAGES = 3000
 
 
 class Version:
-    """A source tree of the project, at work in a process of its own."""
+    """A subprocess that runs workloads on one source tree of the project."""
 
     def __init__(self, tree: Path) -> None:
         paths = os.pathsep.join(str(path) for path in (tree, tree / "client"))
@@ -35,7 +35,7 @@ class Version:
         )  # fmt: skip
 
     def run(self, case: str, number: int) -> None:
-        """Do so many messages of a case. RuntimeError when the process has ended."""
+        """Run a case with `number` messages. Raises `RuntimeError` if the subprocess has exited."""
         assert self._child.stdin is not None
         assert self._child.stdout is not None
         self._child.stdin.write(f"{case} {number}\n")
@@ -44,12 +44,12 @@ class Version:
             raise RuntimeError(f"{case}: the process has ended")
 
     def close(self) -> None:
-        """End it."""
+        """Stop the subprocess."""
         self._child.communicate()
 
 
 def compare(revision: str, words: Iterable[str]) -> Iterator[Finding]:
-    """How many times as fast this checkout is as a commit, for the cases with one of the words."""
+    """Yield this checkout's speedup over a commit, for each case that matches one of `words`."""
     wanted = [case for case in CASES if not words or any(word in case for word in words)]
     with ExitStack() as stack:
         tree = Path(stack.enter_context(tempfile.TemporaryDirectory()))

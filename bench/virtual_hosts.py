@@ -1,6 +1,6 @@
-"""Virtual hosts of a RabbitMQ, made and deleted by its management API: the fastest way there is.
+"""Creates and deletes RabbitMQ virtual hosts through the management API, the fastest method.
 
-The tests that it measures import it in a process of their own.
+The benchmarked test suite imports this module in its own process.
 """
 
 from __future__ import annotations
@@ -17,17 +17,19 @@ GUEST = base64.b64encode(b"guest:guest").decode()
 
 
 class VirtualHosts:
-    """By one connection that stays open. Whoever makes a virtual host may do everything there."""
+    """A client on one keep-alive connection. A virtual host's creator has full
+    permissions in it.
+    """
 
     def __init__(self, api: int, amqp: int) -> None:
-        """The ports of the management API and of AMQP."""
+        """Connect to RabbitMQ, given its management API port and its AMQP port."""
         self._connection = HTTPConnection("127.0.0.1", api)
         self._amqp = amqp
         self._numbers = count(1)
 
     @contextmanager
     def fresh(self) -> Iterator[str]:
-        """The URL of one that nobody has used. Raises RuntimeError for what RabbitMQ refuses."""
+        """Create a virtual host, yield its URL, and delete it. Raises `RuntimeError` on failure."""
         name = f"test-{next(self._numbers)}"
         self._ask("PUT", name)
         yield f"amqp://guest:guest@127.0.0.1:{self._amqp}/{name}"
