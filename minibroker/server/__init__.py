@@ -1,7 +1,9 @@
-"""A broker on a socket. `amqp` is the protocol without I/O, `listener` the one place with asyncio.
+"""The network server: exposes a broker over TCP or a Unix socket.
 
-`hosting` runs it in a thread of its own, or in the loop of an application; `sasl` says who logs in,
-`tls` makes contexts, `settings` is the table of what can be set.
+The packages `amqp`, `amqp1`, `mqtt` and `native` implement the protocols without I/O. `listener`
+connects them to asyncio sockets. `hosting` runs the server in a dedicated thread or in an
+application's event loop, `sasl` authenticates clients, `tls` builds SSL contexts, and `settings`
+defines the options.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Taking new clients off a socket that listens, also when the system has no room for them."""
+"""Accepts clients on a listening socket, and backs off when file descriptors run out."""
 
 from __future__ import annotations
 
@@ -13,21 +13,25 @@ from ..common.descriptors import ensure_some_are_left
 from ..common.failures import Outage
 
 AT_ONCE = 100
-"""Clients that are taken in one turn of the loop, at the most."""
+"""Maximum number of clients accepted in one event-loop iteration."""
 RETRY = 0.5
-"""Seconds until it is tried again after there was no room."""
+"""Seconds to wait before accepting again after the operating system ran out of resources."""
 logger = logging.getLogger("minibroker.server")
 
 
 def new_shortage(time: Callable[[], float]) -> Outage:
-    """What tells the log that a server has no room for new clients; `time` gives seconds."""
+    """Return an `Outage` that logs when the server stops and resumes accepting connections.
+
+    `time` returns the current time in seconds.
+    """
     begins = "no more connections are accepted for now: %s. They wait until others end"
     return Outage(logger, begins, "connections are accepted again, after %.0f seconds", time)
 
 
 class Acceptor:
-    """One listening socket in an event loop. Raises NotImplementedError where loops cannot watch
-    sockets (Windows).
+    """Accepts clients on one listening socket in the running event loop.
+
+    Raises `NotImplementedError` if the loop does not support `add_reader` (Windows).
     """
 
     def __init__(
@@ -39,7 +43,11 @@ class Acceptor:
         handshake_timeout: float | None = None,
         failed: Callable[[str, Exception], None] = lambda _what, _error: None,
     ) -> None:
-        """`connect` makes the protocol of a new client; `failed` is told what fails in that."""
+        """Start accepting clients.
+
+        `protocol_factory` creates the asyncio protocol for each client. `on_error` is called with
+        any unexpected error raised while a client is being set up.
+        """
         self._loop = asyncio.get_running_loop()
         self._made = made
         self._connect = connect
@@ -49,22 +57,22 @@ class Acceptor:
         self._failed = failed
         self._again: asyncio.TimerHandle | None = None
         self.greeting: set[asyncio.Task[None]] = set()
-        """For each client that was taken and has no connection yet."""
+        """One task for each accepted client whose transport is still being set up."""
         made.setblocking(False)
         self._watch()
 
     @property
     def sockets(self) -> tuple[socket.socket, ...]:
-        """What it listens on; nothing once it is closed."""
+        """The listening socket as a tuple, which is empty after `close`."""
         return () if self._made.fileno() < 0 else (self._made,)
 
     @property
     def is_greeting(self) -> bool:
-        """Whether a client is there that has no connection yet, but for those that begin TLS."""
+        """Whether an accepted client is still being set up. Always false for TLS listeners."""
         return self._tls is None and bool(self.greeting)
 
     def close(self) -> None:
-        """Stop listening, and end those without a connection. Closing twice does nothing."""
+        """Stop listening and drop clients that are still being set up. Idempotent."""
         if self._made.fileno() >= 0:
             self._loop.remove_reader(self._made)
             self._made.close()
@@ -80,7 +88,7 @@ class Acceptor:
     def _watch_again(self) -> None:
         try:
             self._watch()
-        except OSError as error:  # the system has no room for that, either
+        except OSError as error:  # registering the socket can also fail for lack of resources
             self._wait(error)
 
     def _wait(self, error: OSError) -> None:
@@ -96,9 +104,9 @@ class Acceptor:
                 self._shortage.end()
                 return
             except ConnectionAbortedError:
-                continue  # it has left already
+                continue  # the client has already disconnected
             except OSError as error:
-                # The socket stays readable: watching it would be a loop without a pause.
+                # The socket stays readable, so leaving it registered would cause a busy loop.
                 self._loop.remove_reader(self._made)
                 self._wait(error)
                 return
@@ -110,7 +118,7 @@ class Acceptor:
     def _greeted(self, client: socket.socket, task: asyncio.Task[None]) -> None:
         self.greeting.discard(task)
         if task.cancelled():
-            client.close()  # it may not have begun
+            client.close()  # the task may have been cancelled before it started
 
     async def _greet(self, client: socket.socket) -> None:
         made: list[asyncio.BaseProtocol] = []
@@ -127,11 +135,11 @@ class Acceptor:
                 ssl_handshake_timeout=self._handshake_timeout,
             )
         except asyncio.CancelledError:
-            for protocol in made:  # uvloop closes its socket, and does not say so
+            for protocol in made:  # uvloop closes the socket without notifying the protocol
                 protocol.connection_lost(None)
             raise
         except OSError:
-            pass  # a TLS handshake that failed: the client was told
-        except Exception as error:  # noqa: BLE001 -- it is told
+            pass  # the TLS handshake failed; the client has received an alert
+        except Exception as error:  # noqa: BLE001 -- reported below
             self._failed("welcoming a new client", error)
             client.close()

@@ -1,7 +1,8 @@
-"""Channels, and the methods of AMQP 0-9-1 on them: answers and errors.
+"""Channels and AMQP 0-9-1 method handling, shared by the AMQP 0-9-1 and native protocols.
 
-`amqp` and `native` add the bytes. What most methods do is the model's; acks and those in `HANDLERS`
-have a part in the server, too: messages, consumers, and what comes before an answer.
+The `amqp` and `native` packages add the encoding. The model implements most methods. Acks and the
+methods in `HANDLERS` also need server-side work: sending messages, tracking consumers, or ordering
+output before a reply.
 """
 
 from __future__ import annotations
@@ -33,17 +34,17 @@ if TYPE_CHECKING:
 OPEN_CHANNEL, CLOSE, CLOSE_OK = (20, 10), (20, 40), (20, 41)
 CLOSING_IDS = {(10, 50), (10, 51)}
 REMEMBERED = 1000
-"""Encodings of one kind that a connection remembers at one time."""
+"""Maximum number of entries in each of a connection's encoding caches."""
 SHORT = 256
-"""Bytes of encoded properties up to which they are worth remembering."""
+"""Maximum size in bytes of encoded properties that are cached."""
 ABSOLUTE_MAX = 512 << 20
-"""Bytes of a body above which nothing of it is read (RabbitMQ documentation, "Limits")."""
+"""Bodies above this size in bytes are rejected unread (RabbitMQ documentation, "Limits")."""
 FEW = 4
-"""Acks that are as quick one by one."""
+"""Up to this many acks are as fast one at a time as with `multiple`."""
 
 
 class PropertiesMemo:
-    """Decodes the properties of one connection's publishes, those that repeat only once."""
+    """Decodes the properties of one connection's publishes, and caches short encodings."""
 
     __slots__ = ("_decode", "known")
 
@@ -52,13 +53,14 @@ class PropertiesMemo:
         self.known: dict[bytes, Properties] = {}
 
     def get(self, data: bytes) -> Properties:
-        """The properties of bytes. Raises what decoding raises."""
+        """Return the properties for encoded bytes. Raises the errors of the decode function."""
         found = self.known.get(data)
         if found is not None and found.checked:
             return found
         properties = self._decode(data)
         if len(data) <= SHORT:
-            # The first message has taken its headers along. These stay here, to be copied.
+            # The first message owns its headers. From the second on, the cached instance stays here
+            # and each message gets a copy.
             properties.reused = found is not None
             if len(self.known) >= REMEMBERED:
                 self.known.clear()
@@ -67,41 +69,45 @@ class PropertiesMemo:
 
 
 class MethodConnection(ServerConnection):
-    """A connection whose client asks by methods. Thread-safe as far as the broker's lock goes."""
+    """A connection whose protocol uses AMQP 0-9-1 methods. Guarded by the broker's lock."""
 
     deliveries: Deliveries | NativeDeliveries
-    """What turns messages into frames."""
+    """The encoder for outgoing messages."""
 
     def begin(self) -> None:
-        """Start without channels, and with AMQP 0-9-1's encoding of methods."""
+        """Initialize with no channels and with AMQP 0-9-1 method encoding."""
         self.capabilities: frozenset[str] = frozenset()
-        """What the client says that it understands."""
+        """The capabilities that the client announced."""
         self.channels: dict[int, Any] = {}
-        """`ServerChannel`s, of the kind that the protocol makes."""
+        """The protocol's `ServerChannel` instances, by channel number."""
         self.method_frame = method_frame
-        """How a method is encoded: AMQP 0-8 has its own way."""
+        """The method encoder, which is replaced for AMQP 0-8 clients."""
 
-    # -- what a protocol says
+    # -- Protocol hooks
 
     def handshake_method(self, method: MethodRecord) -> bool:
-        """A method for the connection, while it is not open; whether it may come."""
+        """Handle a handshake method, and return whether it is valid in the current state."""
         return False
 
     @abstractmethod
     def new_channel(self, number: int, model: Channel) -> ServerChannel:
-        """The server's side of a channel."""
+        """Create the protocol's `ServerChannel` for a model channel."""
 
-    # -- in
+    # -- Input
 
     def dispatch(
         self, number: int, ids: tuple[int, int], decode: Callable[[], MethodRecord]
     ) -> None:
-        """A method came, of these ids; `decode` makes it, or raises AMQPError."""
+        """Handle a method received on channel `number`.
+
+        `ids` are its class and method IDs. `decode` returns the method record or raises
+        `AMQPError`; it is not called if the method is ignored.
+        """
         if self.state is CLOSING and ids not in CLOSING_IDS:
             return
         channel = self.channels.get(number)
         if channel is not None and channel.model.closed:
-            self.drain()  # the broker may have closed it just now
+            self.drain()  # the broker may have just closed the channel
         if channel is not None and channel.closing:
             self._close_method(channel, ids)
             return
@@ -122,11 +128,11 @@ class MethodConnection(ServerConnection):
     def refused(
         self, channel: ServerChannel | None, error: AMQPError, class_id: int, method_id: int
     ) -> None:
-        """A method was refused: its channel ends, or the connection."""
+        """Close the channel for a channel error, or the connection for any other error."""
         if channel is not None and channel.model.closed:
             self.drain()
             if channel.closing:
-                return  # the broker closed it just now: what comes for it is ignored (22)
+                return  # the broker has just closed the channel, so its frames are ignored (22)
         if channel is not None and isinstance(error, ChannelException):
             self.outlet.told(
                 "channel closed", channel=channel.number, reason=error.log_text, user=self.user
@@ -137,7 +143,7 @@ class MethodConnection(ServerConnection):
         else:
             self.fail(error, class_id, method_id)
 
-    # -- methods of the connection, and of channels that are not open
+    # -- Methods on channel 0 and on channels that are not open
 
     def _connection_method(self, method: MethodRecord) -> None:
         if isinstance(method, spec.ConnectionClose):
@@ -172,13 +178,17 @@ class MethodConnection(ServerConnection):
     def _close_method(self, channel: ServerChannel, ids: tuple[int, int]) -> None:
         if ids == CLOSE_OK:
             del self.channels[channel.number]
-        elif ids == CLOSE:  # both close: the answer to ours is still to come
+        elif ids == CLOSE:  # simultaneous close: the reply to the server's is still due
             self.send(channel.number, spec.ChannelCloseOk())
         elif ids == OPEN_CHANNEL:
             self.fail(ChannelInvalid("second 'channel.open' seen"), *ids)
 
     def logs_in(self, mechanism: str, response: bytes) -> bool:
-        """Whether it may. A refusal is said to who understands it, silence for the others (10)."""
+        """Authenticate the client and return whether it succeeded.
+
+        On failure, a client with the `authentication_failure_close` capability receives
+        `connection.close`. Any other client is disconnected after a delay, without a reply (10).
+        """
         try:
             self.log_in(mechanism, response)
         except LoginRefused as error:
@@ -190,21 +200,21 @@ class MethodConnection(ServerConnection):
             return False
         return True
 
-    # -- out
+    # -- Output
 
     def send(self, number: int, method: MethodRecord) -> None:
-        """A method for the client."""
+        """Queue a method for sending."""
         frame = self.method_frame(number, method)
         self.weight += len(frame)
         self.out.append(frame)
 
     def send_content(self, number: int, method: MethodRecord, message: Message) -> None:
-        """A method with a message for the client."""
+        """Queue a method and its message for sending."""
         self.deliveries.content(number, method, message, self.out)
         self.weight += len(message.body)
 
     def drain(self) -> None:
-        """Turn what lies in the outbox into frames, one after the other."""
+        """Encode the deliveries and events in the model's delivery queue as frames, in order."""
         if self.model is None or not self.model.outbox:
             return
         outbox, out, deliver = self.model.outbox, self.out, self.deliveries.deliver
@@ -222,7 +232,7 @@ class MethodConnection(ServerConnection):
             elif (channel := channels.get(item.channel.number)) and channel.model is item.channel:
                 confirms = channel.confirms
                 if item.ok and item.tag == confirms.up_to + 1 and not confirms.early:
-                    confirms.up_to += 1  # as `add`, without a call for each message
+                    confirms.up_to += 1  # the common case of `add`, inlined
                     confirms.run += 1
                 else:
                     confirms.add(item.tag, item.multiple, item.ok)
@@ -232,9 +242,10 @@ class MethodConnection(ServerConnection):
                 self.send(channel.number, answer)
 
     def undeliverable(self, entry: Entry, error: Exception) -> None:
-        """AMQP cannot carry what was published in process, without a log: it is dropped.
+        """Log and drop a message that cannot be encoded.
 
-        Dead-lettering it could bring it back here without end.
+        Such a message can only be published in process, on a broker without a data directory. It is
+        not dead-lettered, because that could route it back here indefinitely.
         """
         self.outlet.told("dropped", queue=entry.queue.name, reason=str(error))
         consumer = entry.consumer
@@ -242,7 +253,10 @@ class MethodConnection(ServerConnection):
             consumer.channel.ack(entry.tag)
 
     def _tell(self, event: object) -> None:
-        """Pass an event on. Not `Unblocked`: the gate may have another reason to be shut."""
+        """Forward a model event to the client.
+
+        `Unblocked` is ignored, because flow control may still be active for another reason.
+        """
         if isinstance(event, Returned):
             message = event.message
             route = message.exchange, message.routing_key
@@ -266,7 +280,7 @@ class MethodConnection(ServerConnection):
                 self.refused(channel, event.error, 90, 20)
 
     def say_blocked(self, words: str) -> bool:
-        """Send `connection.blocked`, if the client says that it understands that."""
+        """Send `connection.blocked` if the client has the capability, and return whether it has."""
         if "connection.blocked" not in self.capabilities:
             return False
         self.send(0, spec.ConnectionBlocked(words))
@@ -281,13 +295,13 @@ class MethodConnection(ServerConnection):
         self.send(0, spec.ConnectionClose(error.reply_code, error.reply_text, class_id, method_id))
 
     def close_model(self) -> None:
-        """Leave the broker, and forget the channels."""
+        """Close the model connection and drop all channels."""
         super().close_model()
         self.channels.clear()
 
 
 class ServerChannel:
-    """One open channel, or one that the server has closed and the client not yet."""
+    """A channel that is open, or that the server has closed and is awaiting `close-ok` for."""
 
     __slots__ = ("closing", "confirms", "connection", "content", "model", "number")
 
@@ -297,11 +311,13 @@ class ServerChannel:
         self.model = model
         self.content: Any = None
         self.closing = False
-        """Whether the server sent `channel.close`: everything is ignored until it is answered."""
+        """Whether the server has sent `channel.close`. Frames are ignored until the
+        reply arrives.
+        """
         self.confirms = Confirms()
 
     def method(self, method: MethodRecord) -> None:
-        """Do what a method asks for, and answer. Raises AMQPError."""
+        """Execute a method and send its reply. Raises `AMQPError`."""
         kind = type(method)
         if isinstance(method, spec.BasicAck):
             self.model.ack(method.delivery_tag, method.multiple)
@@ -312,7 +328,7 @@ class ServerChannel:
         elif kind is spec.ChannelOpen:
             raise ChannelInvalid("second 'channel.open' seen")
         elif kind in HANDLERS or kind in METHODS:
-            self.connection.drain()  # what was delivered before comes before the answer
+            self.connection.drain()  # earlier deliveries must precede the reply
             answer = HANDLERS[kind](self, method) if kind in HANDLERS else call(self.model, method)
             if answer is not None:
                 self.connection.send(self.number, answer)
@@ -320,13 +336,17 @@ class ServerChannel:
             raise CommandInvalid("unimplemented method")
 
     def ack_range(self, first: int, last: int) -> None:
-        """Ack all deliveries of a range. Raises AMQPError for the first that is unknown."""
+        """Ack the delivery tags from `first` to `last`.
+
+        Raises `AMQPError` at the first unknown tag.
+        """
         model = self.model
         while first <= last:
-            number = min(last - first + 1, model.vhost.most)  # of more the queues hear later
+            # beyond one batch, queues are updated later
+            number = min(last - first + 1, model.vhost.most)
             end = first + number - 1
-            # All unacked tags from the lowest on, in order: if so many of them end there, they
-            # are those of the range, and settling them at once costs a third.
+            # Unacked tags are in ascending order. If the lowest `number` of them are exactly this
+            # range, one `multiple` ack settles them at a third of the cost.
             run = list(islice(model.unacked, number)) if number > FEW else []
             if len(run) == number and run[0] == first and run[-1] == end:
                 model.ack(end, multiple=True)
@@ -336,7 +356,7 @@ class ServerChannel:
             first = end + 1
 
     def ended(self, error: AMQPError, class_id: int, method_id: int) -> None:
-        """The model's channel is closed: tell the client why."""
+        """Send `channel.close` with the error, after the model channel has been closed."""
         self.closing = True
         self.content = None
         self.connection.deliveries.forget()
@@ -372,7 +392,7 @@ def _get(channel: ServerChannel, method: spec.BasicGet) -> MethodRecord | None:
     )
     try:
         channel.connection.send_content(channel.number, answer, message)
-    except (TypeError, ValueError) as error:  # as for consumers
+    except (TypeError, ValueError) as error:  # cannot be encoded; see `undeliverable`
         channel.connection.outlet.told("dropped", queue=entry.queue.name, reason=str(error))
         if not method.no_ack:
             channel.model.ack(entry.tag)
@@ -389,7 +409,7 @@ def _close(channel: ServerChannel, _: spec.ChannelClose) -> MethodRecord:
 
 def _tx_commit(channel: ServerChannel, _: spec.TxCommit) -> None:
     channel.model.begin_commit(answers=True)
-    channel.connection.drain()  # what is returned comes before the answer (66): see `_tell`
+    channel.connection.drain()  # returns precede commit-ok (66); see `_forward_event`
 
 
 HANDLERS: dict[type, Callable[[ServerChannel, Any], MethodRecord | None]] = {

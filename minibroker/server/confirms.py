@@ -1,7 +1,7 @@
-"""Many answers to publishes become few.
+"""Coalesces publisher confirms into as few frames as possible.
 
-Source: RabbitMQ documentation, "Publisher Confirms"; AMQP's `multiple` means all tags up to one, so
-it may be said only when every lower one is answered (65).
+`multiple` covers all tags up to the given one, so it may be used only when every lower tag has been
+confirmed (65). Source: RabbitMQ documentation, "Publisher Confirms".
 """
 
 from __future__ import annotations
@@ -10,21 +10,21 @@ from ..wire.amqp.spec import BasicAck, BasicNack
 
 
 class Confirms:
-    """The answers of one channel that were not sent yet. Not thread-safe."""
+    """The unsent publisher confirms of one channel. Not thread-safe."""
 
     __slots__ = ("_answers", "early", "run", "up_to")
 
     def __init__(self) -> None:
         self.up_to = 0
-        """All tags up to here are answered."""
+        """Every tag up to and including this one has been acked or nacked."""
         self.run = 0
-        """How many of them are acked but not sent."""
+        """Number of acks, ending at `up_to`, that have not been turned into a method yet."""
         self.early: set[int] = set()
-        """Answered tags behind one that is not."""
+        """Confirmed tags that are higher than some unconfirmed tag."""
         self._answers: list[BasicAck | BasicNack] = []
 
     def add(self, tag: int, multiple: bool, ok: bool) -> None:
-        """A publish, or all up to it that are outstanding, is answered."""
+        """Record an ack or nack for one publish or, with `multiple`, for all up to its tag."""
         if ok and tag == self.up_to + 1:
             self.up_to = tag
             self.run += 1
@@ -55,7 +55,7 @@ class Confirms:
 
     def _advance(self) -> None:
         if self.up_to + 1 in self.early:
-            self._end_run()  # those behind it were sent already, each by itself
+            self._end_run()  # the out-of-order tags were already sent individually
         while self.up_to + 1 in self.early:
             self.up_to += 1
             self.early.discard(self.up_to)
@@ -66,7 +66,7 @@ class Confirms:
             self.run = 0
 
     def take(self) -> list[BasicAck | BasicNack]:
-        """The answers since the last time."""
+        """Return and clear the confirms collected since the previous call."""
         self._end_run()
         answers, self._answers = self._answers, []
         return answers

@@ -1,7 +1,7 @@
-"""The heartbeats of one connection.
+"""Heartbeat timers for one connection.
 
-One is due when nothing went out for half an interval; a client that was silent for two intervals is
-given up. Any traffic counts (9). Source: RabbitMQ's `rabbit_heartbeat`.
+A heartbeat is sent when nothing was written for half an interval. A client that sends nothing for
+two intervals is disconnected. Any traffic counts (9). Source: RabbitMQ's `rabbit_heartbeat`.
 """
 
 from __future__ import annotations
@@ -11,21 +11,26 @@ from collections.abc import Callable
 from ..model.timers import Timers
 
 SILENT = 2
-"""Intervals without a byte after which a client is taken for gone."""
+"""Number of intervals without input after which a client is considered dead."""
 
 
 class Heartbeats:
-    """Watches both directions. Called under the broker's lock, but for `sent` and `heard`."""
+    """Sends heartbeats and detects a silent client.
+
+    Use it under the broker's lock, except for setting `sent` and `received`.
+    """
 
     def __init__(self, timers: Timers, send: Callable[[], None], gone: Callable[[], None]) -> None:
         self.heard = False
-        """Whether anything came since the last look: whoever reads sets it."""
+        """Whether any bytes arrived since the last check. Set by the reading code."""
         self.sent = False
-        """Whether anything went out since the last look: whoever writes sets it."""
+        """Whether any bytes were sent since the last check. Set by the writing code."""
         self.excused = False
-        """Whether the client cannot be heard, because nothing is read from it."""
+        """Whether the timeout is suspended because the server has stopped reading from
+        the client.
+        """
         self.interval = 0
-        """Seconds, as the client wants it; 0 for never."""
+        """The negotiated interval in seconds; 0 disables heartbeats."""
         self._send = send
         self._gone = gone
         self._sending = timers.new(self._look_at_sent)
@@ -34,7 +39,7 @@ class Heartbeats:
         self._silence = 0
 
     def start(self, now: int, interval: int) -> None:
-        """Watch from `now` (milliseconds) on; `interval` is in seconds, 0 for never."""
+        """Start both timers. `now` is in milliseconds, `interval` in seconds; 0 disables them."""
         self.interval = interval
         if interval:
             self._half = interval * 500
@@ -42,14 +47,14 @@ class Heartbeats:
             self._receiving.set(now + 2 * self._half)
 
     def listen(self, now: int, interval: int) -> None:
-        """Watch only what comes, which may take one and a half intervals, as MQTT has it."""
+        """Monitor input only, with MQTT's timeout of one and a half intervals."""
         self.interval = interval
         if interval:
             self._half = interval * 375
             self._receiving.set(now + 2 * self._half)
 
     def stop(self) -> None:
-        """The connection has ended."""
+        """Cancel both timers."""
         self._sending.clear()
         self._receiving.clear()
 

@@ -1,4 +1,4 @@
-"""A server in a thread of its own, or in the event loop of an application."""
+"""Runs a server in a dedicated thread, or in an application's event loop."""
 
 from __future__ import annotations
 
@@ -23,19 +23,19 @@ if TYPE_CHECKING:
     from ..management import HostedApp
 
 RETRY = 0.05
-"""Seconds after which a loop that failed goes on."""
+"""Seconds to wait before resuming an event loop that an exception has stopped."""
 T = TypeVar("T")
 ALIVE = 0.5
-"""Seconds after which a thread that asks looks whether there is anybody to answer."""
+"""Seconds between checks, while waiting for a result, that the server thread is still alive."""
 PATIENCE = 5.0
-"""Seconds that clients have to answer when a server ends."""
+"""Default time in seconds that clients have to acknowledge a server shutdown."""
 logger = logging.getLogger("minibroker.server")
 
 
 def new_event_loop(uvloop: bool | None = None) -> asyncio.AbstractEventLoop:
-    """A new loop. `uvloop`: True for uvloop's, False for asyncio's, None for the one there is.
+    """Create an event loop: uvloop for `True`, asyncio for `False`, uvloop if installed for `None`.
 
-    Raises ImportError that says what to install when uvloop is asked for and not there.
+    Raises `ImportError`, with installation instructions, if uvloop is required but missing.
     """
     if uvloop is False:
         return real_time.new_event_loop()
@@ -52,7 +52,10 @@ def new_event_loop(uvloop: bool | None = None) -> asyncio.AbstractEventLoop:
 def tell_failures(
     loop: asyncio.AbstractEventLoop, failed: Callable[[str, Exception], None]
 ) -> None:
-    """Let `failed` hear what callbacks of a loop raise: asyncio logs it again and again."""
+    """Pass exceptions from the loop's callbacks to `on_error`.
+
+    By default, asyncio would log every repetition of the same error.
+    """
 
     def handle(_: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         error, message = context.get("exception"), context["message"]
@@ -69,10 +72,10 @@ def run_to_end(
     serving: Coroutine[Any, Any, None],
     failed: Callable[[str, BaseException], None],
 ) -> None:
-    """Run a loop, in a thread of its own, until a coroutine has ended; then close it.
+    """Run the loop in the current, dedicated thread until the coroutine finishes, then close it.
 
-    What ends the loop from within, such as the SystemExit of a callback, does not end what it
-    serves: `failed` hears of it, and it goes on.
+    An exception that stops the loop, such as `SystemExit` in a callback, does not stop the server.
+    It is passed to `on_error`, and the loop resumes.
     """
     asyncio.set_event_loop(loop)
     tell_failures(loop, failed)
@@ -81,7 +84,7 @@ def run_to_end(
         while not task.done():
             try:
                 loop.run_until_complete(task)
-            except BaseException as error:  # noqa: BLE001 -- it is told
+            except BaseException as error:  # noqa: BLE001 -- reported below
                 failed("the loop of a server", error)
                 time.sleep(RETRY)
     finally:
@@ -90,17 +93,17 @@ def run_to_end(
 
 @dataclass(slots=True)
 class Address:
-    """Where to listen: a host and a port, or the path of a Unix socket; with TLS or without."""
+    """A listen address: a host and port, optionally with TLS, or the path of a Unix socket."""
 
     host: str
     port: int
     unix: str | None
     tls: ssl.SSLContext | None
     mqtt: int | None = None
-    """Another port of the host, for clients of MQTT."""
+    """An additional port on the same host for MQTT clients."""
 
     async def listen(self, server: Server) -> None:
-        """Let a server listen here. Raises OSError, and then the server is closed."""
+        """Make the server listen on this address. On `OSError`, close the server and re-raise."""
         try:
             if self.unix is not None:
                 await server.listen_unix(self.unix)
@@ -121,7 +124,22 @@ class Address:
 
 
 class HostedServer:
-    """A server with a thread and an event loop of its own. Thread-safe; `with` closes it."""
+    """A server that runs in its own thread and event loop, as returned by `Broker.listen`.
+
+    The constructor returns once the server is listening. The object is thread-safe. Use it as a
+    context manager, or call `close`.
+
+    Args:
+        broker: The broker to serve.
+        address: The host and port, or Unix socket, to listen on.
+        settings: Protocol limits and timeouts. `None` uses the defaults.
+        uvloop: `True` requires uvloop, `False` uses asyncio's loop, and `None` uses uvloop if it is
+            installed.
+
+    Raises:
+        OSError: The address cannot be bound.
+        ImportError: `uvloop` is `True` but uvloop is not installed.
+    """
 
     def __init__(
         self,
@@ -130,13 +148,13 @@ class HostedServer:
         settings: ServerSettings | None = None,
         uvloop: bool | None = None,
     ) -> None:
-        """Returns when it listens. Raises OSError, and ImportError for a loop that is not there."""
+        """Start the server thread and wait until it is listening."""
         self._loop = new_event_loop(uvloop)
         self._stop = asyncio.Event()
         self._started: Future[Server] = Future()
         self._patience = PATIENCE
         self.management: HostedApp | None = None
-        """The HTTP API that was asked for with it, and ends with it."""
+        """The HTTP API started together with this server, if any. It is closed with the server."""
         self._thread = threading.Thread(
             target=self._run,
             args=(broker, address, settings),
@@ -150,46 +168,47 @@ class HostedServer:
 
     @property
     def urls(self) -> list[str]:
-        """All addresses that it listens on."""
+        """The AMQP URLs of all addresses that the server listens on."""
         return list(self._server.urls)
 
     @property
     def url(self) -> str:
-        """Where clients reach it, such as `amqp://127.0.0.1:5672`."""
+        """The first AMQP URL, such as `amqp://127.0.0.1:5672`."""
         return self.urls[0]
 
     @property
     def native_urls(self) -> list[str]:
-        """All addresses, for clients of the native protocol."""
+        """The native protocol URLs of all addresses that the server listens on."""
         return list(self._server.native_urls)
 
     @property
     def native_url(self) -> str:
-        """Where they reach it, such as `minibroker://127.0.0.1:5672`."""
+        """The first native protocol URL, such as `minibroker://127.0.0.1:5672`."""
         return self.native_urls[0]
 
     @property
     def mqtt_url(self) -> str | None:
-        """Where clients of MQTT reach it, such as `mqtt://127.0.0.1:1883`; None without that."""
+        """The MQTT URL, such as `mqtt://127.0.0.1:1883`, or `None` without an MQTT listener."""
         return next(iter(self._server.mqtt_urls), None)
 
     @property
     def management_url(self) -> str | None:
-        """Where the HTTP API is, such as `http://127.0.0.1:15672`; None without one."""
+        """The URL of the HTTP API, such as `http://127.0.0.1:15672`, or `None` without one."""
         return None if self.management is None else self.management.url
 
     def ask(self, question: Callable[[Server], T], timeout: float = math.inf) -> T:
-        """Call a function with the server in its loop, between two turns, and return its result.
+        """Call `function(server)` in the server's event loop and return its result.
 
-        Not to be called in that loop. Raises what the function raises, RuntimeError after `close`,
-        and TimeoutError when the loop is busy for `timeout` seconds.
+        Do not call this from that loop. Exceptions from the function propagate. Raises
+        `RuntimeError` after `close`, and `TimeoutError` if the loop stays busy for `timeout`
+        seconds.
         """
         answer: Future[T] = Future()
 
         def ask() -> None:
             try:
                 answer.set_result(question(self._server))
-            except BaseException as error:  # noqa: BLE001 -- it is raised in the thread that asks
+            except BaseException as error:  # noqa: BLE001 -- re-raised in the calling thread
                 answer.set_exception(error)
 
         self._loop.call_soon_threadsafe(ask)
@@ -202,19 +221,23 @@ class HostedServer:
         return answer.result()
 
     def tell(self, function: Callable[[Server], object]) -> None:
-        """Call a function with the server in its loop, soon, without waiting for that."""
+        """Schedule `function(server)` in the server's event loop without waiting for it."""
         self._loop.call_soon_threadsafe(function, self._server)
 
     def close(self, timeout: float = PATIENCE) -> None:
-        """Stop listening, tell every client, and return when all are gone. Twice does nothing.
+        """Stop listening, close all client connections, and wait until they are gone.
 
-        `timeout` is how many seconds they have to answer.
+        The HTTP API, if any, is closed too. Calling this again has no effect.
+
+        Args:
+            timeout: Time in seconds that clients have to acknowledge the close before they are
+                disconnected.
         """
         if self.management is not None:
             self.management.close()
         if self._thread.is_alive():
             self._patience = timeout
-            with suppress(RuntimeError):  # the loop is closed, and its thread ends
+            with suppress(RuntimeError):  # the loop is already closed and its thread is exiting
                 self._loop.call_soon_threadsafe(self._stop.set)
             self._thread.join()
 
@@ -232,7 +255,7 @@ class HostedServer:
         try:
             server = Server(broker, settings)
             await address.listen(server)
-        except BaseException as error:  # noqa: BLE001 -- it is raised in the thread that waits
+        except BaseException as error:  # noqa: BLE001 -- re-raised in the constructor's thread
             self._started.set_exception(error)
             return
         self._started.set_result(server)
@@ -250,7 +273,16 @@ class HostedServer:
 
 
 class Serving:
-    """What `Broker.serve` returns: `await` it, or `async with` it for a server that ends."""
+    """The result of `Broker.serve`: a server that starts in the running event loop.
+
+    `await` it to start the server and get the `Server`, or use it with `async with` to also close
+    the server on exit. Either raises `OSError` if the address cannot be bound.
+
+    Args:
+        broker: The broker to serve.
+        address: The host and port, or Unix socket, to listen on.
+        settings: Protocol limits and timeouts. `None` uses the defaults.
+    """
 
     def __init__(
         self, broker: Broker, address: Address, settings: ServerSettings | None = None

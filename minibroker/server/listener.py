@@ -1,7 +1,7 @@
-"""Sockets and the event loop: the one place with asyncio.
+"""The asyncio layer, which connects sockets to the I/O-free protocol implementations.
 
-Everything is done once per turn of the loop: what came in the turn is handled, then what has to be
-confirmed is committed, then each connection writes once.
+Work is batched per event-loop iteration: the server handles all input, then starts a commit for the
+pending confirms, then writes once to each connection.
 """
 
 from __future__ import annotations
@@ -46,28 +46,35 @@ if TYPE_CHECKING:
     from ..broker.broker import Broker
 
 READ_SIZE = 128 << 10
-"""Bytes that are read at one time: it takes some milliseconds to publish so many."""
+"""Maximum bytes per read. Publishing this much takes a few milliseconds."""
 BULK_SIZE = 512 << 10
-"""The same in the middle of a large body, which is read into its place."""
+"""Maximum bytes per read within a large body, which is read directly into its final buffer."""
 READS = 4
-"""How often one connection is read in one turn, at the most: the others wait that long."""
+"""Maximum reads from one connection per event-loop iteration, so that no client starves."""
 PROTOCOLS: dict[bytes, type[AMQP1Connection | NativeConnection]] = {
     GREETING: AMQP1Connection,
     SASL_GREETING: AMQP1Connection,
     MAGIC[:-1]: NativeConnection,
 }
-"""Who answers clients that begin with these bytes; all others are taken for AMQP 0-9-1."""
+"""Connection classes by the client's first bytes. Any other client is treated as AMQP 0-9-1."""
 WRITE_BUFFER = 256 << 10
-"""Bytes that wait in a socket's buffer before its client is taken for slow. No larger piece is
-written at one time, for what the system does not take of it is copied."""
+"""Write buffer size in bytes above which a client counts as slow. Also the maximum size of one
+write, because the transport copies any part that the kernel does not accept.
+"""
 Taken = TypeVar("Taken")
 
 
 class Server:
-    """A broker's listeners and their connections, in one event loop. Not thread-safe.
+    """A broker's listening sockets and client connections, in one asyncio event loop.
 
-    Made in a coroutine or a callback of the loop. With `own_loop`, for a loop that has nothing else
-    to do, it stops the loop for 0.4 ms at a time while a publisher streams and no client waits.
+    Create it in a coroutine or callback of that loop. It is not thread-safe.
+
+    Args:
+        broker: The broker to serve.
+        settings: Protocol limits and timeouts. `None` uses the defaults.
+        own_loop: Set this only if the loop runs nothing else. The server then blocks the loop for
+            0.4 ms at a time while a client is streaming publishes and no client is waiting for a
+            reply, which raises throughput.
     """
 
     def __init__(
@@ -77,15 +84,15 @@ class Server:
         self._pacer = Pacer() if own_loop else None
         self.settings = settings or ServerSettings()
         self.urls: list[str] = []
-        """Where clients reach it, the addresses that were asked for first come first."""
+        """The AMQP URLs of all listening addresses, in the order in which they were added."""
         self.native_urls: list[str] = []
-        """The same for the native protocol."""
+        """The native protocol URLs of all listening addresses, in the same order as `urls`."""
         self.mqtt_urls: list[str] = []
-        """Where clients of MQTT reach it, if it listens for them."""
+        """The URLs of the MQTT listeners; empty if there are none."""
         self.loop = asyncio.get_running_loop()
         self.connections: set[_Socket] = set()
         self.buffer = memoryview(bytearray(READ_SIZE))
-        """Into which nearly everything is read: each read is handled before the next one."""
+        """The shared read buffer. Each read is fully handled before the next one starts."""
         self._thread = threading.get_ident()
         self._servers: list[Acceptor | asyncio.Server] = []
         self._shortage = new_shortage(self.loop.time)
@@ -99,23 +106,32 @@ class Server:
 
     @property
     def url(self) -> str:
-        """Where clients reach it. Raises IndexError before `listen`."""
+        """The first AMQP URL. Raises `IndexError` before `listen` is called."""
         return self.urls[0]
 
     @property
     def native_url(self) -> str:
-        """Where clients of the native protocol reach it. Raises IndexError before `listen`."""
+        """The first native protocol URL. Raises `IndexError` before `listen` is called."""
         return self.native_urls[0]
 
-    # -- listening
+    # -- Listening
 
     async def listen(
         self, host: str = "localhost", port: int = 5672, *, tls: ssl.SSLContext | None = None
     ) -> None:
-        """Listen on all addresses of a host, with TLS if there is a context for it.
+        """Listen for AMQP and native protocol clients on all addresses of a host.
 
-        Port 0 takes a free one, "localhost" is 127.0.0.1 and ::1, "*" is every address. May be
-        called several times. Raises OSError, and then listens on none of them.
+        Call it several times to listen on several hosts or ports.
+
+        Args:
+            host: The host name or address. `"localhost"` means 127.0.0.1 and ::1, and `"*"` means
+                all interfaces.
+            port: The TCP port. 0 picks a free one.
+            tls: A server-side SSL context, to require TLS.
+
+        Raises:
+            OSError: An address cannot be bound. The server then listens on none of the host's
+                addresses.
         """
         for made in listening(host, port):
             await self._serve(made, tls)
@@ -123,12 +139,29 @@ class Server:
     async def listen_mqtt(
         self, host: str = "localhost", port: int = 1883, *, tls: ssl.SSLContext | None = None
     ) -> None:
-        """As `listen`, for clients of MQTT."""
+        """Listen for MQTT clients on all addresses of a host.
+
+        Args:
+            host: The host name or address. `"localhost"` means 127.0.0.1 and ::1, and `"*"` means
+                all interfaces.
+            port: The TCP port. 0 picks a free one.
+            tls: A server-side SSL context, to require TLS.
+
+        Raises:
+            OSError: An address cannot be bound.
+        """
         for made in listening(host, port):
             await self._serve(made, tls, mqtt=True)
 
     async def listen_unix(self, path: str) -> None:
-        """Listen on a Unix socket. Raises OSError."""
+        """Listen for AMQP and native protocol clients on a Unix socket.
+
+        Args:
+            path: The path of the socket. A stale socket file is replaced.
+
+        Raises:
+            OSError: The path cannot be bound, for example because another server listens on it.
+        """
         await self._serve(listening_unix(path), None)
 
     async def _serve(
@@ -164,7 +197,10 @@ class Server:
         return made
 
     def hang_up(self) -> None:
-        """Stop listening, and drop all clients without a word; `listen_again` is the way back."""
+        """Stop listening and abort all connections without notice.
+
+        `listen_again` reopens the ports.
+        """
         for server in self._servers:
             server.close()
         self._servers.clear()
@@ -172,22 +208,22 @@ class Server:
             each.transport.abort()
 
     async def listen_again(self) -> None:
-        """After `hang_up` listen where it listened before. Raises OSError."""
+        """Listen on the previous addresses again after `abort_all`. Raises `OSError`."""
         for address, family, tls, mqtt in [] if self._servers else self._places:
             await self._accept(listening_at(address, family), tls, mqtt)
 
-    # -- turns
+    # -- Event-loop iterations
 
     def woken(self, connection: _Socket) -> None:
-        """A connection has something to write. Called by any thread."""
+        """Schedule a flush of a connection that has output. Callable from any thread."""
         if threading.get_ident() == self._thread:
             self.mark(connection)
         else:
-            with suppress(RuntimeError):  # the loop is closed, and with it the connection
+            with suppress(RuntimeError):  # the loop is closed, so the connection is too
                 self.loop.call_soon_threadsafe(self.mark, connection)
 
     def mark(self, connection: _Socket) -> None:
-        """A connection has to be looked at when this turn ends."""
+        """Schedule a flush of the connection at the end of this event-loop iteration."""
         if not connection.marked:
             connection.marked = True
             if not self._dirty:
@@ -200,30 +236,35 @@ class Server:
         if model.journal is not None and model.journal.confirms:
             try:
                 model.journal.committer.hasten()
-            except Exception as error:  # noqa: BLE001 -- it is told: the connections are served
+            except Exception as error:  # noqa: BLE001 -- logged; serving continues
                 model.failed("having the log written", error)
         for connection in dirty:
             connection.marked = False
         for connection in dirty:
             try:
                 connection.flush()
-            except Exception as error:  # noqa: BLE001 -- it is told
+            except Exception as error:  # noqa: BLE001 -- logged below
                 what = f"an error of the broker: writing to {connection.name}"
                 model.failed(what, error)
                 connection.transport.abort()
         if self._pacer is not None:
             self._pacer.end_turn()
 
-    # -- the end
+    # -- Closing
 
     async def close(
         self,
-        timeout: float = 5.0,  # noqa: ASYNC109 -- the name is that of `HostedServer.close`
+        timeout: float = 5.0,  # noqa: ASYNC109 -- same name as in `HostedServer.close`
         reason: str = "shutdown",
     ) -> None:
-        """Stop listening, tell every client, wait for their answers, and drop who has none.
+        """Stop listening and close all client connections.
 
-        `timeout` is in seconds. Closing twice does nothing.
+        Each client is notified and given time to acknowledge. Calling this again has no effect.
+
+        Args:
+            timeout: Time in seconds that clients have to acknowledge the close before they are
+                disconnected.
+            reason: The reason included in the reply text that clients receive.
         """
         if self._closing:
             return
@@ -240,8 +281,8 @@ class Server:
                 await asyncio.wait_for(self.empty.wait(), timeout)
         for each in list(self.connections):
             each.transport.abort()
-        # A turn or two: a transport says one turn later that it is gone.
-        while self.connections or any(getattr(each, "greeting", ()) for each in self._servers):  # noqa: ASYNC110 -- as above
+        # This takes an iteration or two: a transport calls `connection_lost` one iteration later.
+        while self.connections or any(getattr(each, "greeting", ()) for each in self._servers):  # noqa: ASYNC110 -- see above
             await asyncio.sleep(0)
 
     def _fail_all(self, error: ConnectionForced) -> None:
@@ -250,7 +291,7 @@ class Server:
         for each in list(self.connections):
             try:
                 each.protocol.fail(error)
-            except Exception as wrong:  # noqa: BLE001 -- it is told, and so are the others
+            except Exception as wrong:  # noqa: BLE001 -- logged; the other clients are still closed
                 self.broker.model.failed(f"closing the connection of {each.name}", wrong)
                 each.transport.abort()
             self.mark(each)
@@ -261,30 +302,30 @@ class Server:
                 Path(path).unlink(missing_ok=True)
 
     def close_soon(self) -> None:
-        """Close, from any thread, without waiting for it."""
-        with suppress(RuntimeError):  # the loop is closed, and with it everything else
+        """Start closing the server without waiting. Callable from any thread."""
+        with suppress(RuntimeError):  # the loop is closed, so the server is too
             self.loop.call_soon_threadsafe(self._start_closing)
 
     def _start_closing(self) -> None:
         self._closer = self.loop.create_task(self.close())
 
     def forked(self, parent: int) -> None:
-        """In a forked child the sockets are the parent's. See `forks.ForkAware`."""
+        """Release the parent's sockets in a forked child. See `forks.ForkAware`."""
         self._closing = True
         listening = [made for server in self._servers for made in server.sockets]
         clients = [each.transport.get_extra_info("socket") for each in self.connections]
-        # uvloop has None for one that is closed.
+        # uvloop returns None for a closed socket.
         give_back_in_child(made.fileno() for made in (*listening, *clients) if made is not None)
 
     def gone(self, connection: _Socket) -> None:
-        """A socket is closed."""
+        """Unregister a connection whose socket has closed."""
         self.connections.discard(connection)
         if not self.connections:
             self.empty.set()
 
 
 class _Socket(asyncio.BufferedProtocol):
-    """One socket: what came goes to the protocol, what it has is written."""
+    """One client socket: passes input to its `ServerConnection` and writes the output."""
 
     transport: asyncio.Transport
     protocol: ServerConnection
@@ -293,29 +334,32 @@ class _Socket(asyncio.BufferedProtocol):
         self.server = server
         self.marked = False
         self.is_mqtt = False
-        """Whether it came where clients of MQTT are served."""
+        """Whether the client connected to an MQTT listener."""
         self.name = ""
         self._rest: deque[Piece] = deque()
-        """What is to be written and was not given to the transport."""
+        """Output that has not been passed to the transport yet."""
         self._slow = False
-        """Whether the client does not take what is written."""
+        """Whether the write buffer is full because the client reads too slowly."""
         self._held = False
-        """Whether nothing is read for now."""
+        """Whether reading from the socket is paused."""
         self._reads = 0
-        """How often something was read in this turn: uvloop reads until nothing is left."""
+        """Reads in this event-loop iteration. uvloop would keep reading until the
+        socket is empty.
+        """
         self._lost = True
-        """Whether there is no client: not yet, or no more."""
+        """True before `connection_made` and after `connection_lost`."""
         self._placed: memoryview | None = None
-        """Where the next bytes go, if not into the server's buffer."""
+        """The buffer for the next read, if it is not the server's shared buffer."""
         self._first: bytes | None = b""
-        """What came while it is not clear which protocol the client speaks; then None."""
+        """The bytes received while the protocol is still unknown; `None` once it is detected."""
 
-    # -- what asyncio calls
+    # -- Callbacks from asyncio
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """There is a client."""
+        """Register a new client and create its `ServerConnection`."""
         server = self.server
-        self.transport = transport = cast("asyncio.Transport", transport)  # uvloop has its own
+        # uvloop has its own class
+        self.transport = transport = cast("asyncio.Transport", transport)
         transport.set_write_buffer_limits(high=WRITE_BUFFER)
         peer = transport.get_extra_info("peername")
         self.name = f"{peer[0]}:{peer[1]}" if isinstance(peer, tuple) else "unix"
@@ -337,12 +381,12 @@ class _Socket(asyncio.BufferedProtocol):
             transport.abort()
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Where the next bytes go."""
+        """Return the buffer for the next read."""
         self._placed = place = self.protocol.place()
         return self.server.buffer if place is None else place[:BULK_SIZE]
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Bytes came."""
+        """Pass the bytes just read to the protocol, and schedule a flush."""
         peer = self.protocol.peer
         peer.received += nbytes
         peer.reads += 1
@@ -364,35 +408,35 @@ class _Socket(asyncio.BufferedProtocol):
     def _handle(self, take: Callable[[Taken], None], taken: Taken) -> None:
         try:
             take(taken)
-        except Exception as error:  # noqa: BLE001 -- it is told
+        except Exception as error:  # noqa: BLE001 -- logged below
             what = f"an error of the broker: serving {self.name}"
             self.server.broker.model.failed(what, error)
             self.protocol.fail(InternalError("an error of the broker, see its log"))
 
     def _begin(self, first: bytes) -> bytes:
-        """The first bytes say which protocol it is. Nothing as long as that is not clear."""
+        """Select the protocol from the first bytes; return them, or `b""` if still ambiguous."""
         self._first = first
         if any(len(first) < len(each) and each.startswith(first) for each in PROTOCOLS):
             return b""
         self._first = None
         for begins, protocol in PROTOCOLS.items():
             if first.startswith(begins):
-                self.protocol.end("")  # it has not begun
+                self.protocol.end("")  # discard the unused default connection
                 server = self.server
                 self.protocol = protocol(server.broker, server.settings, self.protocol.peer, self)
         return first
 
     def pause_writing(self) -> None:
-        """The client is slow: it gets nothing more before it has taken what there is."""
+        """Stop producing output until the client has read the buffered data."""
         self._slow = True
 
     def resume_writing(self) -> None:
-        """The client goes on."""
+        """Resume output now that the write buffer has drained."""
         self._slow = False
         self.server.mark(self)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """The socket is gone. It may be said twice."""
+        """Clean up after the socket has closed. May be called twice."""
         if self._lost:
             return
         self._lost = True
@@ -400,13 +444,13 @@ class _Socket(asyncio.BufferedProtocol):
             if isinstance(exc, ConnectionError) and self._first is None:
                 self._read_rest()
             self.protocol.lost()
-        except Exception as error:  # noqa: BLE001 -- it is told
+        except Exception as error:  # noqa: BLE001 -- logged below
             self.server.broker.model.failed(f"ending the connection of {self.name}", error)
         finally:
             self.server.gone(self)
 
     def _read_rest(self) -> None:
-        """Take what a client had sent before it ended, where writing to it failed before that."""
+        """Process input that is still unread when a write to a disconnected client has failed."""
         transport = self.transport
         if transport.get_extra_info("ssl_object") is not None:
             return
@@ -415,20 +459,20 @@ class _Socket(asyncio.BufferedProtocol):
             while data := left.recv(READ_SIZE):
                 self._handle(self.protocol.receive, data)
 
-    # -- what the protocol calls
+    # -- Callbacks from the protocol
 
     def woken(self) -> None:
-        """See `Outlet`."""
+        """Schedule a flush. See `SocketOwner`."""
         self.server.woken(self)
 
     def told(self, event: str, **fields: object) -> None:
-        """See `Outlet`."""
+        """Log a connection event. See `SocketOwner`."""
         log_event(self.name, event, fields)
 
-    # -- writing
+    # -- Writing
 
     def flush(self) -> None:
-        """The end of a turn: write, and close or go on reading."""
+        """Write pending output, then close the socket, or pause or resume reading as needed."""
         protocol = self.protocol
         transport = self.transport
         self._reads = 0
@@ -439,7 +483,8 @@ class _Socket(asyncio.BufferedProtocol):
             return
         self._write()
         if (self._slow or self._rest) and not (protocol.ending or protocol.discarding):
-            # It gets nothing more for now, but is read: it may read only when it has sent all.
+            # Produce no more output, but keep reading: the client may read only after it has
+            # finished sending.
             protocol.notice()
         else:
             pieces = protocol.take()
@@ -461,7 +506,7 @@ class _Socket(asyncio.BufferedProtocol):
             transport.resume_reading()
 
     def _write(self) -> None:
-        """Write what there is, as far as the client takes it, and all of it at the end."""
+        """Write pending output until the transport pauses, or all of it when closing."""
         rest, protocol = self._rest, self.protocol
         peer = protocol.peer
         while rest and (not self._slow or protocol.ending or protocol.discarding):

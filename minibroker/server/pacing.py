@@ -1,7 +1,8 @@
-"""Short pauses between turns while a publisher streams messages and nobody waits for an answer.
+"""Short pauses between event-loop iterations while a client streams publishes.
 
-A server that keeps up with such a publisher is woken for each message, and spends three times as
-long on its turns as on the messages. See decision 78.
+A server that keeps up with such a publisher wakes up for every message, and spends three times as
+long on loop overhead as on the messages. It pauses only if no client is waiting for a reply. See
+docs/design/server.md.
 """
 
 from __future__ import annotations
@@ -13,17 +14,17 @@ from math import inf
 from ..common.real_time import monotonic
 
 PAUSE = 0.0004
-"""Seconds of a pause."""
+"""Length of one pause, in seconds."""
 STREAM = 8
-"""Publishes in one read that make a stream."""
+"""Number of publishes in one read that indicates a streaming publisher."""
 ENOUGH = 16 << 10
-"""Bytes of a turn that needs no pause to be worth its cost."""
+"""An iteration that reads at least this many bytes is efficient enough without a pause."""
 LASTS = 0.005
-"""Seconds for which a stream counts, and so does a client that waited."""
+"""Seconds for which a streaming publisher, or a waiting client, affects the decision."""
 
 
 class Pacer:
-    """Decides on the pauses of one server, and makes them. Not thread-safe."""
+    """Decides when one server should pause, and sleeps. Not thread-safe."""
 
     __slots__ = ("_now", "_read", "_sleep", "_streamed", "_waited")
 
@@ -36,7 +37,7 @@ class Pacer:
         self._streamed = self._waited = -inf
 
     def note(self, size: int, publishes: int, waits: bool) -> None:
-        """So many bytes came, with so many single publishes, from a client that waits or not."""
+        """Record a read: its size, its single publishes, and whether the client is waiting."""
         self._read += size
         if waits:
             self._waited = self._now()
@@ -44,7 +45,7 @@ class Pacer:
             self._streamed = self._now()
 
     def end_turn(self) -> None:
-        """All is written: pause, if that is of use and holds nobody up."""
+        """Pause if a publisher is streaming and no client is waiting for a reply."""
         read, self._read = self._read, 0
         if 0 < read < ENOUGH and self._waited < self._now() - LASTS < self._streamed:
             self._sleep(PAUSE)

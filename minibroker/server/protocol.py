@@ -1,11 +1,11 @@
-"""One client's connection, whichever protocol it speaks: its state, its output, its end.
+"""The protocol-independent part of a client connection: state, output, flow control and closing.
 
-`channels` adds what clients ask by the methods of AMQP 0-9-1, a folder for each protocol its bytes.
-Whoever owns the socket calls `receive` with what came, `take` at the end of its turn for what is to
-be written, and `lost` when the socket is gone. Every call takes the broker's lock.
+`channels` adds AMQP 0-9-1 method handling, and one package per protocol adds the encoding. The
+socket's owner calls `receive` with input, `take` at the end of each event-loop iteration to get the
+output, and `lost` when the socket has closed. Each of these acquires the broker's lock.
 
-Source: RabbitMQ's `rabbit_reader`; its documentation, "Memory and Disk Alarms" and "Blocked
-Connections", for publishers that have to wait.
+Source: RabbitMQ's `rabbit_reader`; RabbitMQ documentation, "Memory and Disk Alarms" and "Blocked
+Connections", for blocked publishers.
 """
 
 from __future__ import annotations
@@ -29,32 +29,32 @@ if TYPE_CHECKING:
     from ..broker.broker import Broker
 
 GREETING_SIZE = 8
-"""Bytes with which a client of AMQP, or of the native protocol, says what it speaks."""
+"""Size in bytes of the protocol header of AMQP and of the native protocol."""
 BACKLOG = 1 << 20
-"""Bytes of answers that wait to be written before nothing more is read."""
+"""The server stops reading from a client when this many bytes of replies are unwritten."""
 WINDOW = 1 << 18
-"""Bytes of deliveries that are taken out of the queues before they are written."""
+"""Maximum bytes of deliveries to take from the queues before they are written."""
 EVENTS = 1000
-"""What lies in the outbox before it is made into frames, though they cannot be written yet."""
+"""A longer delivery queue is encoded immediately, even if the frames cannot be written yet."""
 AT_HAND = 100
-"""Unacked deliveries with which a consumer is busy for longer than a pause of the server."""
+"""A consumer with this many unacked deliveries stays busy for longer than a server pause."""
 logger = logging.getLogger("minibroker.server")
 _WARNINGS = {"login refused", "closing", "channel closed", "blocked", "dropped"}
 
 
 class State(Enum):
-    """Where a connection is; the values are RabbitMQ's words, which its errors use."""
+    """The state of a connection. The values are RabbitMQ's names, which appear in reply texts."""
 
     GREETING = "pre_init"
-    """The protocol header has not come."""
+    """Waiting for the protocol header."""
     STARTING = "starting"
     TUNING = "tuning"
     OPENING = "opening"
     OPEN = "running"
     CLOSING = "closing"
-    """The server sent `connection.close`: only the answer to it counts."""
+    """The server has sent `connection.close` and ignores everything but the reply."""
     CLOSED = "closed"
-    """Nothing that comes counts any more; what is to be sent is sent."""
+    """All input is ignored. Pending output is still written."""
 
 
 GREETING = State.GREETING
@@ -67,19 +67,20 @@ CLOSED = State.CLOSED
 
 
 class Outlet(Protocol):
-    """Who owns the socket."""
+    """The callbacks that a `ServerConnection` requires from the owner of its socket."""
 
     def woken(self) -> None:
-        """There is something to take, or to look at. Called under the broker's lock, by any thread,
-        and once until `take` is called.
+        """Schedule a call to `take`, because there is output or a state change.
+
+        Called from any thread, under the broker's lock, and once until `take` is called.
         """
 
     def told(self, event: str, **fields: object) -> None:
-        """Something that belongs into the log of the server."""
+        """Write a connection event to the server log."""
 
 
 def log_event(peer: str, event: str, fields: dict[str, object]) -> None:
-    """Write down what happened to the connection of `peer`."""
+    """Log a connection event for the client `peer`, with its non-empty fields."""
     level = logging.WARNING if event in _WARNINGS else logging.INFO
     if logger.isEnabledFor(level):
         known = {name: value for name, value in fields.items() if value != ""}
@@ -89,12 +90,12 @@ def log_event(peer: str, event: str, fields: dict[str, object]) -> None:
 
 
 class ServerConnection(ABC):
-    """What all protocols share of a client. Thread-safe as far as the broker's lock goes."""
+    """The base class of a client connection in any protocol. Guarded by the broker's lock."""
 
     protocol: str = "AMQP 0-9-1"
-    """What administrators call what the client speaks."""
+    """The protocol name shown to administrators."""
     heartbeat_frame = b""
-    """Nothing where only the client has to show that it is there."""
+    """The encoded heartbeat; empty if only the client sends heartbeats."""
 
     def __init__(
         self, broker: Broker, settings: ServerSettings, peer: Peer, outlet: Outlet
@@ -110,87 +111,87 @@ class ServerConnection(ABC):
         self.user = ""
         self.client_properties: Table = {}
         self.model: Connection | None = None
-        """The connection to the virtual host, once there is one."""
+        """The model connection; `None` until a virtual host is opened."""
         self.channel_max = 0
         self.frame_max = 0
         self._begun: list[bytes] = []
-        """What `keep` was given, and what came since."""
+        """The incomplete frame passed to `keep_partial`, and the bytes received since."""
         self._missing = 0
         self.out: list[Piece] = []
-        """What is to be written."""
+        """Pending output."""
         self.weight = 0
-        """Bytes of answers in it."""
+        """Bytes of replies in `out`."""
         self.bulky = False
-        """Whether `take` gave pieces that are better written one by one than joined."""
+        """Whether the pieces from `take` should be written separately rather than joined."""
         self.publishes = 0
-        """Single publishes among the last bytes that came, where the protocol counts them."""
+        """Number of single publishes in the last read, if the protocol counts them."""
         self._answered = False
-        """Whether these bytes were answered."""
+        """Whether the last read produced any output."""
         self.ending = False
-        """Whether the socket is to be closed once everything is written."""
+        """Whether to close the socket once all output is written."""
         self.aborted = False
-        """Whether the socket is to be closed at once."""
+        """Whether to close the socket immediately."""
         self.discarding = False
-        """Whether what still comes is read and passed over, until the client closes the socket."""
+        """Whether input is read and discarded until the client closes the socket."""
         self._deadline = shared.timers.new(lambda _: self.abort(self._late))
         self._late = ""
         self.heartbeats = Heartbeats(shared.timers, self._beat, self._silent)
         self.told_blocked = False
         self.held: bytes | None = None
-        """What came from a publish on that has to wait at the gate, or is not read for now."""
+        """Input postponed by flow control or by a reply backlog; `None` while reading normally."""
         self._gated = False
-        """Whether it waits at the gate."""
+        """Whether the input is postponed because of flow control."""
         self._quiet = 0
-        """Until when the client is not told to wait."""
+        """The time before which no further blocked notification is sent."""
         self._later = shared.timers.new(self._tell_later)
         self.begin()
         self.wait_for(settings.handshake_timeout, "the handshake took too long")
 
-    # -- what a protocol says
+    # -- Protocol hooks
 
     @abstractmethod
     def begin(self) -> None:
-        """Set up what the protocol has besides. Called once, before anything can happen."""
+        """Initialize protocol-specific state. Called once by the constructor."""
 
     @abstractmethod
     def consume(self, data: bytes) -> None:
-        """Handle bytes, from where the last ones ended."""
+        """Parse and handle the next bytes from the client."""
 
     @abstractmethod
     def drain(self) -> None:
-        """Turn what lies in the outbox of the model into output."""
+        """Encode the deliveries and events in the model's delivery queue as output."""
 
     @abstractmethod
     def say_closing(self, error: AMQPError, class_id: int, method_id: int) -> None:
-        """Tell the client that the connection is closed, and because of which method, if any."""
+        """Send the protocol's close frame, with the error and the method that caused it, if any."""
 
     def say_blocked(self, words: str) -> bool:
-        """Tell the client why it has to wait; whether it understands that."""
+        """Notify the client that it is blocked, and return whether it supports the notification."""
         return False
 
-    def say_unblocked(self) -> None:  # noqa: B027 -- not every protocol has a word for it
-        """Tell the client, who was told to wait, that it goes on."""
+    def say_unblocked(self) -> None:  # noqa: B027 -- optional hook
+        """Notify a client that received a blocked notification that it may publish again."""
 
     def place(self) -> memoryview | None:
-        """Where the next bytes go, in the middle of a large body; None: they are for `receive`."""
+        """Return the buffer for the next bytes of a large body, or `None` to use `receive`."""
         return None
 
-    def placed(self, size: int) -> None:  # noqa: B027 -- where there is no place, nothing comes
-        """So many bytes came into that place."""
+    def placed(self, size: int) -> None:  # noqa: B027 -- optional hook
+        """Account for `size` bytes that were read into the buffer from `direct_buffer`."""
 
     def room(self) -> int:
-        """Bytes of deliveries that the client takes now."""
+        """Return how many bytes of deliveries the client can accept now."""
         return WINDOW
 
-    # -- in
+    # -- Input
 
     @property
     def reading(self) -> bool:
-        """Whether more bytes are wanted now."""
+        """Whether the owner should keep reading from the socket."""
         return self.held is None and not self.full
 
     def receive(self, data: bytes) -> None:
-        """Bytes came from the client."""
+        """Handle bytes received from the client."""
         if self.discarding:
             return
         self.heartbeats.heard = True
@@ -211,18 +212,18 @@ class ServerConnection(ABC):
             self.consume(data)
             self._answered = len(self.out) + len(outbox) != before
             if len(outbox) > EVENTS:
-                self.drain()  # what a client does not take is counted only as frames
+                self.drain()  # only encoded output counts towards the reply backlog
 
     def keep(self, begun: bytes, missing: int) -> None:
-        """Give these bytes to `consume` again, once at least so many have come behind them."""
+        """Buffer an incomplete frame; retry `consume` after `missing` more bytes arrive."""
         self._begun, self._missing = [begun], missing
 
     @property
     def waits(self) -> bool:
-        """Whether the last bytes were answered, and the client may have nothing to do until then.
+        """Whether the last read produced a reply that the client may be idly waiting for.
 
-        One with many deliveries to settle has. That is looked for in its first channels only, as
-        this is asked after each read.
+        A client with many unacked deliveries is not idle. Only its first few channels are checked,
+        because this is evaluated after every read.
         """
         if self._answered and self.model is not None:
             for channel in self.model.channels[:4]:
@@ -232,9 +233,10 @@ class ServerConnection(ABC):
 
     @property
     def anonymous(self) -> str:
-        """Who a client is that logs in without a name; empty: it may not (8).
+        """The user for SASL ANONYMOUS logins, or an empty string if they are disabled (8).
 
-        RabbitMQ logs it in as `guest` with the password `guest`: another password keeps it out.
+        RabbitMQ logs such a client in as `guest` with the password `guest`, so changing that
+        password disables anonymous logins.
         """
         name = self.settings.anonymous_user
         if name == GUEST and self.broker.users.guest_is_locked:
@@ -242,7 +244,7 @@ class ServerConnection(ABC):
         return name if self.broker.profile.anonymous_login else ""
 
     def log_in(self, mechanism: str, response: bytes) -> None:
-        """Find out who the client is. Raises as `authenticate`; a refusal is logged."""
+        """Authenticate the client and log a failure. Raises the errors of `authenticate`."""
         anonymous = self.anonymous
         try:
             self.user = authenticate(mechanism, response, self.broker.users, self.peer, anonymous)
@@ -251,7 +253,7 @@ class ServerConnection(ABC):
             raise
 
     def attach(self, vhost: str, client_id: str | None = None) -> None:
-        """Connect to a virtual host. Raises NotAllowed."""
+        """Open the model connection to a virtual host. Raises `NotAllowed`."""
         self.model = model = self.broker.attach(vhost, self.user, client_id, self)
         model.room = self.room()
         said = self.client_properties
@@ -261,15 +263,15 @@ class ServerConnection(ABC):
         self._deadline.clear()
         self.outlet.told("connected", user=self.user, vhost=vhost)
 
-    # -- out
+    # -- Output
 
     def write(self, data: bytes) -> None:
-        """An answer for the client."""
+        """Queue an encoded reply for sending."""
         self.weight += len(data)
         self.out.append(data)
 
     def take(self) -> list[Piece]:
-        """What is to be written now. A client that had to wait is served again if it can be."""
+        """Return and clear the pending output. Postponed input is resumed first, if possible."""
         with self.guard:
             self.notice()
             if self.held is not None and not self._gated:
@@ -283,7 +285,7 @@ class ServerConnection(ABC):
                     model.relieve(room)
             out, self.out = self.out, []
             if self.full:
-                self.outlet.woken()  # there is more to read
+                self.outlet.woken()  # reading can resume
             self.weight = 0
             if out:
                 self.heartbeats.sent = True
@@ -291,13 +293,16 @@ class ServerConnection(ABC):
 
     @property
     def full(self) -> bool:
-        """Whether so many answers wait to be written that nothing more is to be done."""
+        """Whether the unwritten replies have reached the limit at which input is postponed."""
         return self.weight >= BACKLOG
 
-    # -- publishers that have to wait
+    # -- Flow control
 
     def hold(self, data: bytes, at_gate: bool = False) -> None:
-        """What comes from here on has to wait."""
+        """Postpone `data` and all further input.
+
+        `blocked` means that flow control is the reason.
+        """
         self.held = data
         self._gated = at_gate
         self.heartbeats.excused = True
@@ -306,8 +311,10 @@ class ServerConnection(ABC):
             self.tell_blocked()
 
     def tell_blocked(self) -> None:
-        """Tell a client that wants to publish why it has to wait (16), if it still has to when it
-        may hear of it.
+        """Notify a blocked publisher of the reason (16).
+
+        During the quiet period after an unblock, the notification is deferred, and is sent only if
+        the client is still blocked by then.
         """
         words = self.gate.words
         if not self._gated or words is None or self.told_blocked:
@@ -323,7 +330,7 @@ class ServerConnection(ABC):
         self.outlet.woken()
 
     def go_on(self) -> None:
-        """Read what was held back: it does not have to wait any more."""
+        """Handle the postponed input, first notifying the client if it was reported as blocked."""
         data, self.held, self._gated = self.held, None, False
         if data is None:
             return
@@ -336,10 +343,10 @@ class ServerConnection(ABC):
         self.told_blocked = False
         self.consume(data)
 
-    # -- time
+    # -- Timers
 
     def wait_for(self, seconds: float, late: str) -> None:
-        """Give the client so many seconds; `late` is what is told of one that takes longer."""
+        """Abort the connection after `seconds`, logging `reason`, unless cleared first."""
         self._late = late
         self._deadline.set(self.now() + round(seconds * 1000))
 
@@ -351,20 +358,20 @@ class ServerConnection(ABC):
     def _silent(self) -> None:
         self.abort("missed heartbeats")
 
-    # -- the end
+    # -- Closing
 
     def notice(self) -> None:
-        """See whether the broker closed the connection by itself, or opened the gate for it."""
+        """Check whether the broker has closed this connection or lifted flow control, and react."""
         with self.guard:
             if self.state is OPEN and self.model is not None and self.model.closed:
                 self.fail(self.model.ended_by())
             if self._gated and self.gate.holds:
-                self.gate.when_open(self.outlet.woken)  # it may have been open meanwhile
+                self.gate.when_open(self.outlet.woken)  # it may have been lifted briefly
             elif self._gated:
                 self.go_on()
 
     def fail(self, error: AMQPError, class_id: int = 0, method_id: int = 0) -> None:
-        """Close the connection because of an error, and tell the client."""
+        """Close the connection because of an error, and send the error to the client."""
         with self.guard:
             if self.state in {CLOSING, CLOSED}:
                 return
@@ -380,23 +387,23 @@ class ServerConnection(ABC):
             self.outlet.woken()
 
     def close_model(self) -> None:
-        """The client is no client of the broker any more."""
+        """Encode the remaining deliveries and events, then close the model connection."""
         if self.model is not None:
             self.drain()
             self.model.wakes = False
             self.model.close()
 
     def hang_up(self, reason: str) -> None:
-        """Nothing more is read, and the socket closed when everything is written."""
+        """Stop reading, and close the socket once all output is written."""
         self.end(reason)
         self.ending = True
         self.outlet.woken()
 
     def part(self, reason: str) -> None:
-        """The client closes the connection, and then the socket: until then all is discarded.
+        """Discard further input until the client closes the socket, after a client-initiated close.
 
-        What it had on its way would otherwise find a closed socket, which resets the connection,
-        and the client would lose the answer to its `connection.close`.
+        If the server closed first, data still in flight from the client would cause a TCP reset,
+        and the client would lose the reply to its `connection.close`.
         """
         self.end(reason)
         self.discarding = True
@@ -404,7 +411,7 @@ class ServerConnection(ABC):
         self.outlet.woken()
 
     def abort(self, reason: str) -> None:
-        """Close the socket at once."""
+        """Close the socket immediately, discarding pending output."""
         with self.guard:
             self.close_model()
             self.end(reason)
@@ -412,13 +419,13 @@ class ServerConnection(ABC):
             self.outlet.woken()
 
     def lost(self) -> None:
-        """The socket is gone."""
+        """Clean up after the socket has closed."""
         with self.guard:
             self.close_model()
             self.end("the client is gone")
 
     def end(self, reason: str) -> None:
-        """Nothing that comes counts any more, nor what came and was not handled."""
+        """Enter the `CLOSED` state: stop the timers, and discard unhandled and future input."""
         if reason and self.state is not CLOSED:
             self.outlet.told("closed", reason=reason, user=self.user)
         self.state = CLOSED

@@ -1,8 +1,8 @@
-"""Logging in: what a client sends for a mechanism, and who it is then.
+"""SASL authentication: parses each mechanism's response and identifies the user.
 
 Source: RabbitMQ documentation, "Authentication, Authorisation, Access Control"; RabbitMQ's
-`rabbit_auth_mechanism_plain`, `rabbit_auth_mechanism_amqplain`, `rabbit_auth_mechanism_ssl` for
-what is sent, RFC 4616 for PLAIN.
+`rabbit_auth_mechanism_plain`, `rabbit_auth_mechanism_amqplain` and `rabbit_auth_mechanism_ssl` for
+the formats; RFC 4616 for PLAIN.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from ..wire.amqp import decode_table
 
 
 class LoginRefused(AccessRefused):
-    """403: nobody may log in like that. What the client is told does not say why; `reason` does."""
+    """Authentication failed (403). The reply text is generic; `reason` has the details."""
 
     def __init__(self, mechanism: str, user: str, reason: str) -> None:
         super().__init__(
@@ -26,28 +26,28 @@ class LoginRefused(AccessRefused):
         )
         self.user = user
         self.reason = reason
-        """For the log of the server; never the password."""
+        """The cause, for the server log. It never contains the password."""
 
 
 @dataclass(slots=True)
 class Peer:
-    """Who is at the other end of a socket, as far as the socket knows."""
+    """Socket-level information and traffic counters for one client."""
 
     loopback: bool
-    """Whether it is on this machine."""
+    """Whether the client connected from this machine."""
     certificate: Mapping[str, object] | None = None
-    """Its certificate, if it has one that was checked, as `SSLSocket.getpeercert` gives it."""
+    """The verified client certificate, if any, as returned by `SSLSocket.getpeercert`."""
     address: tuple[str, int] | None = None
-    """Its host and port, and then ours; None for a Unix socket."""
+    """The client's host and port (`own_address` is the server's); `None` for a Unix socket."""
     own_address: tuple[str, int] | None = None
     cipher: tuple[str, str, int] | None = None
-    """With TLS: what encrypts, the version and bits, as `SSLSocket.cipher` gives them."""
+    """The TLS cipher name, protocol version and key bits, as returned by `SSLSocket.cipher`."""
     protocol: str = "amqp091"
-    """What it speaks, in the word that RabbitMQ's metrics have for it."""
+    """The client's protocol, as labelled in RabbitMQ's metrics."""
     mechanism: str = ""
-    """By which it logged in."""
+    """The SASL mechanism that the client authenticated with."""
     received: int = 0
-    """Bytes that came from it, how often something did, and the same of what went there."""
+    """Bytes received. `reads`, `sent` and `writes` count reads, bytes sent and writes."""
     reads: int = 0
     sent: int = 0
     writes: int = 0
@@ -59,7 +59,10 @@ class Peer:
 
 
 def mechanisms(peer: Peer, anonymous: str = "") -> str:
-    """The mechanisms that are offered, as AMQP lists them; `anonymous` as for `authenticate`."""
+    """Return the offered SASL mechanisms, separated by spaces.
+
+    See `authenticate` for `anonymous`.
+    """
     others = (" EXTERNAL" if peer.certificate else "") + (" ANONYMOUS" if anonymous else "")
     return "PLAIN AMQPLAIN" + others
 
@@ -67,9 +70,10 @@ def mechanisms(peer: Peer, anonymous: str = "") -> str:
 def authenticate(
     mechanism: str, response: bytes, users: Users, peer: Peer, anonymous: str = ""
 ) -> str:
-    """Who logs in. Raises LoginRefused, and CommandInvalid for an unknown mechanism.
+    """Verify a SASL response, count the attempt, and return the user name.
 
-    `anonymous` is the user that everybody is who does not say more; empty: nobody may do that.
+    `anonymous` is the user for the ANONYMOUS mechanism; an empty string disables it. Raises
+    `LoginRefused`, or `CommandInvalid` for an unknown mechanism.
     """
     try:
         name = _verified_user(mechanism, response, users, peer, anonymous)
@@ -128,7 +132,7 @@ def _read_plain(response: bytes) -> tuple[str, bytes] | None:
 
 
 def _read_amqplain(response: bytes) -> tuple[str, bytes] | None:
-    """A field table without its length in front, with LOGIN and PASSWORD."""
+    """Parse an AMQPLAIN response: a LOGIN and PASSWORD table without its length prefix."""
     try:
         table, _ = decode_table(struct.pack(">I", len(response)) + response)
     except SyntaxInvalid:
@@ -142,7 +146,7 @@ def _read_amqplain(response: bytes) -> tuple[str, bytes] | None:
 
 
 def _common_name(certificate: Mapping[str, object]) -> str | None:
-    """The common name of a certificate's subject; None without one, or with several."""
+    """Return the common name of a certificate's subject, or `None` unless there is exactly one."""
     subject = certificate.get("subject")
     if not isinstance(subject, tuple):
         return None

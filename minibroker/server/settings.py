@@ -1,6 +1,6 @@
-"""The settings of a server: one table, which the flags, the files and the help of `serve` read.
+"""Server settings. One table drives the flags, configuration files and help of `minibroker serve`.
 
-`ServerSettings` is the part of them that a program gives to `Broker.listen`.
+`ServerSettings` is the subset that an application passes to `Broker.listen`.
 """
 
 from __future__ import annotations
@@ -22,40 +22,56 @@ RANGES = {
     "frame_max": (8192, 1 << 31),
     "native_frame_max": (8192, 1 << 31),
 }
-"""The least and the most of a number that is offered to clients."""
+"""The minimum and maximum of each value that is negotiated with clients."""
 UNITS = {"": 1, "k": 1000, "m": 1000**2, "g": 1000**3, "ki": 1024, "mi": 1024**2, "gi": 1024**3}
 WORDS = {"yes": True, "true": True, "on": True, "1": True,
          "no": False, "false": False, "off": False, "0": False}  # fmt: skip
 LOCAL = {"localhost": "127.0.0.1", "127.0.0.1": "127.0.0.1", "::1": "::1"}
-"""Names of this machine, as only this machine knows it."""
+"""Loopback host names, and the address that each maps to."""
 CENTURIES = 10.0**9
-"""Seconds: a clock that a test moves makes nobody late."""
+"""A timeout in seconds so long that advancing a test clock never triggers it."""
 
 
 @dataclass(frozen=True, slots=True)
 class ServerSettings:
-    """The settings of a server; the defaults are RabbitMQ's. Unchanging.
+    """Protocol limits and timeouts of a server. Immutable; the defaults are RabbitMQ's.
 
-    Raises ValueError that names a value out of its range.
+    Args:
+        channel_max: Maximum number of open channels per connection, up to 65,535. 0 leaves only the
+            protocol's limit.
+        frame_max: Maximum AMQP frame size in bytes, at least 8,192. 0 means no limit.
+        native_frame_max: Maximum frame payload in the native protocol, in bytes, at least 8,192.
+        heartbeat: Heartbeat timeout proposed to clients, in seconds. 0 proposes none.
+        handshake_timeout: Seconds that a client has to complete the handshake.
+        close_timeout: Seconds that a client has to complete the closing handshake.
+        refusal_delay: Seconds before disconnecting a client whose login failed and that does not
+            support authentication failure notifications.
+        anonymous_user: The user for SASL ANONYMOUS logins. An empty string disables them.
+
+    Raises:
+        ValueError: A value is out of range. The message names it.
     """
 
     channel_max: int = 2047
-    """Channels that a connection may have open at one time; 0 for no limit but the protocol's."""
+    """Maximum number of open channels per connection; 0 leaves only the protocol's limit."""
     frame_max: int = 131_072
-    """Bytes of a frame; 0 for no limit."""
+    """Maximum AMQP frame size in bytes; 0 means no limit."""
     native_frame_max: int = 1 << 20
-    """Bytes of a frame's payload in the native protocol."""
+    """Maximum size in bytes of a frame's payload in the native protocol."""
     heartbeat: int = 60
-    """Seconds that are proposed to clients; 0 for none."""
+    """Heartbeat timeout proposed to clients, in seconds; 0 proposes none."""
     handshake_timeout: float = 10.0
-    """Seconds from connecting to `connection.open`; whoever takes longer is dropped."""
+    """Seconds allowed from connecting to `connection.open`. Slower clients are disconnected."""
     close_timeout: float = 30.0
     """Seconds that a client has to answer `connection.close`, or to close the socket after the
-    answer to its own."""
+    server has answered the client's own `connection.close`.
+    """
     refusal_delay: float = 3.0
-    """Seconds before a refused login is dropped that does not understand `connection.close`."""
+    """Seconds before disconnecting a client whose login failed, if it does not support being
+    notified with `connection.close`.
+    """
     anonymous_user: str = GUEST
-    """Who AMQP clients are that log in without a name (SASL ANONYMOUS); empty: they may not."""
+    """The user for AMQP clients that log in with SASL ANONYMOUS; empty disables such logins."""
 
     def __post_init__(self) -> None:
         for name, (least, most) in RANGES.items():
@@ -68,12 +84,12 @@ class ServerSettings:
 
 
 class OptionError(ValueError):
-    """An option that cannot be used. The text names it, where it comes from, and its value."""
+    """An option is invalid. The message names the option, its origin and its value."""
 
 
 @dataclass(frozen=True, slots=True)
 class Option:
-    """One option: its name on the command line without dashes, and in the file."""
+    """One option of `minibroker serve`. `name` is both its flag (without `--`) and its file key."""
 
     name: str
     parse: Callable[[str], Any]
@@ -81,15 +97,15 @@ class Option:
     help: str
     default: Any = None
     several: bool = False
-    """Whether it may be given more than once."""
+    """Whether the option may be given more than once."""
     in_tests: Any = None
-    """The default with --test, where that is another one."""
+    """The default with `--test`, if it differs."""
     flag: bool = False
-    """Whether it stands alone on the command line: its value is yes, or no elsewhere."""
+    """Whether the option is a flag on the command line. Elsewhere its value is yes or no."""
 
     @property
     def key(self) -> str:
-        """The name as Python and the environment have it, with `_` for `-`."""
+        """The name with `_` instead of `-`, as used in Python and in environment variables."""
         return self.name.replace("-", "_")
 
 
@@ -154,7 +170,7 @@ def _path(text: str) -> str:
 
 
 def parse_name(text: str) -> str:
-    """The name of a user or a virtual host. Raises ValueError that says what one is."""
+    """Validate the name of a user or virtual host. Raises `ValueError` if its length is invalid."""
     if not 0 < len(text.encode()) <= LONGEST_NAME:
         raise ValueError(f"1 to {LONGEST_NAME} bytes are wanted")
     return text
@@ -182,7 +198,7 @@ def _yes(text: str) -> bool:
 
 
 def _address(text: str) -> tuple[str, int]:
-    """The host and the port of `[HOST:]PORT`; without a host it is this machine."""
+    """Parse `[HOST:]PORT` into a host and port. The default host is the loopback address."""
     host, colon, port = text.rpartition(":")
     host = host.strip("[]") if colon else "localhost"
     if not host:
@@ -271,11 +287,11 @@ OPTIONS = (
            "HTTP, from this machine only; a free port by default", in_tests=("127.0.0.1", 0)),
 )  # fmt: skip
 OF_PROFILE = ("consumer_timeout", "max_message_size")
-"""The settings that a profile has, unless they are said."""
+"""The options that override a value of the profile."""
 LISTEN = ("host", "port", "unix", "tls-cert", "tls-key", "tls-ca", "tls-verify")
-"""The keys of a table `[[listen]]`: one listener more."""
+"""The keys of a `[[listen]]` table, which adds a listener."""
 USER = ("name", "password", "tags", "permissions")
-"""The keys of a table `[[users]]`."""
+"""The keys of a `[[users]]` table."""
 
 
 def _given(values: Mapping[str, Any], keys: Collection[str]) -> dict[str, Any]:
@@ -284,10 +300,10 @@ def _given(values: Mapping[str, Any], keys: Collection[str]) -> dict[str, Any]:
 
 
 def profile_of(values: Mapping[str, Any]) -> Profile:
-    """The profile that settings name, with what they say themselves."""
+    """Return the profile selected by the option values, with their overrides applied."""
     return replace(get_profile(values["profile"]), **_given(values, OF_PROFILE))
 
 
 def server_settings_of(values: Mapping[str, Any]) -> ServerSettings:
-    """The settings that are fields of `ServerSettings`, by the same name."""
+    """Build `ServerSettings` from the option values that have the same names as its fields."""
     return ServerSettings(**_given(values, [each.name for each in fields(ServerSettings)]))

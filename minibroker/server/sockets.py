@@ -1,6 +1,6 @@
-"""Sockets that listen, and what a URL says of them.
+"""Creates listening sockets and the URLs that reach them.
 
-`localhost` is 127.0.0.1 and ::1 with one port, because many clients try ::1 first.
+`localhost` binds both 127.0.0.1 and ::1 on the same port, because many clients try ::1 first.
 """
 
 from __future__ import annotations
@@ -19,41 +19,42 @@ from typing import Any
 from ..common.unix_sockets import AF_UNIX, unix_socket
 
 BACKLOG = 4096
-"""Connections that wait to be accepted."""
+"""The `listen` backlog: connections that may wait to be accepted."""
 ATTEMPTS = 20
-"""Free ports that are tried until one is free for both addresses of localhost."""
+"""Number of ephemeral ports to try in order to find one that is free on all addresses."""
 _SHARING: int = getattr(socket, "SO_EXCLUSIVEADDRUSE", socket.SO_REUSEADDR)
-"""Lets a port be used again at once. On Windows `SO_REUSEADDR` would let anybody take one that is
-in use, and the other one keeps it."""
+"""The socket option that allows rebinding a port immediately. On Windows, `SO_REUSEADDR` would let
+any process take over a port in use, so `SO_EXCLUSIVEADDRUSE` is used there.
+"""
 MISSING = {errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT, errno.EPROTONOSUPPORT}
-"""Errors that say that the machine does not have an address family."""
+"""Error codes that mean that the machine does not support an address family."""
 
 
 @dataclass(slots=True)
 class Listener:
-    """A socket that listens, as administrators see it."""
+    """A description of a listening socket, as shown to administrators."""
 
     protocol: str
-    """As RabbitMQ calls it: amqp, amqp/ssl, http."""
+    """The protocol as RabbitMQ names it, such as `amqp`, `amqp/ssl` or `http`."""
     address: str
     port: int
-    """0 for a Unix socket."""
+    """The TCP port, or 0 for a Unix socket."""
     context: ssl.SSLContext | None = None
 
     @classmethod
     def of(
         cls, made: socket.socket, protocol: str, context: ssl.SSLContext | None = None
     ) -> Listener:
-        """What listens on a socket, with TLS if there is a context."""
+        """Describe a listening socket. Pass `context` if it uses TLS."""
         name = made.getsockname()
         address, port = (name, 0) if made.family == AF_UNIX else name[:2]
         return cls(protocol if context is None else f"{protocol}/ssl", address, port, context)
 
 
 def listening(host: str, port: int) -> list[socket.socket]:
-    """Sockets that listen on all addresses of a host, all on one port. Raises OSError.
+    """Return listening sockets for all addresses of a host, on one port. Raises `OSError`.
 
-    Port 0 takes a free one. An address family that the machine does not have is left out.
+    Port 0 picks a free port. Address families that the machine does not support are skipped.
     """
     for _ in range(0 if port else ATTEMPTS - 1):
         try:
@@ -93,8 +94,8 @@ def _addresses(host: str) -> list[tuple[int, str]]:
 
 
 def _listen(family: int, address: str, port: int) -> socket.socket:
-    # asyncio sets TCP_NODELAY only on sockets that name their protocol. Without it a second small
-    # write waits for the client's delayed ACK: 40 ms.
+    # asyncio sets TCP_NODELAY only on sockets created with an explicit protocol. Without it, a
+    # second small write waits 40 ms for the client's delayed ACK.
     made = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
     try:
         made.setsockopt(socket.SOL_SOCKET, _SHARING, 1)
@@ -109,16 +110,16 @@ def _listen(family: int, address: str, port: int) -> socket.socket:
 
 
 def listening_at(address: Any, family: socket.AddressFamily) -> socket.socket:
-    """A socket that listens where one listened before, by its own name for it. Raises OSError."""
+    """Return a listening socket for an address from `getsockname`. Raises `OSError`."""
     if family == AF_UNIX:
         return listening_unix(address)
     return _listen(family, *address[:2])
 
 
 def listening_unix(path: str) -> socket.socket:
-    """A Unix socket that listens at a path; one that nobody listens at any more is replaced.
+    """Return a Unix socket listening at `path`, replacing a stale socket file.
 
-    Raises OSError: EADDRINUSE when somebody does.
+    Raises `OSError`, with `EADDRINUSE` if another server is listening there.
     """
     made = unix_socket()
     try:
@@ -143,11 +144,12 @@ def _remove_stale(path: str) -> None:
 
 
 def give_back_in_child(numbers: Iterable[int]) -> None:
-    """In a forked child: close sockets that an event loop of the parent has, by their descriptors.
+    """In a forked child, release the sockets that belong to the parent's event loop.
 
-    As long as the child had them, a port would stay in use and clients would not hear that their
-    connection is closed. The loop's own objects cannot close them: that would take them out of the
-    parent's `epoll`, which is shared, too. So each number stays in use, for nothing.
+    While the child holds them, the port stays in use and clients do not see their connections
+    close. Closing them through the loop's objects would also remove them from the `epoll` instance
+    shared with the parent. Each descriptor is therefore redirected to the null device, which keeps
+    its number reserved.
     """
     nothing = os.open(os.devnull, os.O_RDWR)
     for number in numbers:
@@ -157,10 +159,10 @@ def give_back_in_child(numbers: Iterable[int]) -> None:
 
 
 def url_of(made: socket.socket, tls: bool, protocol: str = "amqp") -> str:
-    """The URL by which a client of a protocol reaches a listening socket.
+    """Return the URL at which clients of `protocol` reach a listening socket.
 
-    Without a last slash, after which many clients expect a virtual host: theirs would be the one
-    without a name (RabbitMQ URI Specification).
+    The URL has no trailing slash, because many clients would read that as the virtual host with an
+    empty name (RabbitMQ URI Specification).
     """
     scheme = f"{protocol}s" if tls else protocol
     if made.family == AF_UNIX:
@@ -174,7 +176,7 @@ def url_of(made: socket.socket, tls: bool, protocol: str = "amqp") -> str:
 
 
 def is_loopback(peer: object) -> bool:
-    """Whether an address, as `getpeername` gives it, is of this machine; Unix sockets are."""
+    """Return whether a `getpeername` address is a loopback address or a Unix socket."""
     if not isinstance(peer, tuple):
         return True
     try:

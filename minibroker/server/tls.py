@@ -1,4 +1,4 @@
-"""TLS for servers: a context from files, and the same context with other files."""
+"""Server-side TLS: build an SSL context from certificate files, and reload it at run time."""
 
 from __future__ import annotations
 
@@ -13,21 +13,29 @@ logger = logging.getLogger("minibroker.server")
 
 
 class ServerContext(ssl.SSLContext):
-    """A context that can be reloaded: connections begin with the newest one.
+    """An SSL context whose certificates can be replaced for new connections.
 
-    Another context, and not this one with other files: what was loaded cannot be taken out, and
-    with a session that it remembers a client gets in without the check of its certificate.
+    Create it with `server_context` and update it with `reload_context`. A reload delegates to a new
+    context instead of changing this one, because loaded CA certificates cannot be removed, and
+    because a cached TLS session would let a client skip certificate verification.
     """
 
     newest: ServerContext | None = None
-    """What `reload_context` made."""
+    """The context from the latest `reload_context` call, or `None` before the first."""
     certificate = ""
-    """The file that it is from."""
+    """The path of the certificate file that this context was loaded from."""
 
     def expires(self) -> float:
-        """When the certificate ends, in seconds since 1970. Raises OSError without its file."""
+        """Return the expiry time of the current certificate.
+
+        Returns:
+            Seconds since the Unix epoch.
+
+        Raises:
+            OSError: The certificate file cannot be read.
+        """
         context = self if self.newest is None else self.newest
-        decode = ssl._ssl._test_decode_cert  # type: ignore[attr-defined]  # no public way to it
+        decode = ssl._ssl._test_decode_cert  # type: ignore[attr-defined]  # no public API
         found = decode(context.certificate)
         return ssl.cert_time_to_seconds(found["notAfter"])
 
@@ -39,7 +47,18 @@ class ServerContext(ssl.SSLContext):
         server_hostname: str | bytes | None = None,
         session: ssl.SSLSession | None = None,
     ) -> ssl.SSLObject:
-        """The TLS of one connection; event loops call it."""
+        """Create the TLS state for one connection from the newest context. Event loops call this.
+
+        Args:
+            incoming: The buffer of encrypted bytes received.
+            outgoing: The buffer of encrypted bytes to send.
+            server_side: Whether this is the server end of the connection.
+            server_hostname: The host name to verify, for the client end.
+            session: A TLS session to resume, for the client end.
+
+        Returns:
+            The `ssl.SSLObject` for the connection.
+        """
         wrap = super().wrap_bio if self.newest is None else self.newest.wrap_bio
         return wrap(incoming, outgoing, server_side, server_hostname, session)
 
@@ -47,19 +66,24 @@ class ServerContext(ssl.SSLContext):
 def server_context(
     certificate: str, key: str | None = None, authority: str | None = None, required: bool = True
 ) -> ServerContext:
-    """A context for a server, TLS 1.2 or newer. Handshakes that fail are logged.
+    """Create a server-side SSL context that requires TLS 1.2 or newer and logs failed handshakes.
 
     Args:
-        certificate: file with the server's certificate, and those between it and its authority.
-        key: file with its private key; None: it is in the same file.
-        authority: file with the certificates that those of clients are checked against; None:
-            clients are not asked for one.
-        required: whether a client without a certificate is refused, where there is an `authority`.
+        certificate: Path of the PEM file with the server certificate and any intermediate
+            certificates.
+        key: Path of the unencrypted private key. `None` reads it from the certificate file.
+        authority: Path of the CA certificates used to verify clients. With `None`, clients are not
+            asked for a certificate.
+        required: Whether to reject clients without a certificate. Applies only with `authority`.
 
-    Raises ValueError that names the file that cannot be read or is no such thing.
+    Returns:
+        A context to pass as `tls` to `Broker.listen` or `Server.listen`.
+
+    Raises:
+        ValueError: A file is unreadable or has invalid contents. The message names the file.
     """
     context = ServerContext(ssl.PROTOCOL_TLS_SERVER)
-    context.minimum_version = ssl.TLSVersion.TLSv1_2  # some builds of Python leave it to OpenSSL
+    context.minimum_version = ssl.TLSVersion.TLSv1_2  # some Python builds use OpenSSL's default
     context.sslobject_class = _Handshake
     try:
         chain = readable(certificate, "certificate")
@@ -85,16 +109,25 @@ def reload_context(
     authority: str | None = None,
     required: bool = True,
 ) -> None:
-    """Use what is in the files now for connections to come; those that are there stay.
+    """Reload the certificate files for new connections. Existing connections are not affected.
 
-    The arguments are those of `server_context`. Raises ValueError as it does, and then the context
-    is as it was.
+    Args:
+        context: The context to update, as returned by `server_context`.
+        certificate: Path of the PEM file with the server certificate and any intermediate
+            certificates.
+        key: Path of the unencrypted private key. `None` reads it from the certificate file.
+        authority: Path of the CA certificates used to verify clients. With `None`, clients are not
+            asked for a certificate.
+        required: Whether to reject clients without a certificate. Applies only with `authority`.
+
+    Raises:
+        ValueError: A file is unreadable or has invalid contents. The context is then unchanged.
     """
     context.newest = server_context(certificate, key, authority, required)
 
 
 class _Handshake(ssl.SSLObject):
-    """The TLS of one connection: says why a handshake failed, which asyncio keeps to itself."""
+    """An `SSLObject` that logs why a handshake failed, which asyncio does not report."""
 
     def do_handshake(self) -> None:
         try:

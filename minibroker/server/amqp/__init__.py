@@ -1,7 +1,7 @@
-"""The server's side of AMQP 0-9-1, without sockets: bytes in, bytes out.
+"""The server side of AMQP 0-9-1, without I/O.
 
-`amqp_connection` reads frames, `publishing` the messages among them; `handshake` is all before
-`connection.open-ok`; `deliveries` are the way out.
+`amqp_connection` parses frames, `publishing` reads published messages, `handshake` covers
+everything up to `connection.open-ok`, and `deliveries` encodes outgoing messages.
 """
 
 from __future__ import annotations

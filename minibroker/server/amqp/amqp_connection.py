@@ -1,6 +1,7 @@
-"""One client's connection in AMQP 0-9-1: frames in, frames out. No socket, no clock, no thread.
+"""One AMQP 0-9-1 client connection. It owns no socket, clock or thread.
 
-Publishes and acks, of which there are most, are handled without being made into records first.
+Publishes and acks are the most frequent methods, so a fast path handles them without building
+method records.
 """
 
 from __future__ import annotations
@@ -30,26 +31,26 @@ HIGHEST = (1 << 64) - 1
 
 
 class AMQPConnection(MethodConnection):
-    """A client that speaks AMQP 0-9-1. Thread-safe as far as the broker's lock goes."""
+    """The server side of an AMQP 0-9-1 connection. Guarded by the broker's lock."""
 
     heartbeat_frame = HEARTBEAT_FRAME
     deliveries: Deliveries
 
     def begin(self) -> None:
-        """Set up reading and writing, with the least `frame_max` until the client has chosen."""
+        """Create the reader and encoder, with the minimum `frame_max` until it is negotiated."""
         super().begin()
         least = self.broker.profile.frame_min
-        self.deliveries = Deliveries(least)  # pyright: ignore[reportIncompatibleVariableOverride]  # its own kind
+        self.deliveries = Deliveries(least)  # pyright: ignore[reportIncompatibleVariableOverride]  # narrower type
         self.properties = PropertiesMemo(decoded)
         self.publisher = Publisher(self.properties)
         self.reader = FrameReader(self._frame, self._hot, least)
         self.speaks_0_8 = False
-        """Whether the client speaks AMQP 0-8."""
+        """Whether the client uses AMQP 0-8."""
 
-    # -- in
+    # -- Input
 
     def consume(self, data: bytes) -> None:
-        """Handle bytes, from where the last ones ended."""
+        """Parse and handle the next bytes from the client."""
         if self.state is GREETING:
             if len(data) < GREETING_SIZE:
                 self.keep(data, GREETING_SIZE - len(data))
@@ -67,10 +68,13 @@ class AMQPConnection(MethodConnection):
             self.hold(rest, self._gated)
 
     def _hot(self, number: int, data: bytes, at: int) -> int:
-        """Handle publishes, or an ack, that begin at `at`; where they end, or `at` for none."""
+        """Handle the publishes or acks that start at offset `at`, if any.
+
+        Returns the offset after the handled frames, or `at` if the fast path does not apply.
+        """
         channel = self.channels.get(number)
         if channel is None or channel.content is not None or channel.closing or len(data) - at < 21:
-            return at  # no message and no ack is shorter
+            return at  # 21 bytes is the size of an ack, and every publish is longer
         size, code = _read_head(data, at + 3)
         after = at
         if code == PUBLISH:
@@ -84,7 +88,10 @@ class AMQPConnection(MethodConnection):
         return after if self.state is not CLOSED else len(data)
 
     def _settle(self, channel: FramedChannel, data: bytes, at: int) -> int:
-        """Handle an ack, and those of the next deliveries that follow it; where that ends."""
+        """Handle an ack and any directly following acks of consecutive tags.
+
+        Returns the offset after the last ack handled.
+        """
         first, bits = _read_ack(data, at + 11)
         begin, last, at = data[at : at + 11], first, at + 21
         try:
@@ -99,7 +106,7 @@ class AMQPConnection(MethodConnection):
         return at
 
     def _frame(self, kind: int, number: int, payload: bytes) -> str | None:
-        """Handle a frame, unless it has to wait."""
+        """Handle one frame, or return `LATER` if flow control blocks it."""
         if self.gate.holds and self._has_to_wait(kind, number, payload):
             self._gated = True
             return LATER
@@ -115,14 +122,17 @@ class AMQPConnection(MethodConnection):
         return STOP if self.state is CLOSED or self.full else None
 
     def _has_to_wait(self, kind: int, number: int, payload: bytes) -> bool:
-        """Whether a frame belongs to a publish, at the gate that is shut."""
+        """Return whether a frame is part of a publish on an open channel."""
         channel = self.channels.get(number)
         if channel is None or channel.closing:
             return False
         return kind in {HEADER, BODY} or (kind == METHOD and payload[:4] == PUBLISH_IDS)
 
     def _content(self, kind: int, number: int, payload: bytes) -> None:
-        """A header, or a piece of a body, came. Raises UnexpectedFrame where no channel is."""
+        """Handle a content header or body frame.
+
+        Raises `UnexpectedFrame` for an unknown channel.
+        """
         channel = self.channels.get(number)
         if self.state is CLOSING or (channel is not None and channel.closing):
             return
@@ -139,16 +149,16 @@ class AMQPConnection(MethodConnection):
             self.refused(channel, error, *ids)
 
     def new_channel(self, number: int, model: Channel) -> FramedChannel:
-        """A channel whose content comes in frames."""
+        """Create a channel that assembles content from header and body frames."""
         return FramedChannel(self, number, model)
 
     def end(self, reason: str) -> None:
-        """Forget the frame that has begun, too."""
+        """Mark the connection closed and discard any partially received frame."""
         super().end(reason)
         self.reader.clear()
 
     def handshake_method(self, method: MethodRecord) -> bool:
-        """Take the step of the handshake that a method stands for; whether it may come now."""
+        """Run the handshake step for a method, and return whether it is valid in this state."""
         step = STEPS.get((self.state, type(method)))
         if step is not None:
             step(self, method)

@@ -1,7 +1,7 @@
-"""What lies in a connection's outbox, as frames.
+"""Encodes a connection's outgoing messages as AMQP 0-9-1 frames.
 
-A delivery is two packings, one of them with what is remembered of its consumer, exchange and
-routing key; generic encoding takes four times as long.
+A delivery takes two `struct.pack` calls, one of which uses a template cached per consumer, exchange
+and routing key. The generic encoder takes four times as long.
 """
 
 from __future__ import annotations
@@ -25,22 +25,25 @@ _END = b"\xce"
 
 
 class Deliveries:
-    """Encodes for one connection. Not thread-safe."""
+    """Encodes the deliveries of one connection. Not thread-safe."""
 
     __slots__ = ("_begun", "frame_max", "most")
 
     def __init__(self, frame_max: int) -> None:
         self.frame_max = frame_max
         self.most = frame_max - FRAME_OVERHEAD if frame_max else 1 << 62
-        """Bytes of a body that fit one frame."""
+        """Maximum number of body bytes in one frame."""
         self._begun: dict[tuple[Consumer, str, str], tuple[Callable[..., bytes], bytes, bytes]] = {}
 
     def forget(self) -> None:
-        """Consumers have ended."""
+        """Drop the cached templates. Called when consumers are cancelled."""
         self._begun.clear()
 
     def deliver(self, entry: Entry, out: list[Piece]) -> None:
-        """Append the frames of `basic.deliver`. Raises what `encode_properties` raises."""
+        """Append the frames of a `basic.deliver` to `out`.
+
+        Raises the errors of `encode_properties`.
+        """
         message = entry.message
         consumer = entry.consumer
         assert consumer is not None
@@ -61,7 +64,11 @@ class Deliveries:
     def _begin(
         self, key: tuple[Consumer, str, str], number: int
     ) -> tuple[Callable[..., bytes], bytes, bytes]:
-        """What packs the frame of the method and the next one's beginning, and what is constant."""
+        """Build and cache the template for one consumer, exchange and routing key.
+
+        Returns a function that packs the method frame and the start of the header frame, followed
+        by the two constant byte strings that the function takes.
+        """
         consumer, exchange, routing_key = key
         tag = encode_short_text(consumer.tag)
         route = encode_short_text(exchange) + encode_short_text(routing_key)
@@ -77,6 +84,6 @@ class Deliveries:
     def content(
         self, number: int, method: MethodRecord, message: Message, out: list[Piece]
     ) -> None:
-        """Append the frames of a method that carries a message, `basic.return` or `get-ok`."""
+        """Append the frames of a `basic.return` or `basic.get-ok` and its message to `out`."""
         header = encoded_once(message.properties)
         out += content_frames(number, method, header, message.body, self.frame_max)

@@ -1,7 +1,8 @@
-"""Everything before `connection.open-ok`: version, login, tuning, virtual host.
+"""The AMQP 0-9-1 handshake: protocol version, authentication, tuning and virtual host.
 
-A step that is not in `STEPS` may not come. Source: AMQP 0-9-1 section 2.2.4, RabbitMQ's
-`rabbit_reader` for the texts, RabbitMQ documentation, "Authentication Notifications".
+A method that `STEPS` does not list for the current state is a protocol error. Source: AMQP 0-9-1
+section 2.2.4; RabbitMQ's `rabbit_reader` for the reply texts; RabbitMQ documentation,
+"Authentication Notifications".
 """
 
 from __future__ import annotations
@@ -24,11 +25,11 @@ if TYPE_CHECKING:
     from .amqp_connection import AMQPConnection
 
 HEADERS = {PROTOCOL_HEADER, b"AMQP\x01\x01\x00\x09"}
-"""AMQP 0-9-1, and 0-9, which is the same to its clients."""
+"""The protocol headers of AMQP 0-9-1 and 0-9, which are equivalent for clients."""
 HEADERS_0_8 = {b"AMQP\x01\x01\x08\x00", b"AMQP\x01\x01\x09\x01"}
-"""AMQP 0-8, as most write it and as its specification does."""
+"""The protocol headers of AMQP 0-8: the one most clients send, and the one in the specification."""
 AMQP_1 = {b"AMQP\x00\x01\x00\x00", b"AMQP\x02\x01\x00\x00", b"AMQP\x03\x01\x00\x00"}
-"""AMQP 1.0: plain, behind TLS, behind a login (amqp-1.0 part 2, 2.2)."""
+"""The protocol headers of AMQP 1.0: plain, TLS and SASL (AMQP 1.0 part 2, 2.2)."""
 CAPABILITIES = (
     "publisher_confirms",
     "exchange_exchange_bindings",
@@ -43,7 +44,7 @@ CAPABILITIES = (
 
 
 def server_properties(profile: Profile) -> Table:
-    """What the server says of itself; product and version are those of the profile (13)."""
+    """Return the server properties. Product and version come from the profile (13)."""
     return {
         "capabilities": dict.fromkeys(CAPABILITIES, True),
         "cluster_name": "minibroker@localhost",
@@ -56,9 +57,10 @@ def server_properties(profile: Profile) -> Table:
 
 
 def greet(connection: AMQPConnection, header: bytes) -> None:
-    """The first eight bytes: begin, or say what is spoken here and hang up (1).
+    """Start the handshake, or answer an unsupported protocol header with 0-9-1's and close (1).
 
-    RabbitMQ 4 names AMQP 1.0 instead, which means nothing to a client of an older AMQP.
+    RabbitMQ 4 answers with the AMQP 1.0 header instead, which clients of older AMQP versions do not
+    understand.
     """
     profile = connection.broker.profile
     if header in HEADERS:
@@ -98,7 +100,7 @@ def _tune_ok(connection: AMQPConnection, method: spec.ConnectionTuneOk) -> None:
     try:
         _negotiated("frame_max", least, settings.frame_max, method.frame_max)
     except NotAllowed as error:
-        # Such clients are celery-node and amqplib for Node before 0.10.7.
+        # This affects celery-node, and amqplib for Node before 0.10.7.
         noted(error, lambda profile: least > method.frame_max >= profile.frame_min)
         raise
     _negotiated("channel_max", 1, settings.channel_max, method.channel_max)
@@ -132,4 +134,4 @@ STEPS: dict[tuple[State, type], Callable[[AMQPConnection, Any], None]] = {
     (TUNING, spec.ConnectionTuneOk): _tune_ok,
     (OPENING, spec.ConnectionOpen): _open,
 }
-"""What may come in which state, and what it does."""
+"""The handshake state machine: the handler for each valid pair of state and method."""

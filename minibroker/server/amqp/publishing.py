@@ -1,8 +1,8 @@
-"""The way in of messages: a method, a header, and a body in pieces.
+"""Reads published messages: a method frame, a content header and body frames.
 
-`FramedChannel` takes them frame by frame, and knows every error. `Publisher` takes those that come
-as they nearly always do: three whole frames in one piece. There the broker spends the largest part
-of its time, so it is one loop without a call that is not needed.
+`FramedChannel` assembles them frame by frame and detects every error. `PublishReader` is the fast
+path for the usual case, in which three complete frames arrive in one read. The broker spends most
+of its time there, so it is a single loop with as few calls as possible.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ if TYPE_CHECKING:
 PUBLISH = BASIC << 16 | 40
 CLASS_AND_WEIGHT = BASIC << 16
 HEADER_SIZE = 12
-"""Bytes of a content header before its properties."""
+"""Size in bytes of a content header, excluding the properties."""
 SHORTEST = 39
-"""Bytes of the shortest publish that there is."""
+"""Size in bytes of the smallest possible publish."""
 BEHIND_METHOD = 24
-"""Bytes that are read from the end of the method on."""
+"""Number of bytes that the fast path reads after the end of the method payload."""
 _read_method = struct.Struct(">II").unpack_from
 _read_header = struct.Struct(">HHQ").unpack_from
 _read_header_frame = struct.Struct(">IIQ").unpack_from
@@ -42,19 +42,19 @@ _read_size = struct.Struct(">I").unpack_from
 
 @dataclass(slots=True)
 class Content:
-    """A publish whose header and body are still coming."""
+    """A publish whose content header or body has not fully arrived."""
 
     method: BasicPublish
     properties: Properties | None = None
-    """None while the header has not come."""
+    """`None` until the content header arrives."""
     size: int = 0
-    """Bytes of the body."""
+    """Body size in bytes."""
     waiting: int = 0
-    """Bytes of it that have not come."""
+    """Body bytes not yet received."""
     parts: list[bytes] = field(default_factory=list)
 
     def unexpected(self) -> UnexpectedFrame:
-        """What is said to another frame than the one that is due."""
+        """Return the error for a frame that arrives instead of the expected header or body."""
         if self.properties is None:
             return UnexpectedFrame(
                 f"expected content header for class {BASIC}, got non content header frame instead"
@@ -63,7 +63,7 @@ class Content:
 
 
 class FramedChannel(ServerChannel):
-    """A channel whose content comes in frames of AMQP."""
+    """A channel that assembles published messages from AMQP 0-9-1 frames."""
 
     __slots__ = ("marks",)
 
@@ -74,17 +74,20 @@ class FramedChannel(ServerChannel):
         super().__init__(connection, number, model)
         own = number.to_bytes(2, "big")
         self.marks = b"\x01" + own, b"\xce\x02" + own, b"\xce\x03" + own
-        """How a method begins on it, a header, and a body: the latter two behind another frame."""
+        """The first bytes of a method, header and body frame on this channel.
+
+        The header and body prefixes include the end octet of the preceding frame.
+        """
 
     def method(self, method: MethodRecord) -> None:
-        """Do what a method asks for; a publish waits for its content."""
+        """Handle a method. For `basic.publish`, start collecting its content."""
         if type(method) is BasicPublish:
             self.content = Content(method)
         else:
             super().method(method)
 
     def take_content(self, kind: int, payload: bytes) -> None:
-        """A content header, or a piece of a body. Raises AMQPError."""
+        """Handle a content header or body frame, and publish when complete. Raises `AMQPError`."""
         content = self.content
         if content is None:
             raise UnexpectedFrame("expected method frame, got non method frame instead")
@@ -103,7 +106,8 @@ class FramedChannel(ServerChannel):
             content.waiting -= len(payload)
             if content.waiting < 0:
                 raise FrameInvalid(f"content has {-content.waiting} bytes more than announced")
-            if payload and content.size <= self.model.max_message_size:  # else it is only counted
+            # oversized: count, do not store
+            if payload and content.size <= self.model.max_message_size:
                 content.parts.append(payload)
         if not content.waiting:
             self._complete(content)
@@ -125,7 +129,7 @@ class FramedChannel(ServerChannel):
 
 
 def decoded(payload: bytes) -> Properties:
-    """The properties of a content header, which know how they are encoded."""
+    """Decode the properties of a content header and cache the encoded bytes on them."""
     properties, end = decode_properties(payload)
     if end != len(payload):
         raise FrameInvalid(f"{len(payload) - end} bytes behind the properties")
@@ -135,15 +139,20 @@ def decoded(payload: bytes) -> Properties:
 
 
 class _Kind:
-    """Publishes on a channel that differ in their bodies alone: the rest is compared, not read."""
+    """The constant bytes of publishes on one channel that differ only in their bodies.
+
+    A matching publish is recognized by comparing bytes, without decoding it.
+    """
 
     __slots__ = ("begin", "middle", "properties", "read", "size", "target")
 
     def __init__(
         self, target: tuple[str, str, bool], properties: Properties, begin: bytes, middle: bytes
     ) -> None:
-        """`begin` is what comes before the size in the header, `middle` what comes between it and
-        the size of the frame with the body.
+        """Build the template.
+
+        `begin` is the bytes before the body size in the content header. `middle` is the bytes
+        between that size and the size of the body frame.
         """
         self.target = target
         self.properties = properties
@@ -155,7 +164,7 @@ class _Kind:
 
 
 class Publisher:
-    """Reads publishes for one connection, and remembers what repeats. Not thread-safe."""
+    """The publish fast path of one connection. Caches repeated parts. Not thread-safe."""
 
     __slots__ = ("_kind", "_last", "_methods", "_properties", "at")
 
@@ -163,14 +172,17 @@ class Publisher:
         self._methods: dict[bytes, tuple[str, str, bool]] = {}
         self._properties = properties
         self._last = b"", b""
-        """Method and properties of the last message."""
+        """The encoded method and properties of the previous message."""
         self._kind: _Kind | None = None
-        """What the last two messages were, if they were of a kind."""
+        """The template of the last two messages, if they differed only in their bodies."""
         self.at = 0
-        """Where the message ends that is published just now."""
+        """The offset just past the message currently being published."""
 
     def _method(self, payload: bytes) -> tuple[str, str, bool] | None:
-        """Exchange, routing key and mandatory; None for what the general way has to look at."""
+        """Decode and cache the exchange, routing key and `mandatory` flag of a `basic.publish`.
+
+        Returns `None` if `immediate` is set, which only the general path handles.
+        """
         method = decode_method(b"\x00\x3c\x00\x28" + payload)
         assert isinstance(method, BasicPublish)
         if method.immediate:
@@ -181,10 +193,10 @@ class Publisher:
         return known
 
     def run(self, channel: FramedChannel, data: bytes, at: int, most: int) -> int:
-        """Publish what begins at `at`, one message after the other, and return where that ends.
+        """Publish consecutive messages starting at offset `at`, and return the offset after them.
 
-        `most` is how long a body may be. Raises AMQPError for a message that is refused, which
-        has been read to its end by then: `self.at` says where.
+        `max_body` is the maximum body size per frame. Raises `AMQPError` if the broker rejects a
+        message; `self.at` is then the offset after that message.
         """
         gate = channel.connection.gate
         while not gate.on:
@@ -199,7 +211,7 @@ class Publisher:
         return at
 
     def _alike(self, kind: _Kind, channel: FramedChannel, data: bytes, at: int, most: int) -> int:
-        """Publish as long as messages are of a kind."""
+        """Publish messages for as long as they match the template; return the offset after them."""
         gate, publish = channel.connection.gate, channel.model.publish
         sizes = channel.model.vhost.broker.sizes
         exchange, routing_key, mandatory = kind.target
@@ -214,14 +226,14 @@ class Publisher:
             last = start + length
             if last >= end or data[last] != FRAME_END:
                 break
-            self.at = at = last + 1  # also where this one is refused
-            sizes[bisect_left(SIZES, length)] += 1  # as count_size, without the call
+            self.at = at = last + 1  # set first, in case the publish raises
+            sizes[bisect_left(SIZES, length)] += 1  # count_size, inlined
             sizes[-1] += length
             publish(exchange, routing_key, data[start:last], properties, mandatory)
         return at
 
     def _one(self, channel: FramedChannel, data: bytes, at: int, most: int) -> int:
-        """Publish a message of any kind: where it ends, `at` if it is not whole, or is unusual."""
+        """Publish one message; return the offset after it, or `at` if incomplete or unusual."""
         end = len(data)
         method_mark, header_mark, body_mark = channel.marks
         if end - at < SHORTEST or data[at : at + 3] != method_mark:
@@ -244,7 +256,7 @@ class Publisher:
             or _read_size(data, header_stop + 4)[0] != length
         ):
             return at
-        self.at = last + 1  # also where this one cannot be read
+        self.at = last + 1  # set first, in case decoding raises
         key = data[at + 11 : stop]
         target = self._methods.get(key) or self._method(key)
         if target is None:

@@ -1,9 +1,11 @@
-"""The server's side of AMQP 1.0, without sockets: bytes in, bytes out.
+"""The server side of AMQP 1.0, without I/O.
 
-`amqp1_connection` logs in and has sessions; a `session` has links, which `attaching` makes.
-Messages come on a `publisher` link and leave on a `consumer` link; `management` links declare.
-`filters` choose messages of streams, and `conversion` translates between AMQP 1.0 and 0-9-1.
-Source: AMQP 1.0, and RabbitMQ documentation, "AMQP 1.0".
+`amqp1_connection` authenticates the client and owns the sessions. A `session` owns links, which
+`attaching` creates. Messages arrive on `publisher` links and leave on `consumer` links;
+`management` links declare topology. `filters` selects messages from streams, and `conversion`
+translates between AMQP 1.0 and 0-9-1 messages.
+
+Source: the AMQP 1.0 specification; RabbitMQ documentation, "AMQP 1.0".
 """
 
 from __future__ import annotations

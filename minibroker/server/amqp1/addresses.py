@@ -1,4 +1,4 @@
-"""Where links lead: `/queues/Q`, `/exchanges/E`, `/exchanges/E/KEY`, with names percent-encoded.
+"""Link addresses: `/queues/Q`, `/exchanges/E` and `/exchanges/E/KEY`, with percent-encoded names.
 
 Source: RabbitMQ documentation, "AMQP 1.0", "Addresses".
 """
@@ -18,11 +18,11 @@ MANAGEMENT = "/management"
 QUEUES = "/queues/"
 EXCHANGES = "/exchanges/"
 _SEGMENT = re.compile(r"(?:[\w!$&'()*+,\-.:;=@~]|%[0-9A-Fa-f]{2})*", re.ASCII)
-"""A part of a path (RFC 3986, 3.3)."""
+"""A URI path segment (RFC 3986, 3.3)."""
 
 
 class Place(NamedTuple):
-    """Where messages are published."""
+    """The exchange and routing key that a message is published to."""
 
     exchange: str
     routing_key: str
@@ -38,7 +38,7 @@ def _unquoted(encoded: str) -> str:
 
 
 def queue_in(address: object) -> str:
-    """The queue that an address means. Raises Refusal."""
+    """Return the queue name in a `/queues/NAME` address. Raises `ConditionError`."""
     if isinstance(address, str) and address.startswith(QUEUES):
         name = address[len(QUEUES) :]
         if name and "/" not in name:
@@ -49,14 +49,14 @@ def queue_in(address: object) -> str:
 
 
 def queue_named(vhost: VHost, name: str) -> BaseQueue:
-    """A queue, also one that is exclusive to another connection. Raises NotFound."""
+    """Look up a queue, even if it is exclusive to another connection. Raises `NotFound`."""
     if name not in vhost.queues:
         raise NotFound(f"no queue '{name}' in vhost '{vhost.name}'")
     return vhost.queues[name]
 
 
 def place_in(address: str) -> Place:
-    """Where an address leads that messages are sent to. Raises Refusal."""
+    """Return the exchange and routing key of a target address. Raises `ConditionError`."""
     if address.startswith(EXCHANGES):
         name, *keys = address[len(EXCHANGES) :].split("/")
         exchange = _unquoted(name)
@@ -72,5 +72,5 @@ def place_in(address: str) -> Place:
 
 
 def address_of(queue: str) -> str:
-    """The address of a queue."""
+    """Return the AMQP 1.0 address of a queue."""
     return QUEUES + quote(queue, safe="")

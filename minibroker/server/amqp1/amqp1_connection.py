@@ -1,6 +1,6 @@
-"""One client's connection in AMQP 1.0: greeting, login, `open`, and the frames of its sessions.
+"""One AMQP 1.0 client connection: protocol header, SASL, `open`, and dispatch to its sessions.
 
-Source: AMQP 1.0 part 2, 2.2 and 2.4, part 5, 5.3; RabbitMQ's `rabbit_amqp_reader`.
+Source: AMQP 1.0 part 2, 2.2 and 2.4, and part 5, 5.3; RabbitMQ's `rabbit_amqp_reader`.
 """
 
 from __future__ import annotations
@@ -26,15 +26,17 @@ from .management import NODE
 from .session import Session
 
 LARGEST_FRAME = 1 << 20
-"""Bytes of a frame where the settings have no limit: a larger message comes in several."""
+"""Maximum frame size in bytes if the settings have no limit. Larger messages span
+several frames.
+"""
 SESSIONS = 64
-"""Sessions that a connection may have at one time (RabbitMQ's `session_max_per_connection`)."""
+"""Maximum number of sessions per connection (RabbitMQ's `session_max_per_connection`)."""
 CAPABILITIES = ("LINK_PAIR_V1_0", "ANONYMOUS-RELAY")
 VHOST = "vhost:"
 LOGGED_IN, WRONG_LOGIN = 0, 1
 LARGEST_IDLE = 0xFFFF
 AWAITING_HEADER = {State.GREETING, State.TUNING}
-"""The states in which a protocol header is due, and no frame: before the login, and after it."""
+"""The states that expect a protocol header rather than a frame: before and after SASL."""
 
 _SESSION_RECORDS: dict[type[Record], Callable[[Session, Any], None]] = {
     records.Attach: attach,
@@ -42,36 +44,38 @@ _SESSION_RECORDS: dict[type[Record], Callable[[Session, Any], None]] = {
     records.Disposition: Session.on_disposition,
     records.Flow: Session.on_flow,
 }
-"""What a client may send in a session, beside messages and `end`."""
+"""Handlers for the performatives that a client may send in a session, except
+`transfer` and `end`.
+"""
 _SESSION_EVENTS: dict[type, Callable[[Session, Any], None]] = {
     Cancelled: Session.cancelled,
     ChannelClosed: lambda session, event: session.end(event.error),
     Confirmed: Session.confirmed,
     Returned: Session.returned,
 }
-"""What the model tells a session, beside deliveries."""
+"""Handlers for the model events that concern a session, except deliveries."""
 
 
 class AMQP1Connection(ServerConnection):
-    """Frames in, frames out: no socket, no clock, no thread. Guarded by the broker's lock."""
+    """The server side of an AMQP 1.0 connection, without I/O. Guarded by the broker's lock."""
 
     protocol: str = "AMQP 1-0"
     heartbeat_frame = frames.HEARTBEAT
 
     def begin(self) -> None:
-        """Set up what only this protocol has."""
+        """Initialize the state that is specific to AMQP 1.0."""
         self.peer.protocol = "amqp10"
         self.sessions: dict[int, Session] = {}
-        """By the number of their channel, which is the same in both directions."""
+        """Sessions by channel number, which is the same in both directions."""
         self._largest_frame = self.settings.frame_max or LARGEST_FRAME
-        """Bytes of a frame that may come; `frame_max` are those that the client takes."""
+        """Maximum size of an incoming frame, in bytes. `frame_max` limits outgoing frames."""
         self._opened = False
-        """Whether the client has heard `open`."""
+        """Whether the server has sent `open`."""
 
-    # -- in
+    # -- Input
 
     def consume(self, data: bytes) -> None:
-        """Handle bytes, from where the last ones ended."""
+        """Parse and handle the next bytes from the client."""
         at = after = 0
         while self.state is not CLOSED:
             if self.state in AWAITING_HEADER:
@@ -101,7 +105,7 @@ class AMQP1Connection(ServerConnection):
         return self.state is OPEN and bool(body) and isinstance(decoded(body)[0], Transfer)
 
     def _next(self, data: bytes, at: int) -> tuple[Frame | None, int]:
-        """The next frame. Where none begins, the client hears so, and nothing more is read."""
+        """Read the next frame. On a framing error, send the error and close the connection."""
         try:
             return frames.read(data, at, self._largest_frame)
         except FrameInvalid as error:
@@ -114,7 +118,7 @@ class AMQP1Connection(ServerConnection):
         if found.kind != expected:
             raise FrameInvalid(f"unexpected frame type {found.kind} (expected {expected})")
         if not found.body:
-            return  # a heartbeat
+            return  # an empty frame is a heartbeat
         record, end = transfer_in(found.body) or decoded(found.body)
         if isinstance(record, Close):
             self._close()
@@ -128,10 +132,10 @@ class AMQP1Connection(ServerConnection):
             name = type(record).__name__.lower()
             raise UnexpectedFrame(f"unexpected {name} in connection state {self.state.value}")
 
-    # -- the handshake
+    # -- Handshake
 
     def _greet(self, header: bytes) -> None:
-        """A protocol header says what is spoken next: first SASL, then AMQP 1.0."""
+        """Handle a protocol header. The first must select SASL, the second AMQP 1.0."""
         if self.state is State.TUNING and header == frames.GREETING:
             self.write(frames.GREETING)
             self.state = State.OPENING
@@ -198,7 +202,7 @@ class AMQP1Connection(ServerConnection):
         self._opened = True
         self._say(answer)
 
-    # -- sessions
+    # -- Sessions
 
     def _in_session(self, number: int, record: Record, payload: bytes) -> None:
         session = self.sessions.get(number)
@@ -231,13 +235,13 @@ class AMQP1Connection(ServerConnection):
         assert self.model is not None
         self.sessions[number] = Session(self, self.model.channel(number), record)
 
-    # -- out
+    # -- Output
 
     def _say(self, record: Record, kind: int = AMQP) -> None:
         self.write(frames.frame(0, record.encoded(), kind))
 
     def drain(self) -> None:
-        """Turn what lies in the outbox of the model into frames."""
+        """Encode the deliveries and events in the model's delivery queue as frames."""
         if self.model is None:
             return
         outbox = self.model.outbox
@@ -257,10 +261,10 @@ class AMQP1Connection(ServerConnection):
         for session in self.sessions.values():
             session.settle_up()
 
-    # -- the end
+    # -- Closing
 
     def _close(self) -> None:
-        """The client closes the connection, or answers that it was closed."""
+        """Handle `close`, sent either on the client's initiative or in reply to the server's."""
         if self.state is not CLOSING:
             self.close_model()
             if self._opened:
@@ -268,16 +272,16 @@ class AMQP1Connection(ServerConnection):
         self.hang_up("closed by the client" if self.state is not CLOSING else "")
 
     def say_closing(self, error: AMQPError, class_id: int, method_id: int) -> None:
-        """Send `close` with the error. A client that is not logged in hears nothing."""
+        """Send `close` with the error. An unauthenticated client is disconnected without it."""
         if not self.user:
             self.hang_up("")
             return
-        if not self._opened:  # `open` has to come first
+        if not self._opened:  # the protocol requires `open` before `close`
             self._say_open(0, 0)
         self._say(Close(error_record(error)))
 
     def close_model(self) -> None:
-        """Leave the broker, with all sessions."""
+        """Close the model connection and all sessions."""
         super().close_model()
         for session in self.sessions.values():
             session.close()

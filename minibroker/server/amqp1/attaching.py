@@ -1,4 +1,4 @@
-"""What a client asks for when it attaches a link, and the answer.
+"""Handles `attach`: validates the request, creates the link and sends the reply.
 
 Source: AMQP 1.0 part 2, 2.6.3, and part 3, 3.5; RabbitMQ documentation, "AMQP 1.0", "Stream
 Filtering" and "Direct Reply-To".
@@ -25,24 +25,27 @@ from .session import LINKS, SETTLED, UNSETTLED, Link, Session
 
 OUTCOMES = ("accepted", "rejected", "released", "modified")
 VOLATILE = "rabbitmq:volatile-queue"
-"""A dynamic source with this capability is a direct reply-to address."""
+"""The capability with which a dynamic source requests a direct reply-to address."""
 TEMPORARY = "temporary-queue"
-"""A dynamic source or target with this one is a new queue, which goes with the link."""
+"""The capability with which a dynamic terminus requests a queue that is deleted with the link."""
 WITH_THE_LINK = "link-detach"
 NODE_PROPERTIES = {
     Symbol("lifetime-policy"): Described(Symbol("amqp:delete-on-close:list"), []),
     Symbol("supported-dist-modes"): Array([Symbol("move")]),
 }
-"""What a client is told of a dynamic end."""
+"""The `dynamic-node-properties` reported for a dynamic source or target."""
 OF_STREAMS = Array(map(Symbol, ("AMQP_FILTEX_PROP_V1_0", "AMQP_FILTEX_SQL_V1_0")))
-"""The capabilities of a link from a stream: it has filters."""
+"""The capabilities offered on a link that consumes from a stream: filter expressions."""
 PRIORITY = "rabbitmq:priority"
 FIRST, SECOND = 0, 1
-"""`rcv-settle-mode`: the receiver settles at once, or waits for the sender to do so."""
+"""`rcv-settle-mode`: the receiver settles immediately, or only after the sender has settled."""
 
 
 def attach(session: Session, asked: Attach) -> None:
-    """Make the link that a client asks for, or refuse it. Raises what ends the whole session."""
+    """Create the requested link, or reject it by attaching and immediately detaching it.
+
+    Raises `AMQPError` only for errors that end the whole session.
+    """
     handle = asked.handle
     if handle is None or asked.name is None or asked.role is None:
         raise Refusal(INVALID_FIELD, "attach without a name, a handle or a role")
@@ -61,7 +64,7 @@ def attach(session: Session, asked: Attach) -> None:
         link = _link(session, asked, answer)
     except ConnectionForced:
         raise
-    except AMQPError as error:  # a link without an end is a refusal (2.6.3)
+    except AMQPError as error:  # a null terminus signals the rejection (2.6.3)
         setattr(answer, "source" if asked.role else "target", None)
         session.say(answer)
         session.left.add(handle)
@@ -73,7 +76,7 @@ def attach(session: Session, asked: Attach) -> None:
 
 
 def _link(session: Session, asked: Attach, answer: Attach) -> Link:
-    """The link that is asked for; what it is like goes into `answer`. Raises AMQPError."""
+    """Create the requested link and record its settings in `answer`. Raises `AMQPError`."""
     target, source = _end(asked.target, Target), _end(asked.source, Source)
     if isinstance(target, Coordinator):
         raise Refusal(NOT_IMPLEMENTED, "Transactions not supported")
@@ -133,31 +136,34 @@ def _publisher(session: Session, asked: Attach, target: Target) -> Link:
 def _consumer(session: Session, asked: Attach, answer: Attach, own: BaseQueue | None) -> Link:
     tag, model, source = str(asked.handle), session.model, answer.source
     answer.snd_settle_mode = SETTLED if asked.snd_settle_mode == SETTLED else UNSETTLED
-    if own is not None and not own.keeps:  # a direct reply-to address comes with its consumer
+    if own is not None and not own.keeps:  # a direct reply-to address already has its consumer
         return ConsumerLink(session, asked, model.consumers[tag])
     name = queue_in(source.address)
     model.connection.access.check("read", "queue", name)
     is_stream = queue_named(model.vhost, name).kind == "stream"
     answer.offered_capabilities = OF_STREAMS if is_stream else None
-    log = partial(session.log, "filter refused")  # the client only hears that it is not there
+    log = partial(session.log, "filter refused")  # the client only sees the filter omitted
     filters = choose_filters(source.filter or {}, is_stream, model.vhost.wall, log)
     source.filter, arguments = filters.taken or None, filters.arguments
     priority = (asked.properties or {}).get(PRIORITY)
-    if type(priority) is int:  # RabbitMQ passes over numbers of any other width
+    if type(priority) is int:  # RabbitMQ ignores integers of any other width
         arguments["x-priority"] = priority
     model.consume(name, tag=tag, arguments=arguments, credited=True)
     return ConsumerLink(session, asked, model.consumers[tag], filters.matches)
 
 
 def _dynamic(session: Session, asked: Attach, end: Source | Target) -> BaseQueue:
-    """A new queue or direct reply-to address, which goes into `end`. Raises AMQPError."""
+    """Create a temporary queue or direct reply-to address, and set it as the terminus address.
+
+    Raises `AMQPError` if the terminus requests neither.
+    """
     model = session.model
     kinds = end.capabilities if end.address is None and isinstance(end.capabilities, Array) else ()
     is_fleeting = end.expiry_policy == WITH_THE_LINK and not end.durable and not end.timeout
     queue: BaseQueue | None
     if VOLATILE in kinds and asked.role and is_fleeting and asked.snd_settle_mode == SETTLED:
         model.consume(PSEUDO_QUEUE, tag=str(asked.handle), no_ack=True)
-        queue, model.reply = model.reply, None  # a channel has one address, a session many
+        queue, model.reply = model.reply, None  # a channel has one reply address; a session, many
         assert queue is not None
     elif TEMPORARY in kinds:
         queue = model.vhost.queues[model.declare_queue(durable=True, exclusive=True).queue]

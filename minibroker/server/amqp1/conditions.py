@@ -1,6 +1,7 @@
-"""Why something is refused, in the words of AMQP 1.0.
+"""Maps broker errors to AMQP 1.0 error conditions.
 
-Source: AMQP 1.0 part 2, 2.8.15 to 2.8.18; RabbitMQ's `rabbit_amqp_session` for which one it sends.
+Source: AMQP 1.0 part 2, 2.8.15 to 2.8.18; RabbitMQ's `rabbit_amqp_session` for the choice of
+condition.
 """
 
 from __future__ import annotations
@@ -28,27 +29,27 @@ CONDITIONS: dict[type, str] = {
     errors.SyntaxInvalid: "amqp:decode-error",
     errors.UnexpectedFrame: "amqp:illegal-state",
 }
-"""By what the model raises; all else is an internal error."""
+"""Conditions by the model's exception type. Any other error is an internal error."""
 
 
 class Refusal(errors.FrameInvalid):
-    """A frame is refused with a condition that AMQP 0-9-1 has no reply code for."""
+    """An error with an explicit AMQP 1.0 condition, for cases that have no 0-9-1 reply code."""
 
     def __init__(self, condition: str, text: str, info: dict[str, Any] | None = None) -> None:
         super().__init__(text)
         self.condition = condition
         self.info = info
-        """What the client is told besides."""
+        """The `info` map of the error sent to the client."""
 
 
 def too_large(size: int, most: int) -> Refusal:
-    """The refusal of a message of `size` bytes."""
+    """Return the error for a message of `size` bytes that exceeds the maximum size."""
     text = f"message size ({size} bytes) > maximum message size ({most} bytes)"
     return Refusal("amqp:link:message-size-exceeded", text)
 
 
 def error_record(error: errors.AMQPError) -> Error:
-    """What a client is told of an error."""
+    """Convert an exception to the AMQP 1.0 `error` record sent to the client."""
     if isinstance(error, Refusal):
         return Error(error.condition, str(error), error.info)
     if isinstance(error, errors.ConnectionForced):

@@ -1,4 +1,4 @@
-"""Links on which a client receives: from a queue, a stream, or a direct reply-to address.
+"""Links on which a client receives from a queue, a stream or a direct reply-to address.
 
 Source: AMQP 1.0 part 2, 2.6.7 "Flow Control".
 """
@@ -22,26 +22,26 @@ HALF = NUMBERS // 2
 
 
 class OutgoingLink(Link):
-    """A link on which the client receives, as many messages as it wants."""
+    """A link on which the server sends, limited by the credit that the client grants."""
 
     def take_credit(self, said: Flow) -> None:
-        """Note how many more the client wants."""
+        """Update the link credit from a `flow` frame, allowing for deliveries still in flight."""
         on_the_way = (self._count - (said.delivery_count or 0) + HALF) % NUMBERS - HALF
         self._credit = min(max((said.link_credit or 0) - on_the_way, 0), NUMBERS - 1)
 
     def use_up(self) -> None:
-        """A client that drains the link gets nothing more for the credit that is left."""
+        """Advance the delivery count by the remaining credit, as required at the end of a drain."""
         self._count, self._credit = (self._count + self._credit) % NUMBERS, 0
 
     def report(self, available: int, drain: bool = False) -> None:
-        """Tell the client its credit, and how many messages there are for it."""
+        """Send a `flow` frame with the link's credit and the number of available messages."""
         flow = Flow(handle=self.handle, delivery_count=self._count, link_credit=self._credit)
         flow.available, flow.drain = min(available, NUMBERS - 1), drain
         self.session.report(flow)
 
 
 class ConsumerLink(OutgoingLink):
-    """A consumer of the model, whose credit is that of the link."""
+    """A link backed by a model consumer, whose credit follows the link credit."""
 
     def __init__(
         self, session: Session, asked: Attach, consumer: Consumer, filters: Sequence[Matches] = ()
@@ -50,20 +50,22 @@ class ConsumerLink(OutgoingLink):
         self.consumer = consumer
         self.settled = consumer.no_ack or asked.snd_settle_mode == SETTLED
         self._most = asked.max_message_size or 0
-        """Bytes of a message that the client takes, 0 for any number."""
+        """The client's maximum message size in bytes; 0 means unlimited."""
         self._draining = False
         self._filters = filters
         self._passed = False
-        """Whether messages were passed over, so that the client wants others in their place."""
+        """Whether messages were skipped, so that the consumer needs credit to replace them."""
         self._sent: list[int] = []
-        """Tags of what went settled, and the model does not know yet."""
+        """Delivery tags of pre-settled or skipped messages that are still to be acked
+        in the model.
+        """
         self._last: Entry | None = None
         self._wrapping = DeliverySections(b"", b"")
 
-    # -- how much the client wants
+    # -- Credit
 
     def flow(self, said: Flow) -> None:
-        """Give the consumer the credit that the client grants."""
+        """Handle a `flow` frame: pass the granted credit on to the consumer."""
         drains = self._draining
         if said.link_credit is not None:
             self.take_credit(said)
@@ -71,11 +73,11 @@ class ConsumerLink(OutgoingLink):
             if not self.consumer.no_ack:
                 credit.grant(self.consumer, self._credit)
             self.session.connection.drain()
-        if said.echo and not drains:  # which has an answer of its own
+        if said.echo and not drains:  # a drain sends its own `flow` reply
             self.report(credit.available(self.consumer))
 
     def settle_up(self) -> None:
-        """Ack what needs no answer. A link that is drained uses up the credit that is left."""
+        """Ack pre-settled and skipped deliveries, and complete a pending drain if possible."""
         if self._sent:
             sent, self._sent = self._sent, []
             credit.settle(self.session.model, sent, "ack")
@@ -85,7 +87,8 @@ class ConsumerLink(OutgoingLink):
         elif not self._draining:
             return
         model = self.session.model
-        # Much that was released comes back in pieces, one a turn: the drain waits for it.
+        # A large release is requeued in batches, one per event-loop iteration. The drain waits for
+        # it.
         is_returning = self._draining and self._credit and model.vhost.unsettled.go_on()
         if is_returning or model.connection.outbox:
             self.session.connection.outlet.woken()
@@ -96,16 +99,17 @@ class ConsumerLink(OutgoingLink):
                 credit.grant(self.consumer, 0)
             self.report(credit.available(self.consumer), drain=True)
 
-    # -- what it gets
+    # -- Deliveries
 
     def deliver(self, entry: Entry) -> None:
-        """Send a message to the client, unless a filter holds it back."""
+        """Send a message to the client, unless a filter excludes it."""
         session = self.session
         if not self._credit or entry.consumer is not self.consumer:
-            return  # a reply that nobody waits for, or for an earlier link with this handle
+            # a direct reply without credit, or a delivery for an earlier link with this handle
+            return
         try:
             message = self._encoded(entry)
-        except FAILURES as error:  # published in process, see `undeliverable`
+        except FAILURES as error:  # published in process; see `undeliverable`
             session.connection.outlet.told("dropped", queue=entry.queue.name, reason=str(error))
             self._pass_over(entry)
             return
@@ -120,12 +124,12 @@ class ConsumerLink(OutgoingLink):
         session.send(self, entry.tag, self.settled, message)
 
     def _pass_over(self, entry: Entry) -> None:
-        if not self.consumer.no_ack:  # the tag of a direct reply is that of another delivery
+        if not self.consumer.no_ack:  # a direct reply's tag belongs to another delivery
             self._sent.append(entry.tag)
             self._passed = True
 
     def sent(self, delivery: int, tag: int) -> None:
-        """Wait for the client's outcome, or ack what needs none."""
+        """Track a delivery until the client settles it, or schedule its ack if pre-settled."""
         if not self.settled:
             self.session.unsettled[delivery] = self, tag
         elif not self.consumer.no_ack:
@@ -134,12 +138,13 @@ class ConsumerLink(OutgoingLink):
     def _is_wanted(self, message: bytes) -> bool:
         try:
             sections = read(message, stored=True)
-        except SyntaxInvalid:  # a client of AMQP 0-9-1 has said that its body is sections
+        # an AMQP 0-9-1 publisher labelled an invalid body as encoded sections
+        except SyntaxInvalid:
             return False
         return all(matches(sections) for matches in self._filters)
 
     def _encoded(self, entry: Entry) -> bytes:
-        """The message as bytes. The sections around the last body are used again if they fit."""
+        """Encode the message, reusing the previous message's sections if they are the same."""
         message, last = entry.message, self._last
         if (
             last is None
@@ -157,7 +162,7 @@ class ConsumerLink(OutgoingLink):
         return before + after if holds_body else before + message.body + after
 
     def close(self) -> None:
-        """What the client had and did not settle goes back to the queue."""
+        """Cancel the consumer and requeue its unsettled deliveries."""
         unsettled = self.session.unsettled
         for delivery in [each for each, (link, _) in unsettled.items() if link is self]:
             del unsettled[delivery]

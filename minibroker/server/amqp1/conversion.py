@@ -1,8 +1,9 @@
-"""Messages of AMQP 1.0 as those of AMQP 0-9-1, and back.
+"""Converts messages between AMQP 1.0 and AMQP 0-9-1.
 
-What comes over AMQP 1.0 goes there as it came; what only AMQP 0-9-1 knows of it, such as deaths, is
-added to its annotations. Source: RabbitMQ documentation, "Message Conversions", and its `mc_amqpl`,
-`mc_amqp`.
+A message published over AMQP 1.0 reaches AMQP 1.0 consumers unchanged. Information that the broker
+holds only in 0-9-1 form, such as the dead-letter history, is added to its annotations.
+
+Source: RabbitMQ documentation, "Message Conversions"; RabbitMQ's `mc_amqpl` and `mc_amqp`.
 """
 
 from __future__ import annotations
@@ -41,11 +42,11 @@ from ...wire.properties import FIELDS, MAX_TEXT, PERSISTENT, Properties
 from .addresses import QUEUES, address_of
 
 MEMO = 1000
-"""Headers, and ways of messages, that are remembered as bytes."""
+"""Number of header sections and route annotations to cache."""
 LONGEST = (1 << 32) - 1
-"""Milliseconds of the longest `ttl`."""
+"""The maximum `ttl`, in milliseconds."""
 ENCODED = "amqp-1.0"
-"""The type of a message whose body is sections of AMQP 1.0, and not bytes."""
+"""The `type` property of a message whose body consists of encoded AMQP 1.0 sections."""
 BY_BROKER = (
     "x-acquired-count",
     "x-death",
@@ -54,23 +55,23 @@ BY_BROKER = (
     "x-last-death-",
     "x-stream-offset",
 )
-"""What the headers begin with that the broker writes."""
+"""Name prefixes of the headers that the broker sets."""
 NO_HEADERS = ("x-death", "x-exchange", "x-routing-key")
-"""Annotations that become no headers."""
+"""Annotations that are not converted to headers."""
 NO_PROPERTIES = MessageProperties()
 LONGEST_TEXT = 4096
-"""Bytes of the longest header that is text in AMQP 1.0."""
+"""Maximum size in bytes of a header value that becomes a string; longer ones become binary."""
 
 
-# -- from AMQP 1.0
+# -- From AMQP 1.0
 
 
 def to_properties(message: Sections) -> Properties:
-    """The properties of a message that came, with its sections."""
+    """Convert a received message to 0-9-1 properties that also hold its original sections."""
     given, header, notes = message.properties, message.header, message.annotations
     headers = _headers(notes) if notes else {}
     for key, value in message.application.items():
-        if type(key) is str and key not in {"CC", "BCC"}:  # as headers these would make copies
+        if type(key) is str and key not in {"CC", "BCC"}:  # as headers, these would route copies
             headers[key] = to_field(value)
     message_id = _id(given.message_id, "x-message-id", headers)
     correlation_id = _id(given.correlation_id, "x-correlation-id", headers)
@@ -97,7 +98,7 @@ def to_properties(message: Sections) -> Properties:
 
 
 def _headers(notes: dict[str, Any]) -> dict[str, Any]:
-    """The headers that stand for annotations."""
+    """Convert message annotations to 0-9-1 headers."""
     headers: dict[str, Any] = {}
     for key, value in notes.items():
         if key == "x-opt-deaths" and isinstance(value, Array):
@@ -110,15 +111,17 @@ def _headers(notes: dict[str, Any]) -> dict[str, Any]:
 
 
 def _row(death: dict[str, Any]) -> dict[str, Any]:
-    """One of `x-opt-deaths` as a row of `x-death`."""
+    """Convert one element of `x-opt-deaths` to an element of `x-death`."""
     names = "count", "reason", "queue", "exchange", "routing-keys"
     row = {name: death.get(name) for name in names} | {"time": death.get("first-time")}
     return row | ({"original-expiration": str(death["ttl"])} if "ttl" in death else {})
 
 
 class CarriedProperties(KeptProperties):
-    """The properties of a message that clients of AMQP 1.0 get as it came: the rest is read when
-    somebody asks, such as a client of AMQP 0-9-1 or the log.
+    """Properties of an AMQP 1.0 message that are decoded only on first access.
+
+    AMQP 1.0 consumers receive the original bytes, so only readers such as an AMQP 0-9-1 consumer or
+    the append-only log trigger the decoding.
     """
 
     __slots__ = ("header",)
@@ -126,7 +129,7 @@ class CarriedProperties(KeptProperties):
     header: Header
 
     def __getattr__(self, name: str) -> Any:
-        """A property that was not read yet."""
+        """Decode all properties, and return the requested one."""
         if name not in FIELDS:
             raise AttributeError(name)
         given, _ = decoded(KeptSections.unpacked(self.sections).before)
@@ -145,7 +148,10 @@ def _header_in(data: bytes) -> Header:
 
 
 def carried_properties(data: bytes, start: int) -> Properties | None:
-    """The properties of a message whose body begins at `start`, if they need not be read."""
+    """Return lazily decoded properties for a message whose body begins at offset `start`.
+
+    Returns `None` if the broker has to inspect the properties when it publishes the message.
+    """
     first = sections.only_carried(data)
     if first < 0:
         return None
@@ -164,7 +170,7 @@ def carried_properties(data: bytes, start: int) -> Properties | None:
 
 
 def to_field(value: Any) -> Any:
-    """A value as a field table has it."""
+    """Convert an AMQP 1.0 value to a field table value."""
     if isinstance(value, Described):
         return to_field(value.value)
     if isinstance(value, UUID):
@@ -192,17 +198,17 @@ def _long_string(value: bytes) -> str | OddText:
 
 
 def _fields(table: dict[str, Any]) -> dict[str, Any]:
-    """The entries whose names are short enough for a field table."""
+    """Return the entries whose names are short enough for a field table."""
     return {name: value for name, value in table.items() if len(name.encode()) <= MAX_KEY}
 
 
 def _short(text: object) -> str | None:
-    """A text that fits a property; None for any other."""
+    """Return the value if it is a string that fits a short string, otherwise `None`."""
     return str(text) if isinstance(text, str) and len(text.encode()) <= MAX_TEXT else None
 
 
 def _id(value: Any, header: str, headers: dict[str, Any]) -> str | None:
-    """An identifier as text; one that is none goes into a header."""
+    """Convert a message or correlation ID to a short string, or move it to `headers[header]`."""
     if isinstance(value, UUID):
         return value.urn
     if isinstance(value, int):
@@ -214,26 +220,26 @@ def _id(value: Any, header: str, headers: dict[str, Any]) -> str | None:
 
 
 def _queue_of(address: str | None) -> str | None:
-    """The queue of a reply address, which is all that AMQP 0-9-1 has."""
+    """Reduce a `/queues/NAME` reply address to the queue name that AMQP 0-9-1 expects."""
     if address is not None and address.startswith(QUEUES):
         return unquote(address[len(QUEUES) :])
     return address
 
 
-# -- to AMQP 1.0
+# -- To AMQP 1.0
 
 
 class DeliverySections(NamedTuple):
-    """What stands around the body of a delivery."""
+    """The encoded sections before and after the body of a delivery."""
 
     before: bytes
     after: bytes
     holds_body: bool = False
-    """Whether `before` has the body in it."""
+    """Whether `before` already contains the body."""
 
 
 def wrapping(entry: Entry) -> DeliverySections:
-    """A delivery as a message of AMQP 1.0, without its body."""
+    """Encode a delivery as an AMQP 1.0 message, except for its body."""
     message = entry.message
     properties = message.properties
     expiration = properties.expiration
@@ -270,12 +276,12 @@ def _route(exchange: str, routing_key: str) -> dict[Symbol, str]:
 
 @lru_cache(MEMO)
 def _only_route(exchange: str, routing_key: str) -> bytes:
-    """The annotations of nearly every message."""
+    """Encode annotations that contain only the exchange and routing key: the usual case."""
     return sections.section(sections.ANNOTATIONS, _route(exchange, routing_key))
 
 
 def _kept_sections(message: Message) -> tuple[KeptSections, dict[Any, Any]]:
-    """What a message has in AMQP 1.0 beside its body, and its annotations but for the broker's."""
+    """Return a message's AMQP 1.0 sections, and its annotations without the broker's own."""
     properties = message.properties
     if properties.sections:
         kept = KeptSections.unpacked(properties.sections)
@@ -290,7 +296,7 @@ def _kept_sections(message: Message) -> tuple[KeptSections, dict[Any, Any]]:
 
 
 def annotated(message: Message, added: dict[Any, Any]) -> Message:
-    """The same message with more annotations; those of simple types are headers, too."""
+    """Return a copy of the message with added annotations. Simple values also become headers."""
     kept, notes = _kept_sections(message)
     kept.annotations = encode({**notes, **added})
     headers = dict(message.properties.headers or {})
@@ -306,7 +312,7 @@ def annotated(message: Message, added: dict[Any, Any]) -> Message:
 
 
 def _annotations(headers: Mapping[str, Any]) -> dict[Symbol, Any]:
-    """The annotations that stand for `CC` and for the headers that begin with `x-`."""
+    """Convert the `CC` header and all `x-` headers to annotations."""
     notes: dict[Symbol, Any] = {}
     for name, value in headers.items():
         if name == "x-death" and isinstance(value, list | tuple) and all(map(_is_death, value)):
@@ -319,7 +325,7 @@ def _annotations(headers: Mapping[str, Any]) -> dict[Symbol, Any]:
 
 
 def _is_death(row: object) -> bool:
-    """Whether the broker wrote this row: a client may write anything into its headers."""
+    """Return whether an `x-death` element is well formed. A client can put anything there."""
     if not isinstance(row, Mapping):
         return False
     keys, reason, count = row.get("routing-keys") or (), row.get("reason"), row.get("count", 1)
@@ -347,7 +353,7 @@ def _death(row: Mapping[str, Any]) -> dict[Symbol, Any]:
 
 
 def _sections_before_body(properties: Properties, size: int) -> bytes:
-    """What stands before a body of so many bytes that came over AMQP 0-9-1."""
+    """Encode the sections that precede a body of `size` bytes published over AMQP 0-9-1."""
     reply_to = properties.reply_to
     made = MessageProperties(
         message_id=_uuid_or_text(properties.message_id),
@@ -382,12 +388,12 @@ def _uuid_or_text(text: str | None) -> UUID | str | None:
 
 
 def _ascii(text: str | None) -> str | None:
-    """A text as a symbol, which has ASCII only."""
+    """Return the string if it is ASCII, as a symbol must be, otherwise `None`."""
     return text if text is None or text.isascii() else None
 
 
 def from_field(value: Any) -> Any:
-    """A value of a field table as AMQP 1.0 has it."""
+    """Convert a field table value to an AMQP 1.0 value."""
     if isinstance(value, FarTimestamp):
         return Timestamp(min(value * 1000, (1 << 63) - 1))
     if isinstance(value, datetime):

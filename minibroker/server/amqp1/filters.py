@@ -1,7 +1,7 @@
-"""Filters by which a client says where it begins to read a stream, and which messages it gets.
+"""Stream filters, which select the starting offset and the messages that a link receives.
 
 Source: AMQP 1.0 part 3, 3.5.8; OASIS "AMQP Filter Expressions 1.0", section 4; RabbitMQ
-documentation, "Stream Filtering", and its `rabbit_amqp_session` for what goes together.
+documentation, "Stream Filtering"; RabbitMQ's `rabbit_amqp_session` for the allowed combinations.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ EXPRESSIONS: dict[object, str] = {
     0x120: SQL,
 }
 SQL_NAME = "sql-filter"
-"""What a filter in SQL has to be called."""
+"""The name that an SQL filter must have."""
 MOST = 16
-"""Fields of one filter."""
+"""Maximum number of fields in one property filter."""
 FIELDS: dict[str, tuple[object, ...]] = {
     **{name.replace("_", "-"): (kind,) for name, _, kind in MessageProperties.layout},
     **dict.fromkeys(("message-id", "correlation-id"), (UnsignedLong, UUID, bytes, str)),
 }
-"""The properties of a message, and the types in which they may be asked for."""
+"""The filterable message properties, and the value types that a filter may use for each."""
 
 
 def _is_offset(value: Any) -> bool:
@@ -50,26 +50,27 @@ ARGUMENTS: dict[object, tuple[str, Callable[[Any], bool]]] = {
         lambda value: isinstance(value, bool),
     ),
 }
-"""By filter the argument of a consumer that it is, and whether a value is one for it."""
+"""For each filter descriptor, the equivalent consumer argument and a validator for its value."""
 
 
 class Filters(NamedTuple):
-    """What a client asked for, as far as it is there."""
+    """The supported subset of the filters that a client requested."""
 
     taken: dict[Any, Any]
-    """What the client hears of: what is no filter here is missing, so it knows (3.5.3)."""
+    """The filters echoed in the `attach` reply. Omitting one marks it as not in effect (3.5.3)."""
     arguments: dict[str, Any]
-    """Those of the consumer."""
+    """The consumer arguments that implement the offset and filter-value filters."""
     matches: tuple[Matches, ...]
-    """A message has to pass all of them."""
+    """Predicates that a message must all satisfy."""
 
 
 def choose_filters(
     wanted: dict[Any, Any], is_stream: bool, now: Callable[[], int], log: Callable[[str], None]
 ) -> Filters:
-    """The filters of a link. `log` is told why an expression in SQL is refused.
+    """Select the filters that apply to a link. `log` receives the error of an invalid SQL filter.
 
-    Of two for the same part of a message the later one counts, and one in SQL stands alone.
+    If two filters address the same section, the later one wins. An SQL filter cannot be combined
+    with property filters.
     """
     names, arguments = set(), {}
     matches: dict[str, Matches] = {}
@@ -97,7 +98,7 @@ def choose_filters(
 def _sql(
     name: str, asked: Any, now: Callable[[], int], log: Callable[[str], None]
 ) -> Matches | None:
-    """The test that a filter in SQL stands for; None if it is not a valid one."""
+    """Compile an SQL filter to a predicate, or return `None` if it is invalid."""
     if name != SQL_NAME or not isinstance(asked, str):
         return None
     try:
@@ -108,7 +109,7 @@ def _sql(
 
 
 def _fields(section: str, wanted: Any) -> Matches | None:
-    """The test that compares fields of a section with the wanted ones; None if they are invalid."""
+    """Build a predicate that compares a section's fields; `None` for an invalid filter."""
     if not isinstance(wanted, dict) or not 0 < len(wanted) <= MOST:
         return None
     if any(type(each) is str and _has_unknown_modifier(each) for each in wanted.values()):

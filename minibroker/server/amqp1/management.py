@@ -1,7 +1,7 @@
-"""The node `/management`: requests like those of HTTP declare, bind, purge and delete.
+"""The `/management` node: HTTP-style requests that declare, bind, purge and delete.
 
-A pair of links of one name: on one the requests come, on the other the answers go. Source: OASIS
-"AMQP Link Pairing 1.0" and "HTTP over AMQP 1.0"; RabbitMQ's `rabbit_amqp_management`.
+A client attaches two links with the same name, one for requests and one for responses. Source:
+OASIS "AMQP Link Pairing 1.0" and "HTTP over AMQP 1.0"; RabbitMQ's `rabbit_amqp_management`.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from .publisher import IncomingLink
 from .session import NUMBERS, SETTLED, Session
 
 NODE = "rabbit@localhost"
-"""What the one node of this broker is called where RabbitMQ names its nodes."""
+"""The node name that this broker reports wherever RabbitMQ names a cluster node."""
 _BINDING = re.compile(
     r"src=([0-9A-Za-z\-._~%]+);dst([eq])=([0-9A-Za-z\-._~%]+);"
     r"key=([0-9A-Za-z\-._~%]*);args=([0-9A-Za-z\-_]*)"
@@ -42,14 +42,14 @@ def _check_paired(asked: Attach) -> None:
 
 
 class ResponseLink(OutgoingLink):
-    """The link on which answers go."""
+    """The link that carries management responses to the client."""
 
     def __init__(self, session: Session, asked: Attach) -> None:
         _check_paired(asked)
         super().__init__(session, asked)
 
     def flow(self, said: Flow) -> None:
-        """Note how many answers the client wants."""
+        """Handle a `flow` frame: update the credit for responses."""
         if said.link_credit is not None:
             self.take_credit(said)
         if said.drain:
@@ -58,7 +58,7 @@ class ResponseLink(OutgoingLink):
             self.report(0, bool(said.drain))
 
     def spend(self) -> None:
-        """Take the credit for an answer, before its request is carried out. Raises Refusal."""
+        """Use one credit for a response before its request runs, or raise `ConditionError`."""
         if not self._credit:
             raise Refusal(PRECONDITION_FAILED, "insufficient credit for the answer to a request")
         self._credit -= 1
@@ -66,7 +66,7 @@ class ResponseLink(OutgoingLink):
 
 
 class RequestLink(IncomingLink):
-    """The link on which requests come."""
+    """The link that carries management requests from the client."""
 
     credit_max = 8
 
@@ -77,7 +77,7 @@ class RequestLink(IncomingLink):
         super().__init__(session, asked)
 
     def message(self, data: bytes, delivery: int, settled: bool) -> None:
-        """Carry out a request, and answer on the other link of the pair."""
+        """Execute a request and send the response on the paired link."""
         same_name = (each for each in self.session.links.values() if each.name == self.name)
         pair = next((each for each in same_name if isinstance(each, ResponseLink)), None)
         if pair is None:
@@ -95,17 +95,17 @@ class RequestLink(IncomingLink):
 
 
 class Request(NamedTuple):
-    """What the handler of a route is given. An AMQPError that it raises becomes the status."""
+    """The argument of a route handler. An `AMQPError` from the handler becomes the status code."""
 
     channel: Channel
     name: str
-    """What stands in the path behind the kind of thing."""
+    """The path segment after the resource type, such as the queue name."""
     query: dict[str, str]
     body: Any
 
 
 def _carry_out(channel: Channel, method: str, target: str, body: Any) -> tuple[int, Any]:
-    """The status and the body of the answer to a request."""
+    """Run a request and return the status code and body of its response."""
     path, _, query = target.partition("?")
     kind, _, rest = path.lstrip("/").partition("/")
     name, *further = rest.split("/")
@@ -125,7 +125,7 @@ def _carry_out(channel: Channel, method: str, target: str, body: Any) -> tuple[i
 
 
 def _fields(request: Request, what: str, known: dict[str, Any]) -> dict[str, Any]:
-    """The fields of a body. `known` has the defaults, and by them the types."""
+    """Validate a request body and fill in defaults, whose types are the required field types."""
     if not isinstance(request.body, dict):
         raise CommandInvalid(f"bad {what}: a map is wanted")
     fields = dict(known)
@@ -137,7 +137,7 @@ def _fields(request: Request, what: str, known: dict[str, Any]) -> dict[str, Any
     return fields
 
 
-# -- queues
+# -- Queues
 
 
 def _get_queue(request: Request) -> tuple[int, Any]:
@@ -181,7 +181,7 @@ def _purge_queue(request: Request) -> tuple[int, Any]:
 
 
 def _check_name(name: str, what: str) -> None:
-    """Refuse what AMQP 0-9-1 would take for another name."""
+    """Reject names that AMQP 0-9-1 would reinterpret: an empty queue name, or one with CR or LF."""
     if not name and what == "queue":
         raise CommandInvalid("queue with empty name not allowed")
     if "\n" in name or "\r" in name:
@@ -190,7 +190,7 @@ def _check_name(name: str, what: str) -> None:
         )
 
 
-# -- exchanges
+# -- Exchanges
 
 
 def _put_exchange(request: Request) -> tuple[int, Any]:
@@ -213,7 +213,7 @@ def _delete_exchange(request: Request) -> tuple[int, Any]:
     return 204, None
 
 
-# -- bindings
+# -- Bindings
 
 
 def _post_binding(request: Request) -> tuple[int, Any]:
@@ -267,7 +267,7 @@ def _bindings(channel: Channel, source: str, kind: str, destination: str) -> lis
 
 
 def _hash(binding: Binding) -> str:
-    """What tells bindings apart that differ in nothing but their arguments."""
+    """Return a hash that distinguishes bindings that differ only in their arguments."""
     if not binding.arguments:
         return ""
     number = crc32(encode_table(binding.arguments))
@@ -300,4 +300,4 @@ _ROUTES: dict[str, Callable[[Request], tuple[int, Any]]] = {
     "GET /bindings": _get_bindings,
     "DELETE /bindings/NAME": _delete_binding,
 }
-"""By method and path what is done."""
+"""Request handlers by HTTP method and path pattern."""

@@ -1,4 +1,4 @@
-"""Links on which a client sends: to one exchange and key, or to where each message says.
+"""Links on which a client publishes, either to a fixed target or to each message's `to` address.
 
 Source: AMQP 1.0 part 2, 2.6.7 "Flow Control".
 """
@@ -22,11 +22,11 @@ from .session import NUMBERS, SETTLED, UNSETTLED, Link, Session
 
 REMEMBERED = 100
 SHORT = 256
-"""Bytes before a body that are worth remembering."""
+"""Maximum size in bytes of the sections before a body for their decoded form to be cached."""
 
 
 class IncomingLink(Link, ABC):
-    """A link on which the client sends messages, in one piece or in several."""
+    """A link on which the client sends messages, each in one or more `transfer` frames."""
 
     credit_max = 1000
 
@@ -36,12 +36,16 @@ class IncomingLink(Link, ABC):
         self._parts: list[bytes] = []
         self._size = 0
         self._never = {UNSETTLED: True, SETTLED: False, None: None}.get(asked.snd_settle_mode)
-        """What the client has promised that `settled` of no message is."""
+        """The value of `settled` that the link's `snd-settle-mode` rules out; `None` in
+        mixed mode.
+        """
         self.first = Transfer()
-        """The first piece of the message that comes: only that one says which delivery it is."""
+        """The first `transfer` of the current message, the only one that identifies
+        the delivery.
+        """
 
     def renew(self) -> None:
-        """Give new credit when half is used, unless many messages wait for their outcome."""
+        """Replenish the credit once half is used, unless too many messages await an outcome."""
         if self._credit <= self.credit_max // 2 and self.pending < self.credit_max:
             self._credit = self.credit_max
             self.session.flow(
@@ -49,7 +53,7 @@ class IncomingLink(Link, ABC):
             )
 
     def transfer(self, record: Transfer, payload: bytes) -> None:
-        """Collect the pieces of a message, and pass it to `message` when it is whole."""
+        """Collect the frames of a message, and call `handle_message` once it is complete."""
         if not self._parts:
             self.first = record
             if self._credit <= 0:
@@ -76,16 +80,16 @@ class IncomingLink(Link, ABC):
         self.renew()
 
     def close(self) -> None:
-        """What is confirmed from now on renews nothing."""
+        """Prevent later confirms from granting credit on the detached link."""
         self._credit = self.credit_max
 
     @abstractmethod
     def message(self, data: bytes, delivery: int, settled: bool) -> None:
-        """A whole message came."""
+        """Process a complete message."""
 
 
 class PublisherLink(IncomingLink):
-    """Publishes each message on the channel of its session, which confirms it."""
+    """A link that publishes each message on its session's channel, with publisher confirms."""
 
     def __init__(
         self,
@@ -94,31 +98,36 @@ class PublisherLink(IncomingLink):
         place: Place | None = None,
         queue: BaseQueue | None = None,
     ) -> None:
-        """`place` is where it leads, None for where each message says. `queue` is the only one to
-        which it leads, if there is one.
+        """Create the link.
+
+        `target` is the fixed exchange and routing key, or `None` to use each message's `to`
+        address. `queue` is set if the target is a single queue, so that deleting the queue detaches
+        the link.
         """
         super().__init__(session, asked)
         self._place = place
         self._queue_is_gone = False
-        """Whether its queue was deleted, and the client does not know yet."""
+        """Whether the target queue was deleted and the client has not been notified yet."""
         if queue is not None:
             session.model.vhost.follow(queue, self)
         self._known: dict[bytes, tuple[Place, Properties]] = {}
-        """What stands before the bodies of messages, and what it means: often the same."""
+        """Decoded targets and properties, keyed by the bytes before the body, which
+        often repeat.
+        """
 
     def queue_deleted(self) -> None:
-        """The client hears of it in a turn of its own."""
+        """Record that the target queue was deleted. The next `flush` detaches the link."""
         self._queue_is_gone = True
         self.session.connection.outlet.woken()
 
     def settle_up(self) -> None:
-        """End the link if its queue was deleted."""
+        """Detach the link if its target queue was deleted."""
         if self._queue_is_gone:
             self._queue_is_gone = False
             self.session.queue_deleted(self)
 
     def message(self, data: bytes, delivery: int, settled: bool) -> None:
-        """Publish a message."""
+        """Publish a complete message."""
         session = self.session
         start = plain_body(data)
         known = self._known.get(data[:start]) if start else None
@@ -146,9 +155,10 @@ class PublisherLink(IncomingLink):
             session.unconfirmed[tag] = self, delivery
 
     def _read(self, data: bytes, start: int) -> tuple[tuple[Place, Properties], bytes]:
-        """Where a message goes with which properties, and its body.
+        """Decode a message into its target, properties and body.
 
-        Raises Refusal where it can go nowhere, and other AMQPErrors for what ends the link.
+        Raises `ConditionError` if the message cannot be routed, and any other `AMQPError` for an
+        error that detaches the link.
         """
         if start and self._place is not None:
             properties = carried_properties(data, start)
@@ -168,7 +178,7 @@ class PublisherLink(IncomingLink):
         return (place, to_properties(message)), message.body
 
     def _where(self, message: Sections) -> Place:
-        """Where a message goes. Raises Refusal."""
+        """Return the link's target, or else the message's `to` address. Raises `ConditionError`."""
         if self._place is not None:
             return self._place
         to = message.properties.to
@@ -180,9 +190,11 @@ class PublisherLink(IncomingLink):
             raise Refusal(PRECONDITION_FAILED, f"bad 'to' address string: {refusal}") from None
 
     def _undeliverable(self, error: AMQPError, delivery: int, settled: bool) -> None:
-        """A message cannot go where it should. That ends the link, by an AMQPError, unless the
-        message named its own address and can be rejected (OASIS "Using the AMQP Anonymous Terminus
-        for Message Routing", 2.2.2).
+        """Handle a message whose target is invalid or does not exist.
+
+        An unsettled message that carries its own `to` address is rejected (OASIS "Using the AMQP
+        Anonymous Terminus for Message Routing", 2.2.2). In all other cases this raises `AMQPError`,
+        which detaches the link.
         """
         record = error_record(error)
         if self._place is not None:

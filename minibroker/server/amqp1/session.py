@@ -1,4 +1,4 @@
-"""One session: its links, its windows, and what became of deliveries in both directions.
+"""An AMQP 1.0 session: its links, its transfer windows and the delivery state in both directions.
 
 Source: AMQP 1.0 part 2, 2.5 and 2.6; RabbitMQ's `rabbit_amqp_session`.
 """
@@ -26,72 +26,75 @@ from .conversion import annotated
 
 ACCEPTED, REJECTED, RELEASED = records.Accepted(), records.Rejected(), records.Released()
 WINDOW = 4000
-"""Transfers that a client may send before it hears that more are wanted."""
+"""The server's incoming window: transfers that a client may send before the next `flow`."""
 LINKS = 256
-"""Links that a session may have at one time (RabbitMQ's `link_max_per_session`)."""
+"""Maximum number of links per session (RabbitMQ's `link_max_per_session`)."""
 NUMBERS = 1 << 32
-"""Numbers of deliveries and transfers begin anew behind it."""
+"""Delivery IDs and transfer IDs wrap around at this value."""
 UNLIMITED = NUMBERS - 1
 UNSETTLED, SETTLED = 0, 1
-"""`snd-settle-mode`: all that is sent on a link needs an answer, or nothing does."""
+"""`snd-settle-mode`: every delivery on the link is sent unsettled, or every one is pre-settled."""
 
 
 class Link:
-    """One link, as its session sees it. Each kind of link overrides what concerns it."""
+    """The interface between a session and its links. Subclasses override the hooks they need."""
 
     def __init__(self, session: Session, asked: records.Attach) -> None:
         self.session = session
         self.name = asked.name
         self.handle = asked.handle or 0
         self._count = 0
-        """Deliveries so far, and those that the client wanted and that were not there."""
+        """The link's `delivery-count`: deliveries so far, plus credit used up by drains."""
         self._credit = 0
         self.pending = 0
-        """Messages from the client whose outcome is not known yet."""
+        """Number of messages from the client that have no outcome yet."""
         self.own_queue: BaseQueue | None = None
-        """The queue or direct reply-to address that was made for the link, and goes with it."""
+        """The temporary queue or direct reply-to address created for this link and
+        deleted with it.
+        """
 
     def renew(self) -> None:
-        """Let the client send more, if it may need that."""
+        """Grant the client more credit if it is running low."""
 
     def transfer(self, record: Transfer, payload: bytes) -> None:
-        """A message came, or a piece of one. Raises AMQPError, which ends the link."""
+        """Handle a `transfer` frame. Raises `AMQPError`, which detaches the link."""
         raise Refusal(NOT_ALLOWED, "this link goes the other way")
 
     def flow(self, said: Flow) -> None:
-        """The client says how much it takes, or has."""
+        """Handle a `flow` frame addressed to this link."""
 
     def deliver(self, entry: Entry) -> None:
-        """A queue has a message for the client."""
+        """Send a queue entry to the client."""
 
     def sent(self, delivery: int, tag: int) -> None:
-        """A message with a tag of the model leaves, as the delivery of that number."""
+        """Record that the model's delivery `tag` is being sent with the ID `delivery`."""
 
     def settle_up(self) -> None:
-        """Everything that was dealt is on its way."""
+        """Finish deferred work. Called after the connection's delivery queue has been processed."""
 
     def close(self) -> None:
-        """The link is gone."""
+        """Release the link's resources after it is detached."""
 
 
 @dataclass(slots=True)
 class _Waiting:
-    """A message of which the client has not had room for all."""
+    """An outgoing message that is waiting for space in the client's session window."""
 
     link: Link
     tag: int
     settled: bool
     message: bytes
     at: int = 0
-    """Bytes of it that were sent."""
+    """Number of bytes already sent."""
     delivery: int = 0
-    """Its number, once the first of them were."""
+    """The delivery ID, assigned when the first frame is sent."""
 
 
 class Session:
-    """A session on a channel of the model, called under the broker's lock.
+    """An AMQP 1.0 session backed by a model channel. Call it under the broker's lock.
 
-    The `on_` methods take the client's records. An AMQPError that they raise ends the session.
+    The `on_` methods handle the client's performatives. An `AMQPError` that they raise ends the
+    session.
     """
 
     def __init__(self, connection: ServerConnection, model: Channel, begin: Begin) -> None:
@@ -100,32 +103,32 @@ class Session:
         self.model = model
         model.confirm_select()
         self.links: dict[int, Link] = {}
-        """By their handles, which are the client's in both directions."""
+        """Links by handle. The server uses the client's handles in both directions."""
         self.left: set[int] = set()
-        """Handles of links that the server has ended and the client not yet."""
+        """Handles of links that the server has detached and the client has not yet."""
         self.ended = False
-        """Whether the server ended the session: all is ignored until the client has done so."""
+        """Whether the server has sent `end`. Frames are then ignored until the client's `end`."""
         self._coming = begin.next_outgoing_id or 0
-        """The number of the next transfer that comes."""
+        """The ID of the next incoming transfer."""
         self._window = WINDOW
-        """How many more may come."""
+        """Number of further transfers that the client may send."""
         self._going = 0
-        """The number of the next transfer that goes."""
+        """The ID of the next outgoing transfer."""
         self._room = begin.incoming_window or 0
-        """How many more the client takes."""
+        """Number of further transfers that the client accepts."""
         self._waiting: deque[_Waiting | Flow] = deque()
-        """Messages that the client has no room for, and what comes behind them."""
+        """Messages waiting for the client's window, and `flow` frames that must follow them."""
         self._next_delivery = 0
         self.unsettled: dict[int, tuple[Link, int]] = {}
-        """Deliveries by their numbers: the link, and the tag in the model."""
+        """Unsettled outgoing deliveries: delivery ID to link and model delivery tag."""
         self.unconfirmed: dict[int, tuple[Link, int]] = {}
-        """Messages that came, by their numbers in the model: the link, and that of the delivery."""
+        """Unconfirmed incoming messages: publish sequence number to link and delivery ID."""
         self._outcomes: list[Disposition] = []
-        """What has become of messages that came, and was not said yet."""
+        """Dispositions for incoming messages that have not been sent yet."""
         self._last_confirmed = 0
-        """The delivery with which the last of them ends."""
+        """The last delivery ID covered by the newest unsent disposition."""
         self._returned = False
-        """Whether no queue took the message that is confirmed next."""
+        """Whether the next message to be confirmed was unroutable."""
         answer = Begin(
             remote_channel=self.number,
             next_outgoing_id=0,
@@ -135,10 +138,10 @@ class Session:
         )
         self.say(answer)
 
-    # -- in
+    # -- Input
 
     def on_transfer(self, record: Transfer, payload: bytes) -> None:
-        """A message, or a piece of one. An error ends only its link."""
+        """Handle a `transfer` frame. An error in the message detaches only its link."""
         self._coming = (self._coming + 1) % NUMBERS
         self._window -= 1
         if self._window <= WINDOW // 2:
@@ -157,13 +160,13 @@ class Session:
             self.detach(link, error)
 
     def _check_left(self, handle: int | None) -> None:
-        """A handle without a link is an error, unless the client cannot know yet that it ended."""
+        """Raise for an unknown handle, unless the server's `detach` may still be in flight."""
         if handle not in self.left:
             raise Refusal("amqp:session:unattached-handle", f"Unattached link handle: {handle}")
 
     def on_flow(self, said: Flow) -> None:
-        """The client says how much it takes, in the session and maybe on one link."""
-        self.connection.drain()  # what was dealt counts
+        """Handle a `flow` frame: update the session window and, if it has a handle, the link."""
+        self.connection.drain()  # count deliveries already dispatched
         ahead = (self._going - (said.next_incoming_id or 0)) % NUMBERS
         self._room = max((said.incoming_window or 0) - ahead, 0)
         if said.next_outgoing_id is not None:
@@ -178,9 +181,9 @@ class Session:
             self._check_left(said.handle)
 
     def on_disposition(self, said: Disposition) -> None:
-        """The client says what became of a range of deliveries."""
+        """Handle a `disposition` frame: settle a range of deliveries with the client's outcome."""
         if not said.role or not self.unsettled:
-            return  # what the client sent is settled here as soon as its outcome is known
+            return  # the server settles incoming messages as soon as their outcome is known
         first = said.first or 0
         last = first if said.last is None else said.last
         count = (last - first) % NUMBERS + 1
@@ -206,7 +209,7 @@ class Session:
         credit.annotate(self.model, tags, lambda message: annotated(message, added))
 
     def on_detach(self, said: Detach) -> None:
-        """The client ends a link, or answers that the server has."""
+        """Handle `detach`, sent either on the client's initiative or in reply to the server's."""
         if said.handle in self.links:
             self._remove(self.links[said.handle])
             self.say(Detach(said.handle, said.closed))
@@ -214,37 +217,37 @@ class Session:
             self.left.discard(said.handle)
 
     def on_end(self) -> None:
-        """The client ends the session, or answers that the server has."""
+        """Handle `end`, sent either on the client's initiative or in reply to the server's."""
         if not self.ended:
             self.connection.drain()
             self.close()
             self.say(End())
 
-    # -- what the model tells
+    # -- Events from the model
 
     def deliver(self, entry: Entry) -> None:
-        """A consumer of this session got something. Its tag is the handle of its link."""
+        """Pass a delivery to its link. The consumer tag is the link's handle."""
         assert entry.consumer is not None
         link = self.links.get(int(entry.consumer.tag))
         if link is not None:
             link.deliver(entry)
 
     def cancelled(self, event: Cancelled) -> None:
-        """The broker ended a consumer."""
+        """Detach the link of a consumer that the broker has cancelled."""
         link = self.links.get(int(event.consumer_tag))
         if link is not None:
             self.queue_deleted(link)
 
     def queue_deleted(self, link: Link) -> None:
-        """A link has led to a queue that is gone."""
+        """Detach a link whose queue was deleted."""
         self.detach(link, Refusal("amqp:resource-deleted", "the queue is gone"))
 
     def returned(self, _: Returned) -> None:
-        """No queue took a message; that it is confirmed comes next."""
+        """Record that the next message to be confirmed was unroutable."""
         self._returned = True
 
     def confirmed(self, event: Confirmed) -> None:
-        """It is known what became of a message, or of all up to it."""
+        """Queue dispositions for one confirmed message, or for several with `multiple`."""
         outcome: Record = ACCEPTED if event.ok else REJECTED
         if self._returned:
             outcome, self._returned = RELEASED, False
@@ -257,7 +260,7 @@ class Session:
                 continue
             link, delivery = self.unconfirmed.pop(tag)
             if outcomes and outcomes[-1].state is outcome and delivery == self._last_confirmed + 1:
-                outcomes[-1].last = delivery  # one frame for a run of the same outcome
+                outcomes[-1].last = delivery  # one frame covers consecutive equal outcomes
             else:
                 outcomes.append(Disposition(True, delivery, settled=True, state=outcome))
             self._last_confirmed = delivery
@@ -265,7 +268,7 @@ class Session:
             link.renew()
 
     def settle_up(self) -> None:
-        """Say what became of messages, and how far links were drained."""
+        """Send the queued dispositions, then flush every link."""
         self._say_outcomes()
         for link in tuple(self.links.values()):
             link.settle_up()
@@ -275,32 +278,32 @@ class Session:
         for outcome in outcomes:
             self.say(outcome)
 
-    # -- out
+    # -- Output
 
     def say(self, record: Record) -> None:
-        """Send a record to the client."""
+        """Send a performative to the client, unless the session has ended."""
         if not self.ended:
             data = frame(self.number, record.encoded())
             self.connection.weight += len(data)
             self.connection.out.append(data)
 
     def log(self, event: str, reason: str | None) -> None:
-        """Write into the log of the server."""
+        """Write an event to the server log."""
         self.connection.outlet.told(event, reason=reason, user=self.connection.user)
 
     def report(self, flow: Flow) -> None:
-        """Say how far a link has delivered, behind those deliveries."""
+        """Send a link's `flow` frame after the deliveries that are already waiting."""
         self._waiting.append(flow)
         self._send_waiting()
 
     def flow(self, flow: Flow) -> None:
-        """Say how much may be sent."""
+        """Fill in the session's window fields and send a `flow` frame immediately."""
         flow.next_incoming_id, flow.incoming_window = self._coming, self._window
         flow.next_outgoing_id, flow.outgoing_window = self._going, UNLIMITED
         self.say(flow)
 
     def send(self, link: Link, tag: int, settled: bool, message: bytes) -> None:
-        """Send a message as soon as the client has room; `tag` is that of the model, or 0."""
+        """Send a message as the client's window allows. `tag` is the model's delivery tag, or 0."""
         self._waiting.append(_Waiting(link, tag, settled, message))
         self._send_waiting()
 
@@ -317,8 +320,8 @@ class Session:
             waiting.popleft()
 
     def _transfer(self, it: _Waiting) -> bool:
-        """Send the next frame of a message; whether more follow."""
-        if not it.at:  # numbers have no gaps (2.6.12), whatever is not sent after all
+        """Send the next frame of a message, and return whether more frames follow."""
+        if not it.at:  # assigned this late because IDs must have no gaps (2.6.12)
             it.delivery = self._next_delivery
             self._next_delivery = (it.delivery + 1) % NUMBERS
             it.link.sent(it.delivery, it.tag)
@@ -334,10 +337,10 @@ class Session:
         self.connection.out.append(frame(self.number, head + it.message[start : it.at]))
         return more
 
-    # -- the end
+    # -- Closing
 
     def detach(self, link: Link, error: AMQPError) -> None:
-        """The server ends a link."""
+        """Detach a link with an error."""
         record = error_record(error)
         self.log("link closed", record.description)
         self.left.add(link.handle)
@@ -346,7 +349,7 @@ class Session:
         self.say(Detach(link.handle, closed=True, error=record))
 
     def _remove(self, link: Link) -> None:
-        """A link is gone: what waits for it is not sent."""
+        """Remove a link, delete its dynamic queue and drop its unsent frames."""
         del self.links[link.handle]
         link.close()
         self.delete_dynamic(link.own_queue)
@@ -358,7 +361,7 @@ class Session:
         self._send_waiting()
 
     def end(self, error: AMQPError) -> None:
-        """The server ends the session."""
+        """End the session with an error."""
         if self.ended:
             return
         record = error_record(error)
@@ -369,7 +372,7 @@ class Session:
         self.close()
 
     def delete_dynamic(self, queue: BaseQueue | None) -> None:
-        """Delete what was made for a link, if there is such a thing."""
+        """Delete a link's temporary queue or direct reply-to address, if it has one."""
         vhost = self.model.vhost
         if queue is None or queue.deleted:
             return
@@ -380,7 +383,7 @@ class Session:
             queue.delete()
 
     def close(self) -> None:
-        """Leave the broker, without a word to the client."""
+        """Close the model channel and release all links, without notifying the client."""
         self.model.close()
         for link in self.links.values():
             self.delete_dynamic(link.own_queue)
@@ -391,7 +394,7 @@ class Session:
 
 
 def _settlement(outcome: Record | None) -> tuple[str, bool]:
-    """How an outcome settles a delivery: the cause, and whether it goes back. Raises Refusal."""
+    """Map an outcome to a settlement cause and a requeue flag. Raises `ConditionError`."""
     if isinstance(outcome, records.Accepted):
         return "ack", False
     if isinstance(outcome, records.Rejected):

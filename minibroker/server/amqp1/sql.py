@@ -1,9 +1,10 @@
-"""Conditions in SQL by which a client reads only some messages of a stream.
+"""SQL filter expressions, which select the messages that a client reads from a stream.
 
-`compiled` makes a function of the text once; for each message that gives True, False, or None for
-what is not known, and only True lets the message through. Source: OASIS "AMQP Filter Expressions
-1.0", section 6; RabbitMQ documentation, "Stream Filtering", and its `rabbit_amqp_filter_sql` for
-what is taken of it.
+`compile_filter` turns an expression into a function once. Evaluation uses SQL's three-valued logic
+(`True`, `False`, or `None` for unknown), and only `True` selects the message.
+
+Source: OASIS "AMQP Filter Expressions 1.0", section 6; RabbitMQ documentation, "Stream Filtering";
+RabbitMQ's `rabbit_amqp_filter_sql` for the supported subset.
 """
 
 from __future__ import annotations
@@ -21,14 +22,14 @@ from ...wire.amqp1.records import MessageProperties
 from ...wire.amqp1.sections import Sections
 
 Term: TypeAlias = Callable[[Sections], Any]
-"""The value of a part of an expression for a message. Texts are bytes, what is unknown is None."""
+"""Evaluates a subexpression for a message. Strings evaluate to bytes, and unknown to `None`."""
 
 LONGEST = 4096
-"""Characters of an expression."""
+"""Maximum length of an expression, in characters."""
 MOST = 200
-"""Words of one, and `%` in it: a pattern with many takes seconds to make."""
+"""Maximum number of tokens, and of `%` signs: a pattern with many takes seconds to compile."""
 PRIORITY = 4
-"""What a message without a priority has."""
+"""The priority of a message that has none."""
 _WORD = re.compile(
     r"""[ \t\f\n\r]*(?:
     (?P<text>'(?:[^']|'')*'|"(?:[^"]|"")*")
@@ -49,7 +50,7 @@ RESERVED = KEYWORDS | {
 APPLICATION = {"a", "application_properties"}
 FIELDS = {field.name for field in fields(MessageProperties)}
 OR, AND, NOT, COMPARISON, SUM, PRODUCT = range(1, 7)
-"""How tightly words bind."""
+"""Operator precedence levels, from lowest to highest."""
 _LEVELS = {
     "OR": OR, "AND": AND,
     "=": COMPARISON, "<>": COMPARISON, "!=": COMPARISON, "<": COMPARISON, ">": COMPARISON,
@@ -60,7 +61,7 @@ _LEVELS = {
 
 
 class BadExpression(Exception):
-    """A text is not a condition that is understood here; the message says why."""
+    """The expression is invalid or unsupported. The message gives the reason."""
 
 
 class _Word(NamedTuple):
@@ -69,9 +70,9 @@ class _Word(NamedTuple):
 
 
 def compiled(expression: str, now: Callable[[], int]) -> Callable[[Sections], bool]:
-    """Whether a message fulfils a condition. `now` is the time for `UTC()`, in milliseconds.
+    """Compile an SQL expression to a predicate on messages.
 
-    Raises BadExpression.
+    `now` supplies the value of `UTC()`, in milliseconds. Raises `BadExpression`.
     """
     if len(expression) > LONGEST:
         raise BadExpression(f"{len(expression)} characters, and {LONGEST} are the most")
@@ -104,7 +105,7 @@ def _words(expression: str) -> list[_Word]:
 
 
 class _Parser:
-    """Makes one function of all the words, from left to right."""
+    """A precedence-climbing parser that turns tokens into a `Term`."""
 
     def __init__(self, words: list[_Word], now: Callable[[], int]) -> None:
         self._words = words
@@ -117,20 +118,20 @@ class _Parser:
         return word
 
     def _take(self, text: str) -> bool:
-        """Whether this is the next word; it is passed then."""
+        """Consume the next token if it is this operator or keyword; return whether it was."""
         word = self._words[self._at]
         there = word.kind in {"sign", "end"} and word.text == text
         self._at += there
         return there
 
     def expect(self, text: str) -> None:
-        """Pass a word, "" for the end. Raises BadExpression for another one."""
+        """Consume the given token ("" for the end of input), or raise `BadExpression`."""
         if not self._take(text):
             found = self._words[self._at].text or "the end"
             raise BadExpression(f"{text or 'the end'!r} is wanted in place of {found!r}")
 
     def expression(self, least: int) -> Term:
-        """The term of the next words, as far as their operators bind at least that tightly."""
+        """Parse an expression whose operators have a precedence of at least `min_level`."""
         left: Term
         most = PRODUCT
         if least <= NOT and self._take("NOT"):
@@ -226,7 +227,7 @@ def _unquoted(text: str) -> str:
 
 
 def _named(kind: str, text: str) -> Term:
-    """The field of a message that a name means. Raises BadExpression."""
+    """Return a term that reads the named field of a message. Raises `BadExpression`."""
     section, name = text.split(".") if kind == "field" else ("a", text)
     if kind == "delimited":
         _check_printable(text)
@@ -241,7 +242,7 @@ def _named(kind: str, text: str) -> Term:
 
 
 def _plain(value: Any) -> Any:
-    """A value of a message as a term has it."""
+    """Convert a message field to its form in a term: strings and UUIDs become bytes."""
     if isinstance(value, str):
         return value.encode(errors="surrogatepass")
     return value.bytes if isinstance(value, UUID) else value
@@ -252,7 +253,7 @@ def _check_printable(text: str) -> None:
         raise BadExpression(f"a control character in {text!r}")
 
 
-# -- operators: with all arguments but the message given, each is a `Term`
+# -- Operators: each becomes a `Term` once all arguments but the message are bound
 
 
 def _negation(term: Term, message: Sections) -> bool | None:
@@ -261,7 +262,7 @@ def _negation(term: Term, message: Sections) -> bool | None:
 
 
 def _junction(decides: bool, left: Term, right: Term, message: Sections) -> bool | None:
-    """AND, which one False decides, or OR, which one True does."""
+    """Evaluate AND (`decides=False`) or OR (`decides=True`), short-circuiting on `decides`."""
     first = left(message)
     second = decides if first is decides else right(message)
     if second is decides:
@@ -274,7 +275,7 @@ def _is_number(value: Any) -> bool:
 
 
 def _are_alike(left: Any, right: Any) -> bool:
-    """Whether the two can be put in order."""
+    """Return whether two values can be ordered: both are strings or both are numbers."""
     if isinstance(left, bytes):
         return isinstance(right, bytes)
     return _is_number(left) and _is_number(right)
@@ -304,7 +305,7 @@ def _is_among(left: Term, terms: list[Term], message: Sections) -> bool | None:
 
 
 def _remainder(left: Any, right: Any) -> int | None:
-    """With the sign of what is divided."""
+    """Return the integer remainder, with the sign of the dividend."""
     if not (isinstance(left, int) and isinstance(right, int)):
         return None
     rest = abs(left) % abs(right)
@@ -340,7 +341,7 @@ _OPERATORS: dict[str, Callable[[Term, Term, Sections], Any]] = {
 
 
 def _pattern(pattern: str, escape: str | None) -> re.Pattern[str]:
-    """What LIKE looks for: `%` is any text, `_` a character. Raises BadExpression."""
+    """Compile a LIKE pattern: `%` matches any string, `_` one character. Raises `BadExpression`."""
     _check_printable(pattern)
     if escape is not None and len(escape) != 1:
         raise BadExpression(f"ESCAPE is for one character, and not {escape!r}")
@@ -358,7 +359,7 @@ def _pattern(pattern: str, escape: str | None) -> re.Pattern[str]:
     first, *others = pieces
     if not others:
         return re.compile(first, re.DOTALL)
-    # A piece that was found is not looked for again: else a message could take for ever.
+    # Atomic groups prevent backtracking, which could take exponential time on one message.
     middle = "".join(f"(?>.*?{piece})" for piece in others[:-1] if piece)
     return re.compile(f"{first}{middle}.*{others[-1]}", re.DOTALL)
 

@@ -1,9 +1,11 @@
-"""The server's side of MQTT 3.1, 3.1.1 and 5, without sockets: bytes in, bytes out.
+"""The server side of MQTT 3.1, 3.1.1 and 5, without I/O.
 
-`mqtt_connection` reads packets and answers them; `session` is what a client subscribed to and has
-not acked, on the model's queues; `conversion` turns topics and properties into AMQP's and back;
-`retained` keeps the last message of each topic, `clients` what those of a virtual host share.
-As RabbitMQ 4's plugin has it (its `rabbit_mqtt_processor` and `mc_mqtt`).
+`mqtt_connection` parses and answers packets. `session` maps a client's subscriptions and unacked
+messages to the model's queues. `conversion` translates topics and properties to and from AMQP.
+`retained` stores the last retained message of each topic, and `clients` holds the state shared
+within a virtual host.
+
+Source: RabbitMQ 4's MQTT plugin (`rabbit_mqtt_processor` and `mc_mqtt`).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What the MQTT clients of one virtual host share: their names, and the retained messages."""
+"""State shared by the MQTT clients of one virtual host: client IDs and retained messages."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from .session import Session
 
 @dataclass(slots=True)
 class VHostClients:
-    """Client names and retained messages of one virtual host. Used under the broker's lock."""
+    """The connected MQTT clients and retained messages of one virtual host. Guarded by the lock."""
 
     retained: RetainedMessages
     sessions: dict[str, Session] = field(default_factory=dict)
-    """Of the clients that are connected, by their identifiers."""
+    """The sessions of the connected clients, by client ID."""
 
 
 def clients_of(vhost: VHost) -> VHostClients:
-    """What the clients of a virtual host share; it is made for the first of them."""
+    """Return the shared MQTT state of a virtual host, creating it on first use."""
     if vhost.mqtt is None:
         vhost.mqtt = VHostClients(RetainedMessages(vhost))
     return vhost.mqtt

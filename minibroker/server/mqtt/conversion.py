@@ -1,6 +1,6 @@
-"""Topics and properties of MQTT in AMQP's terms, and back.
+"""Converts MQTT topics and properties to and from AMQP 0-9-1.
 
-Source: RabbitMQ's `mc_mqtt` and `rabbit_mqtt_util` for what becomes what.
+Source: RabbitMQ's `mc_mqtt` and `rabbit_mqtt_util`.
 """
 
 from __future__ import annotations
@@ -23,45 +23,47 @@ Shape = tuple[str, ...]
 
 TRANSIENT = 1
 LONGEST = 65_535
-"""Bytes of a text of MQTT."""
+"""Maximum size of an MQTT string, in bytes."""
 REPLY, CORRELATION = "x-reply-to-topic", "x-correlation-id"
-"""Headers for what AMQP's properties cannot say, as RabbitMQ calls them."""
+"""RabbitMQ's headers for the response topic and for correlation data that is not a short string."""
 RETAIN, FORMAT = "x-mqtt-retain", "x-mqtt-payload-format"
-"""Headers of our own: that a message was published to be retained, and that its body is text."""
+"""MiniBroker's headers for the retain flag and the payload format indicator."""
 CLIENT = "x-opt-mqtt-client-id"
-"""Who published it: only where its publisher does not want to get it itself."""
+"""The header for the publisher's client ID, set only if the publisher has a no-local
+subscription.
+"""
 TOPIC, DUE = "x-mqtt-topic", "x-mqtt-due"
-"""Headers of a message that is kept: its topic, and when it expires (milliseconds of the epoch)."""
+"""Headers of a stored message: its topic, and its expiry time in milliseconds since the epoch."""
 EXACT = "x-mqtt-properties"
-"""The header with those properties that AMQP would change, as MQTT writes them."""
+"""The header that holds, in MQTT encoding, the properties that conversion to AMQP would alter."""
 _ROUTING = {"CC", "BCC"}
-"""Headers that are routing keys in AMQP."""
+"""Headers that AMQP treats as additional routing keys."""
 _HIDDEN = {REPLY, CORRELATION, RETAIN, FORMAT, CLIENT, TOPIC, DUE, EXACT, *_ROUTING}
 DEATH = ("x-first-death-", "x-last-death-")
-"""What headers begin with that say where a message was dead-lettered, as a delayed will is."""
+"""Name prefixes of the dead-letter headers, which a delayed will acquires."""
 _TO_KEY = str.maketrans("/+", ".*")
 _USUAL = Properties(delivery_mode=TRANSIENT), Properties(delivery_mode=PERSISTENT)
-"""Those of nearly every message, by its QoS: shared, so that they are checked and encoded once."""
+"""Properties of a message without any, by QoS. Shared, so they are validated and encoded once."""
 
 
 @lru_cache(1000)
 def key_of(topic: str) -> str:
-    """The routing key of a topic, or the binding key of a filter."""
+    """Convert a topic to a routing key, or a topic filter to a binding key."""
     return topic.translate(_TO_KEY)
 
 
 def topic_of(key: str) -> str:
-    """The topic of a routing key; or a topic as it comes back from AMQP, with slashes for dots."""
+    """Convert a routing key to a topic by replacing dots with slashes. Also normalizes a topic."""
     return key.replace(".", "/")
 
 
 def filter_of(key: str) -> str:
-    """The filter of a binding key, in which only a whole word `*` is a wildcard."""
+    """Convert a binding key to a topic filter. Only a whole word `*` becomes `+`."""
     return "/".join("+" if word == "*" else word for word in key.split("."))
 
 
 def is_valid_filter(topic_filter: str) -> bool:
-    """Whether `+` and `#` are whole levels, and `#` the last one (MQTT 5, 4.7.1)."""
+    """Return whether `+` and `#` are whole levels and `#` is the last one (MQTT 5, 4.7.1)."""
     levels = topic_filter.split("/")
     return bool(topic_filter) and all(
         level == "+" or (level == "#" and place == len(levels)) or not {"+", "#"} & {*level}
@@ -70,13 +72,13 @@ def is_valid_filter(topic_filter: str) -> bool:
 
 
 def shape_of(topic_filter: str) -> Shape:
-    """The wildcards of a filter in their places; its other levels are empty."""
+    """Return a filter's shape: its levels, with everything but the wildcards blanked out."""
     return tuple(level if level in {"+", "#"} else "" for level in topic_filter.split("/"))
 
 
 def filters_for(topic: str, shapes: Iterable[Shape]) -> list[str]:
-    """The filters of these shapes that mean a topic: one of each at most."""
-    levels = [*topic.split("/"), ""]  # "a/#" means "a", too
+    """Return, for each shape, the one filter of that shape that matches the topic, if any."""
+    levels = [*topic.split("/"), ""]  # "a/#" also matches "a"
     return [
         "/".join([wildcard or level for wildcard, level in zip(shape, levels, strict=False)])
         for shape in shapes
@@ -85,7 +87,7 @@ def filters_for(topic: str, shapes: Iterable[Shape]) -> list[str]:
 
 
 def to_amqp(qos: int, values: PropertyValues, retain: bool = False) -> Properties:
-    """AMQP's properties of a message that came with these. Raises MQTTError."""
+    """Convert the QoS, properties and retain flag of a PUBLISH to AMQP. Raises `MQTTError`."""
     if not values and not retain:
         return _USUAL[qos]
     if "subscription_id" in values:
@@ -104,7 +106,7 @@ def to_amqp(qos: int, values: PropertyValues, retain: bool = False) -> Propertie
     data = values.get("correlation_data")
     correlation = None if data is None else _short_text(data)
     if data is not None and correlation is None:
-        headers[CORRELATION] = _text(data) or OddText(data)  # a long string in any case
+        headers[CORRELATION] = _text(data) or OddText(data)  # always a long string
     kind = values.get("content_type")
     if kind is not None and not (kind.isascii() and len(kind) <= MAX_TEXT):
         exact["content_type"], kind = kind, None
@@ -121,7 +123,7 @@ def to_amqp(qos: int, values: PropertyValues, retain: bool = False) -> Propertie
 
 
 def _headers(pairs: Iterable[tuple[str, str]]) -> dict[str, Any]:
-    """User properties as headers; what comes several times is a list."""
+    """Convert user properties to headers. A repeated name becomes a list."""
     headers: dict[str, Any] = {}
     for name, value in pairs:
         if len(name.encode()) > MAX_TEXT or name in _ROUTING:
@@ -136,7 +138,7 @@ def _headers(pairs: Iterable[tuple[str, str]]) -> dict[str, Any]:
 
 
 def _keep_exact(exact: dict[str, Any], headers: dict[str, Any]) -> None:
-    """Add the header that has these properties, unless the others say them all the same."""
+    """Store the original properties in the `EXACT` header if conversion altered them."""
     if "user" in exact and exact["user"] == _user_properties(headers):
         del exact["user"]
     if exact:
@@ -144,7 +146,7 @@ def _keep_exact(exact: dict[str, Any], headers: dict[str, Any]) -> None:
 
 
 def _short_text(value: bytes) -> str | None:
-    """Bytes as a short text of AMQP; None if they are too many, or no text."""
+    """Decode bytes as an AMQP short string; `None` if too long, not UTF-8 or containing NUL."""
     if len(value) > MAX_TEXT or 0 in value:
         return None
     try:
@@ -154,7 +156,7 @@ def _short_text(value: bytes) -> str | None:
 
 
 def to_mqtt(properties: Properties) -> dict[str, Any]:
-    """What MQTT 5 can say of a message's properties, but for its expiry."""
+    """Convert AMQP properties to MQTT 5 properties, except for the message expiry."""
     values: dict[str, Any] = {}
     if properties.content_type is not None and "\0" not in properties.content_type:
         values["content_type"] = properties.content_type
@@ -178,12 +180,12 @@ def _add_headers(headers: Table, values: dict[str, Any]) -> None:
     if user := _user_properties(headers):
         values["user"] = user
     if isinstance(exact := headers.get(EXACT), bytes):
-        with suppress(MQTTError):  # a client of AMQP can put anything there
+        with suppress(MQTTError):  # an AMQP client can put anything in this header
             _restore(Reader(exact, 0, len(exact)).properties(), values)
 
 
 def _restore(exact: PropertyValues, values: dict[str, Any]) -> None:
-    """Put in the properties as they were sent, but for what was changed in AMQP since."""
+    """Restore the original MQTT properties, except those that an AMQP client has since changed."""
     if "content_type" in exact:
         values.setdefault("content_type", exact["content_type"])
     reply = exact.get("response_topic")
@@ -206,7 +208,7 @@ def _user_properties(headers: Table) -> list[tuple[str, str]]:
 
 
 def _text(value: object) -> str | None:
-    """A header's value as a text; None for what has none."""
+    """Format a header value as an MQTT string, or return `None` if that is not possible."""
     if isinstance(value, bool):
         return str(value).lower()
     if isinstance(value, int | float):

@@ -1,7 +1,7 @@
-"""One client's connection in MQTT: packets in, packets out. No socket, no clock, no thread.
+"""One MQTT client connection. It owns no socket, clock or thread.
 
-Source: MQTT 3.1.1 and MQTT 5, chapters 3 and 4; RabbitMQ's `rabbit_mqtt_processor` for what is
-answered where the specification leaves it open, and for who may do what.
+Source: MQTT 3.1.1 and MQTT 5, chapters 3 and 4; RabbitMQ's `rabbit_mqtt_processor` for permissions
+and for behaviour that the specification leaves open.
 """
 
 from __future__ import annotations
@@ -21,18 +21,18 @@ from .conversion import is_valid_filter, to_amqp
 from .session import LONGEST_SESSION, QUEUES, Session, Subscription
 
 VERSIONS = {3: "MQTT 3-1-0", 4: "MQTT 3-1-1", MQTT5: "MQTT 5-0"}
-"""What is spoken, and how RabbitMQ shows it."""
+"""The supported protocol levels, and RabbitMQ's display name for each."""
 LARGEST_LOGIN = 65_536
-"""Bytes that a packet may have before the login; and after it, however small bodies have to be."""
+"""Maximum packet size in bytes before login, and the lower bound of the limit after login."""
 ALIASES = 16
-"""Topics for which a client may use numbers."""
+"""Maximum number of topic aliases that a client may define."""
 LONGEST_NAME = 255
 SHARED = "$share/"
 _OLD_CODES = {
     Reason.UNSUPPORTED_VERSION: 1, Reason.CLIENT_ID_NOT_VALID: 2,
     Reason.BAD_USER_NAME_OR_PASSWORD: 4, Reason.NOT_AUTHORIZED: 5, Reason.QUOTA_EXCEEDED: 5,
 }  # fmt: skip
-"""What CONNACK says before MQTT 5; 3 for everything else."""
+"""CONNACK return codes for MQTT 3.1 and 3.1.1. Any other reason is reported as 3."""
 _REASONS: dict[type[AMQPError], Reason] = {
     AccessRefused: Reason.NOT_AUTHORIZED,
     ConnectionForced: Reason.SERVER_SHUTTING_DOWN,
@@ -50,20 +50,20 @@ def _reason_of(error: AMQPError) -> Reason:
 
 
 class MQTTConnection(ServerConnection):
-    """Packets in, packets out. Guarded by the broker's lock."""
+    """The server side of an MQTT connection, without I/O. Guarded by the broker's lock."""
 
     def begin(self) -> None:
-        """Set up what only this protocol has."""
+        """Initialize the state that is specific to MQTT."""
         self.version = 0
         self.session: Session | None = None
         self._largest = LARGEST_LOGIN
         self._will: Publish | None = None
         self._aliases: dict[int, str] = {}
 
-    # -- in
+    # -- Input
 
     def consume(self, data: bytes) -> None:
-        """Handle bytes, from where the last ones ended."""
+        """Parse and handle the next bytes from the client."""
         at = 0
         try:
             while at < len(data) and self.state is not CLOSED:
@@ -87,7 +87,7 @@ class MQTTConnection(ServerConnection):
             self.fail(error)
 
     def connect(self, reader: Reader, _: int) -> None:
-        """CONNECT: log in, and go on with the session or begin a new one."""
+        """Handle CONNECT: authenticate, then resume the session or start a new one."""
         self.state = OPENING
         try:
             said = mqtt.read_connect(reader)
@@ -104,7 +104,7 @@ class MQTTConnection(ServerConnection):
             self._accept(said, present, is_nameless)
 
     def _log_in(self, said: Connect) -> str:
-        """Log in, and return the name of the virtual host. Raises AMQPError."""
+        """Authenticate the client and return the name of its virtual host. Raises `AMQPError`."""
         if "authentication_method" in said.properties:
             raise MQTTError(Reason.BAD_AUTHENTICATION_METHOD, "there is no such authentication")
         mechanism, name, password = "PLAIN", said.user, said.password
@@ -122,7 +122,7 @@ class MQTTConnection(ServerConnection):
         return vhost
 
     def _open(self, said: Connect, vhost: str) -> bool:
-        """Begin the session. Returns whether it goes on from an earlier connection."""
+        """Open the session, and return whether an existing one was resumed."""
         if not said.client_id:
             if not said.clean and said.version < MQTT5:
                 raise MQTTError(Reason.CLIENT_ID_NOT_VALID, "a session that lasts needs a name")
@@ -137,7 +137,7 @@ class MQTTConnection(ServerConnection):
         before = shared.sessions.get(client_id)
         if before is not None:
             if said.clean:
-                before.expiry = 0  # a will that waits for the end of its session is due
+                before.expiry = 0  # the old session ends now, so a delayed will is due
             words = "its client has connected again"
             before.connection.fail(MQTTError(Reason.SESSION_TAKEN_OVER, words))
         self.session = Session(self, shared.retained, said)
@@ -146,7 +146,7 @@ class MQTTConnection(ServerConnection):
         return present
 
     def _check_will_and_limits(self, said: Connect) -> None:
-        """Raise MQTTError for a will that cannot be published, or limits that let nothing come."""
+        """Raise `MQTTError` for an invalid will, or a client limit of 0."""
         if said.will is not None:
             if said.will.qos > 1 and said.version == MQTT5:
                 raise MQTTError(Reason.QOS_NOT_SUPPORTED, "a will of QoS 2")
@@ -176,7 +176,7 @@ class MQTTConnection(ServerConnection):
         self.write(mqtt.packet(mqtt.CONNACK, bytes((present, 0)) + more))
 
     def _refuse(self, reason: Reason, words: str) -> None:
-        """Answer CONNECT with a reason, and hang up."""
+        """Send a CONNACK with a failure code and close the connection."""
         is_5 = self.version == MQTT5
         answer = bytes((0, reason, 0)) if is_5 else bytes((0, _OLD_CODES.get(reason, 3)))
         self.write(mqtt.packet(mqtt.CONNACK, answer))
@@ -185,14 +185,14 @@ class MQTTConnection(ServerConnection):
         self.hang_up(words)
 
     def publish(self, reader: Reader, flags: int) -> None:
-        """PUBLISH."""
+        """Handle PUBLISH: validate the packet and publish its message."""
         message = mqtt.read_publish(reader, flags, self.version == MQTT5)
         if message.qos > 2 or (message.qos and not message.identifier):
             raise MQTTError(Reason.MALFORMED_PACKET, "neither QoS 0 nor an identified packet")
         if message.qos == 2 and self.version == MQTT5:
             raise MQTTError(Reason.QOS_NOT_SUPPORTED, "a message of QoS 2")
         message.topic = self._topic(message.topic, message.properties)
-        assert self.session is not None  # as `_session`, without a call for each message
+        assert self.session is not None  # `_session`, inlined for the hot path
         self.session.publish(message)
 
     def _topic(self, topic: str, values: dict[str, Any]) -> str:
@@ -210,20 +210,21 @@ class MQTTConnection(ServerConnection):
         return topic
 
     def acked(self, reader: Reader, _: int) -> None:
-        """PUBACK."""
+        """Handle PUBACK: settle the delivery."""
         identifier = reader.number()
         self._session.ack(identifier, reader.left > 0 and reader.byte() >= Reason.UNSPECIFIED)
 
     def release(self, reader: Reader, _: int) -> None:
-        """PUBREL: the client knows that its message of QoS 2 is here."""
+        """Handle PUBREL: complete a QoS 2 publish with PUBCOMP."""
         identifier = reader.number()
         self._session.unreleased.discard(identifier)
         self.write(mqtt.packet(mqtt.PUBCOMP, mqtt.number(identifier)))
 
     def subscribe(self, reader: Reader, flags: int) -> None:
-        """SUBSCRIBE: answered before the retained messages come.
+        """Handle SUBSCRIBE: send SUBACK, then any retained messages.
 
-        What the broker refuses ends the connection, and the filters behind it are not tried.
+        If the broker rejects a subscription, the remaining filters are not tried and the connection
+        is closed.
         """
         session, identifier, values = self._session, reader.number(), self._values(reader)
         if flags != 2 or not reader.left:
@@ -266,7 +267,7 @@ class MQTTConnection(ServerConnection):
         return None
 
     def unsubscribe(self, reader: Reader, _: int) -> None:
-        """UNSUBSCRIBE."""
+        """Handle UNSUBSCRIBE: remove the subscriptions and send UNSUBACK."""
         identifier, codes = reader.number(), bytearray()
         self._values(reader)
         while reader.left:
@@ -275,11 +276,11 @@ class MQTTConnection(ServerConnection):
         self._reply(mqtt.UNSUBACK, identifier, codes if self.version == MQTT5 else b"")
 
     def ping(self, _: Reader, __: int) -> None:
-        """PINGREQ."""
+        """Handle PINGREQ: send PINGRESP."""
         self.write(mqtt.packet(mqtt.PINGRESP))
 
     def disconnect(self, reader: Reader, _: int) -> None:
-        """DISCONNECT: the client leaves, and its will is void unless it says otherwise."""
+        """Handle DISCONNECT. A normal disconnect (reason code 0) discards the will."""
         reason = reader.byte() if reader.left else 0
         values = reader.properties() if reader.left else {}
         if reason == Reason.SUCCESS:
@@ -291,7 +292,7 @@ class MQTTConnection(ServerConnection):
         self.close_model()
         self.hang_up("closed by the client")
 
-    # -- out
+    # -- Output
 
     @property
     def _session(self) -> Session:
@@ -306,26 +307,26 @@ class MQTTConnection(ServerConnection):
         self.write(mqtt.packet(kind, mqtt.number(identifier) + more + codes))
 
     def drain(self) -> None:
-        """Turn what lies in the outbox of the model into packets."""
+        """Encode the deliveries and events in the model's delivery queue as packets."""
         if self.session is not None and self.model is not None and self.model.outbox:
             try:
                 self.session.drain()
             except AMQPError as error:
                 self.fail(error)
 
-    # -- the end
+    # -- Closing
 
     def _silent(self) -> None:
         self.fail(MQTTError(Reason.KEEP_ALIVE_TIMEOUT, "missed heartbeats"))
 
     def say_closing(self, error: AMQPError, class_id: int, method_id: int) -> None:
-        """Send DISCONNECT, which only MQTT 5 has for servers, and hang up."""
+        """Close the connection, first sending DISCONNECT if the client uses MQTT 5."""
         if self.version == MQTT5:
             self.write(mqtt.packet(mqtt.DISCONNECT, bytes((_reason_of(error), 0))))
         self.hang_up("")
 
     def close_model(self) -> None:
-        """Leave the broker: the will is published, and a session that is not to last ends."""
+        """Publish the will, end a non-persistent session, and close the model connection."""
         self.drain()
         session, self.session = self.session, None
         if session is not None and self.model is not None:
@@ -335,7 +336,7 @@ class MQTTConnection(ServerConnection):
             sessions = clients_of(vhost).sessions
             if sessions.get(session.client_id) is session:
                 del sessions[session.client_id]
-            with suppress(AMQPError):  # it may do nothing more
+            with suppress(AMQPError):  # the client may no longer have the permissions
                 if will is not None and is_there:
                     session.publish_will(will)
             with suppress(AMQPError):
@@ -353,4 +354,4 @@ _HANDLERS: Mapping[int, Callable[[MQTTConnection, Reader, int], None]] = {
     mqtt.PINGREQ: MQTTConnection.ping,
     mqtt.DISCONNECT: MQTTConnection.disconnect,
 }
-"""What a client may send."""
+"""Handlers for the packet types that a client may send."""

@@ -1,7 +1,8 @@
-"""The last retained message of each topic, for those who subscribe later.
+"""Stores the last retained message of each topic for future subscribers.
 
-They lie in a durable queue of the virtual host, and so on its log, where it has one. A consumer
-holds them unacked, and acks a message when another one takes its place.
+Retained messages are stored in a durable queue of the virtual host, and therefore in the
+append-only log if the broker has one. An internal consumer holds them unacked, and acks a message
+when a newer one replaces it.
 """
 
 from __future__ import annotations
@@ -25,11 +26,11 @@ from .conversion import DUE, TOPIC, filter_of, filters_for, key_of, shape_of, to
 
 QUEUE = "mqtt-retained"
 PATIENT = ConsumerSettings(timeout=1 << 53)
-"""Those of a consumer that may take any time to ack."""
+"""Consumer settings that effectively disable the consumer timeout."""
 
 
 class _RetainingConnection(Connection):
-    """Holds the retained messages, and waits for all that the queue has to give."""
+    """The internal connection that holds retained messages. It completes deferred work at once."""
 
     def finish(self, go_on: Callable[[], bool]) -> None:
         while go_on():
@@ -37,7 +38,7 @@ class _RetainingConnection(Connection):
 
 
 class RetainedMessages:
-    """The retained messages of one virtual host. Called under the broker's lock."""
+    """The retained messages of one virtual host. Call it under the broker's lock."""
 
     def __init__(self, vhost: VHost) -> None:
         self._vhost = vhost
@@ -50,7 +51,7 @@ class RetainedMessages:
         self._vhost.connections.add(connection)
         self._channel = channel = connection.channel()
         vhost, arguments = self._vhost, {"x-queue-type": "classic"}
-        if QUEUE not in vhost.queues:  # past `max-queues`: RabbitMQ needs no queue for this
+        if QUEUE not in vhost.queues:  # bypasses `max-queues`: RabbitMQ needs no queue here
             wanted = QueueDeclaration(QUEUE, durable=True, arguments=arguments, vhost=vhost.name)
             vhost.add_queue(wanted, parse_queue(wanted, vhost.profile))
         channel.declare_queue(QUEUE, durable=True, arguments=arguments)
@@ -58,30 +59,34 @@ class RetainedMessages:
         channel.consumers[tag].settings = PATIENT
 
     def keep(self, publisher: Channel, topic: str, body: bytes, properties: Properties) -> int:
-        """Keep a message in place of the one before; without a body there is none from now on.
+        """Replace the retained message of a topic. An empty body clears it.
 
-        Returns what `publish` would: in confirm mode it is confirmed when it is on the log.
+        Returns the publish sequence number, like `Channel.publish`. In confirm mode the message is
+        confirmed once it is in the append-only log.
         """
         tag = enqueue(publisher, self.queue(), self.as_kept(topic, properties), body)
-        self._catch_up()  # the one before leaves the log now: this one may not be on it
+        self._catch_up()  # remove the old message from storage now: the new one may be transient
         return tag
 
     def queue(self) -> str:
-        """The name of the queue, which is there from now on."""
+        """Return the name of the retained-message queue, creating the queue if necessary."""
         self._catch_up()
         if self._channel is None:
             self._open()
         return QUEUE
 
     def as_kept(self, topic: str, properties: Properties, later: int = 0) -> Properties:
-        """The properties of a message that is to lie in the queue, so many milliseconds later."""
+        """Return the properties to store for a message that is published in `delay` milliseconds.
+
+        The topic and the absolute expiry time become headers, and `expiration` is removed.
+        """
         headers = {**(properties.headers or {}), TOPIC: topic_of(topic)}
         if properties.expiration is not None:
             headers[DUE] = self._vhost.now() + later + int(properties.expiration)
         return properties.replace(headers=headers, expiration=None)
 
     def find(self, topic_filter: str) -> Iterator[tuple[str, Message]]:
-        """The topics that a filter means, with their messages, the oldest first."""
+        """Yield the topic and message of each unexpired match for a filter, oldest first."""
         self._catch_up()
         found = self._topics(filter_of(key_of(topic_filter)))
         found.sort(key=lambda topic: self._entries[topic].tag)
@@ -94,20 +99,20 @@ class RetainedMessages:
                 yield topic, message
 
     def _topics(self, topic_filter: str) -> list[str]:
-        """Those that a filter means: only topics that begin as it does are looked at."""
+        """Return the topics that match a filter, scanning only those with its literal prefix."""
         start = re.split(r"[+#]", topic_filter, maxsplit=1)[0]
         if start == topic_filter:
             return [start] if start in self._entries else []
         near = [*takewhile(lambda topic: topic.startswith(start), self._entries.irange(start))]
-        if start[:-1] in self._entries:  # "a/#" means "a", too
+        if start[:-1] in self._entries:  # "a/#" also matches "a"
             near.append(start[:-1])
         shapes = [shape_of(topic_filter)]
         return [topic for topic in near if topic_filter in filters_for(topic, shapes)]
 
     def _catch_up(self) -> None:
-        """Take in what has come to the queue."""
+        """Index the messages that have arrived in the queue since the last call."""
         channel = self._channel
-        if channel is not None and not channel.consumers:  # the queue was deleted, or all closed
+        if channel is not None and not channel.consumers:  # queue deleted or connection closed
             channel.connection.close()
             self._entries.clear()
             self._channel = None
@@ -120,7 +125,7 @@ class RetainedMessages:
                 self._enter(item)
 
     def _enter(self, entry: Entry) -> None:
-        """The newest message of its topic came."""
+        """Make an entry the retained message of its topic, acking the previous one."""
         topic = str(entry.message.headers.get(TOPIC, ""))
         self._drop(topic)
         self._entries[topic] = entry
@@ -134,15 +139,16 @@ class RetainedMessages:
 
 
 def enqueue(channel: Channel, queue: str, properties: Properties, body: bytes) -> int:
-    """Put a message into a queue, past permissions and the gate. Returns what `publish` would."""
+    """Put a message directly into a queue, bypassing permissions and flow control.
+
+    Returns the publish sequence number, like `Channel.publish`.
+    """
     if channel.vhost.journal is not None:
         encoded_once(properties)
     return channel.put(Message("", queue, properties, body), (channel.vhost.queues[queue],), False)
 
 
 def expiry_of(message: Message, now: int) -> int | None:
-    """Seconds that a message has left by its header: a retained one, or a will that waited. None
-    without end.
-    """
+    """Return the seconds until a retained message or delayed will expires, or `None` for never."""
     due = message.headers.get(DUE)
     return max(-(-(due - now) // 1000), 0) if isinstance(due, int) else None

@@ -1,7 +1,8 @@
-"""What one client subscribed to, what it published and what it got: over the model's channels.
+"""An MQTT session: a client's subscriptions, publishes and deliveries on model channels.
 
-A subscription is a binding of one of the client's two queues, `…qos0` and `…qos1`, to `amq.topic`:
-so a session that lasts is a queue that lasts. Source: RabbitMQ's `rabbit_mqtt_processor`.
+A subscription is a binding from `amq.topic` to one of the client's two queues, `…qos0` and `…qos1`.
+A persistent session is therefore a queue that survives the connection. Source: RabbitMQ's
+`rabbit_mqtt_processor`.
 """
 
 from __future__ import annotations
@@ -39,43 +40,43 @@ from .retained import PATIENT, RetainedMessages, enqueue, expiry_of
 
 EXCHANGE = "amq.topic"
 QUEUES = ("mqtt-subscription-{}qos0", "mqtt-subscription-{}qos1")
-"""The queues of a client, by QoS."""
+"""Name templates of a client's subscription queues, by QoS."""
 WILL_QUEUES = ("mqtt-will-{}", "mqtt-retained-will-{}")
-"""Those in which its will waits: for its topic, and for the retained messages."""
+"""Name templates of the queues that hold a delayed will and its retained copy."""
 LONGEST_SESSION = 86_400
-"""Seconds that a session lasts without its client at most: RabbitMQ's default."""
+"""Maximum session expiry in seconds (RabbitMQ's default)."""
 PREFETCH = 10
-"""Messages of QoS 1 that a client has not acked, at the most: RabbitMQ's `mqtt.prefetch`."""
+"""Maximum number of unacked QoS 1 messages per client (RabbitMQ's `mqtt.prefetch`)."""
 LAST_IDENTIFIER = 0xFFFF
 REMEMBERED = 1000
-"""Topics that are remembered by their routing keys at one time."""
+"""Maximum number of cached conversions from routing key to topic."""
 SPARE = 60_000
-"""Milliseconds that a will's queue stays after it was due."""
+"""Milliseconds for which a will's queue is kept after the will is due."""
 OPTIONS, KEY = "x-mqtt-subscription-opts", "x-binding-key"
 
 
 @dataclass(slots=True)
 class Subscription:
-    """What a client wants of the messages that a filter means."""
+    """The QoS and options of one subscription."""
 
     qos: int
     no_local: bool = False
-    """Whether it does not want to get what it published itself."""
+    """Whether messages that the client published itself are excluded."""
     as_published: bool = False
-    """Whether a message says that it is retained also when it is new."""
+    """Whether live messages keep the retain flag that they were published with."""
     retain_handling: int = 0
-    """Retained messages come 0: always, 1: if the subscription is new, 2: never."""
+    """When to send retained messages: 0 always, 1 only for a new subscription, 2 never."""
     identifier: int | None = None
     arguments: Table = field(default_factory=dict, compare=False)
-    """Those of the binding."""
+    """The arguments of the binding."""
 
     @property
     def is_special(self) -> bool:
-        """Whether a message cannot be sent without looking at the subscription."""
+        """Whether the subscription has an option that affects how each message is sent."""
         return self.no_local or self.as_published or self.identifier is not None
 
     def as_arguments(self, key: str) -> Table:
-        """The arguments of its binding, for a client of MQTT 5."""
+        """Return the binding arguments that store this subscription for an MQTT 5 client."""
         options: dict[str, Any] = {
             "no-local": self.no_local,
             "qos": self.qos,
@@ -88,7 +89,7 @@ class Subscription:
 
     @classmethod
     def of(cls, qos: int, arguments: Table) -> Subscription:
-        """The subscription that a binding with these arguments stands for."""
+        """Rebuild a subscription from the arguments of its binding."""
         said = arguments.get(OPTIONS)
         options: dict[str, Any] = said if isinstance(said, dict) else {}
         return cls(
@@ -102,7 +103,10 @@ class Subscription:
 
 
 class Session:
-    """The session of one connection. Called under the broker's lock; raises what the model does."""
+    """The session of one MQTT connection.
+
+    Call it under the broker's lock. Model errors propagate.
+    """
 
     def __init__(
         self, connection: ServerConnection, retained: RetainedMessages, said: Connect
@@ -112,18 +116,18 @@ class Session:
         self.client_id = said.client_id
         self._is_5 = said.version == MQTT5
         self.expiry = 0 if said.clean else LONGEST_SESSION
-        """Seconds that the session lasts without its client."""
+        """Seconds for which the session is kept after the client disconnects."""
         if self._is_5:
             self.expiry = min(said.properties.get("session_expiry", 0), LONGEST_SESSION)
         self._window = said.properties.get("receive_maximum", 0xFFFF)
-        """How many messages of QoS 1 the client takes before it acks one."""
+        """The client's receive maximum: how many unacked QoS 1 messages it accepts."""
         self._largest_packet = said.properties.get("maximum_packet_size", mqtt.LARGEST)
         self.subscriptions: dict[str, Subscription] = {}
         self._special: set[str] = set()
-        """The filters with options by which a message is looked at before it is sent."""
+        """The filters whose subscription options require inspecting each message."""
         self._no_local: set[str] = set()
         self._shapes: dict[Shape, None] = {}
-        """Of all filters so far, in their order: thousands of filters have a few."""
+        """The distinct shapes of all filters so far, in order. Thousands of filters share a few."""
         self._names = tuple(name.format(self.client_id) for name in QUEUES)
         self._model = connection.model
         self._vhost = self._model.vhost
@@ -133,25 +137,25 @@ class Session:
         self._confirming: Channel | None = None
         self._identifier = 0
         self._unacked: dict[int, int] = {}
-        """Delivery tags by packet identifiers; 0 for what came from no queue."""
+        """Delivery tags by packet identifier; 0 for retained messages, which have no tag."""
         self._awaited: dict[int, int] = {}
-        """Packet identifiers by publish sequence numbers."""
+        """Packet identifiers of unconfirmed publishes, by publish sequence number."""
         self.unreleased: set[int] = set()
-        """Packet identifiers of messages of QoS 2 that came, until the client's PUBREL."""
+        """Packet identifiers of received QoS 2 messages that await the client's PUBREL."""
         self._returned = False
-        """Whether the message that is confirmed next went to nobody."""
+        """Whether the next message to be confirmed was unroutable."""
         self._unrouted: set[int] = set()
-        """Those among the awaited that did."""
+        """Sequence numbers of unconfirmed publishes that were unroutable."""
         self._topics: dict[str, bytes | None] = {}
         self._held: deque[Entry | tuple[str, Message, Subscription]] = deque()
-        """Retained messages for which the client has no room yet, and deliveries behind them."""
+        """Retained messages that exceed the receive maximum, and deliveries queued after them."""
 
-    # -- the queues
+    # -- Queues
 
     def begin(self, clean: bool) -> bool:
-        """Go on with the session that there was, unless a clean one is wanted; whether it does."""
+        """Resume the stored session, or discard it if `clean` is set. Return whether it resumed."""
         for will in (each.format(self.client_id) for each in WILL_QUEUES):
-            if will in self._vhost.queues:  # its client is back in time
+            if will in self._vhost.queues:  # reconnected in time: cancel the delayed will
                 self._channel.delete_queue(will)
         present = False
         for qos, name in enumerate(self._names):
@@ -166,7 +170,7 @@ class Session:
                 known = Subscription.of(qos, binding.arguments)
                 self._enter(filter_of(binding.routing_key), known)
             self._consume(qos)
-            self._vhost.set_expiry(queue, 1000 * self.expiry or 1)  # for after a crash
+            self._vhost.set_expiry(queue, 1000 * self.expiry or 1)  # in case the broker crashes
         return present
 
     def _consume(self, qos: int) -> None:
@@ -176,7 +180,7 @@ class Session:
             self._channel.consumers[name].settings = PATIENT
 
     def end(self) -> None:
-        """The client leaves: its session lasts for as long as it said last, or ends."""
+        """Start the session expiry after a disconnect, or delete the queues if the expiry is 0."""
         for name in self._names:
             queue = self._vhost.queues.get(name)
             if queue is None:
@@ -187,7 +191,7 @@ class Session:
                 self._channel.delete_queue(name)
 
     def subscribe(self, topic_filter: str, wanted: Subscription) -> bool:
-        """Subscribe, or change a subscription. Whether retained messages are wanted."""
+        """Add or change a subscription, and return whether to send retained messages for it."""
         key, name = key_of(topic_filter), self._names[wanted.qos]
         topic_filter = filter_of(key)
         known = self.subscriptions.get(topic_filter)
@@ -209,7 +213,7 @@ class Session:
         return wanted.retain_handling < 2 - (known is not None)
 
     def unsubscribe(self, topic_filter: str) -> bool:
-        """End a subscription; False if there is none."""
+        """Remove a subscription, and return whether it existed."""
         topic_filter = filter_of(key_of(topic_filter))
         known = self.subscriptions.get(topic_filter)
         if known is not None:
@@ -228,12 +232,12 @@ class Session:
     def _unbind(self, key: str, known: Subscription) -> None:
         self._channel.unbind_queue(self._names[known.qos], EXCHANGE, key, known.arguments)
 
-    # -- in
+    # -- Input
 
     def publish(self, message: Publish) -> None:
-        """Publish; above QoS 0 that is answered when the broker has taken the message over."""
+        """Publish a message. With QoS 1 or 2 it is acknowledged once the broker confirms it."""
         if message.qos == 2:
-            if message.identifier in self.unreleased:  # it came before
+            if message.identifier in self.unreleased:  # a retransmission
                 self._answer(message.identifier, Reason.SUCCESS)
                 return
             self.unreleased.add(message.identifier)
@@ -254,9 +258,10 @@ class Session:
             self._awaited[tag] = message.identifier
 
     def publish_will(self, message: Publish) -> None:
-        """Publish also while others have to wait: now, or after its delay, if the session lasts.
+        """Publish the will, bypassing flow control.
 
-        A delayed one waits in a queue, from which it is dead-lettered to its topic.
+        A will with a delay waits in a queue, from which it is dead-lettered to its topic. The delay
+        is capped at the session expiry.
         """
         channel, delay = self._channel, min(message.properties.get("will_delay", 0), self.expiry)
         values = to_amqp(min(message.qos, 1), message.properties, message.retain)
@@ -287,11 +292,15 @@ class Session:
             "x-dead-letter-routing-key": key,
         }
         wanted = QueueDeclaration(name, durable=True, arguments=arguments, vhost=self._vhost.name)
-        self._vhost.declarations.declare_queue(wanted, self._model, False)  # it may be closed
+        # the channel may be closed
+        self._vhost.declarations.declare_queue(wanted, self._model, False)
         enqueue(self._channel, name, values.replace(delivery_mode=PERSISTENT), body)
 
     def ack(self, identifier: int, refused: bool) -> None:
-        """The client has a message, or will not have it. One that is unknown is ignored."""
+        """Ack or reject the delivery with this packet identifier.
+
+        Unknown identifiers are ignored.
+        """
         tag = self._unacked.pop(identifier, 0)
         if tag and refused:
             self._channel.reject(tag, requeue=False)
@@ -299,10 +308,13 @@ class Session:
             self._channel.ack(tag)
         self._send_held()
 
-    # -- out
+    # -- Output
 
     def drain(self) -> None:
-        """Write what lies in the outbox. Raises AMQPError when the broker has ended the session."""
+        """Encode the delivery queue as packets.
+
+        Raises `AMQPError` if the broker ended the session.
+        """
         outbox = self._model.outbox
         while outbox:
             item = outbox.popleft()
@@ -322,7 +334,7 @@ class Session:
 
     def _confirmed(self, event: Confirmed) -> None:
         awaited, last = self._awaited, event.tag
-        if self._returned:  # of a retained message the copy is awaited, which is the next one
+        if self._returned:  # a retained publish awaits its stored copy, which has the next tag
             self._returned = False
             self._unrouted.add(last if last in awaited else last + 1)
         tags = [last] if last in awaited else []
@@ -338,10 +350,10 @@ class Session:
             self._answer(awaited.pop(tag), reason if event.ok else Reason.IMPLEMENTATION_SPECIFIC)
 
     def _answer(self, identifier: int, reason: Reason) -> None:
-        """Tell the client that a message of its was taken over, or refused."""
+        """Send PUBACK or PUBREC with the result of a publish."""
         if reason >= Reason.UNSPECIFIED and not self._is_5:
             self.unreleased.discard(identifier)
-            return  # there is no word for it: the client sends it again
+            return  # MQTT 3 has no negative acknowledgement; the client will resend
         kind = mqtt.PUBREC if identifier in self.unreleased else mqtt.PUBACK
         more = bytes((reason,)) if self._is_5 and reason else b""
         self.connection.write(mqtt.packet(kind, mqtt.number(identifier) + more))
@@ -361,12 +373,12 @@ class Session:
             self._channel.ack(entry.tag)
 
     def _send_with_options(self, entry: Entry, topic: bytes, qos: int, tag: int) -> bool:
-        """Send what has headers, expires, or is for subscriptions with options."""
+        """Send a message that has headers or an expiry, or that subscription options may affect."""
         message, now = entry.message, self._vhost.now()
         matched: list[Subscription] = []
         if self._special:
             is_own = message.headers.get(CLIENT) == self.client_id
-            queue = int(_is_to_ack(entry))  # by its QoS: the other one has a copy of its own
+            queue = int(_is_to_ack(entry))  # the queue of the other QoS has its own copy
             found = map(self.subscriptions.get, filters_for(topic.decode(), self._shapes))
             matched = [each for each in found if each is not None and each.qos == queue]
             if is_own and not (matched := [each for each in matched if not each.no_local]):
@@ -383,7 +395,7 @@ class Session:
         )
 
     def _topic(self, key: str) -> bytes | None:
-        """The topic of a routing key; None for one that no client of MQTT would take."""
+        """Return the encoded topic for a routing key, or `None` if it is not a valid MQTT topic."""
         try:
             return self._topics[key]
         except KeyError:
@@ -406,7 +418,7 @@ class Session:
         dup: bool = False,
         retain: bool = False,
     ) -> bool:
-        """Write a message, unless it is larger than the client takes."""
+        """Send a PUBLISH, or return `False` if it exceeds the client's maximum packet size."""
         more = b""
         if self._is_5:
             values = to_mqtt(message.properties)
@@ -431,11 +443,11 @@ class Session:
                 return self._identifier
 
     def send_retained(self, topic_filter: str, wanted: Subscription) -> None:
-        """Send the retained messages that a subscription means."""
+        """Send the retained messages that match a subscription."""
         for topic, message in self._retained.find(topic_filter):
             if wanted.qos:
                 self._held.append((topic, message, wanted))
-            else:  # at once, as the new ones that must not overtake it
+            else:  # QoS 0 is sent immediately, so that live messages cannot overtake it
                 self._send_retained(topic, message, wanted)
         self._send_held()
 
@@ -454,5 +466,5 @@ class Session:
 
 
 def _is_to_ack(entry: Entry) -> bool:
-    """Whether the broker waits for an ack of a delivery."""
+    """Return whether the broker expects an ack for a delivery."""
     return entry.consumer is not None and not entry.consumer.no_ack

@@ -1,4 +1,4 @@
-"""The server's side of the native protocol: AMQP in other bytes. No I/O, no clock."""
+"""The server side of the native protocol (AMQP semantics in msgpack frames), without I/O."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A channel of a native connection: batches of publishes, bodies in parts, acks of ranges."""
+"""Native protocol channels: batched publishes, multi-part bodies and ranges of acks."""
 
 from __future__ import annotations
 
@@ -21,26 +21,26 @@ HIGHEST = (1 << 64) - 1
 _read_size = struct.Struct(">I").unpack_from
 UINT64 = 0xCF
 WIDTHS = {b"\xc4": 1, b"\xc5": 2}
-"""How many bytes say the size of a body, by what stands before them."""
+"""The size in bytes of a msgpack `bin` length field, by type marker."""
 TAGS = struct.Struct(">BQBQ")
-"""The two tags of an ack."""
+"""The first and last tag of an ack, each a msgpack `uint 64`."""
 Route = tuple[str, str, Properties, bool]
 
 
 @dataclass(slots=True)
 class LargePublish:
-    """A publish whose body comes in parts."""
+    """A publish whose body arrives in PART frames."""
 
     route: Route
     body: LongBody
 
     def unexpected(self) -> UnexpectedFrame:
-        """What is said to a method that comes before the body is whole."""
+        """Return the error for a method that arrives before the body is complete."""
         return UnexpectedFrame("expected a part of a body, got a method instead")
 
 
 class NativeChannel(ServerChannel):
-    """One open channel, or one that the server has closed and the client not yet."""
+    """The server side of a native protocol channel."""
 
     __slots__ = ()
 
@@ -49,13 +49,13 @@ class NativeChannel(ServerChannel):
 
     @property
     def is_free(self) -> bool:
-        """Whether messages and acks are taken: it is open, and in the middle of none."""
+        """Whether the channel is open and not in the middle of a multi-part body."""
         return not (self.closing or self.model.closed or self.content is not None)
 
-    # -- publishing
+    # -- Publishing
 
     def publish(self, payload: list[Any]) -> None:
-        """A batch of messages. Raises AMQPError for the first that is refused."""
+        """Publish the messages of a PUBLISH frame. Raises `AMQPError` at the first rejected one."""
         if self.content is not None:
             raise UnexpectedFrame("expected a part of a body, got a publish instead")
         items = payload[2] if len(payload) == 3 else None
@@ -70,7 +70,7 @@ class NativeChannel(ServerChannel):
                     self._wait(payload, route, index)
                     return
                 try:
-                    publish(exchange, routing_key, item, properties, mandatory)  # type: ignore[arg-type]  # a route has set them
+                    publish(exchange, routing_key, item, properties, mandatory)  # type: ignore[arg-type]  # set by the preceding route
                 except (TypeError, ValueError) as error:
                     raise SyntaxInvalid(str(error)) from error
             elif item.__class__ is list:
@@ -99,13 +99,13 @@ class NativeChannel(ServerChannel):
         return exchange, routing_key, self.connection.properties.get(properties), mandatory
 
     def _wait(self, payload: list[Any], route: Route, index: int) -> None:
-        """The broker takes no messages just now: the rest of the batch has to wait."""
+        """Put the rest of a batch back into the input queue, because flow control is active."""
         exchange, routing_key, properties, mandatory = route
         packed = properties.packed or b""
         rest = [[exchange, routing_key, packed, mandatory], *payload[2][index:]]
         self.connection.payloads.appendleft([*payload[:2], rest])
 
-    # -- bodies in parts
+    # -- Multi-part bodies
 
     def _begin(self, items: list[Any], index: int, route: Route | None) -> None:
         size = items[index]
@@ -119,7 +119,7 @@ class NativeChannel(ServerChannel):
             self._complete(self.content)
 
     def part(self, payload: list[Any]) -> None:
-        """A part of a body. Raises AMQPError."""
+        """Handle a PART frame, and publish once the body is complete. Raises `AMQPError`."""
         large = self.content
         if large is None:
             raise UnexpectedFrame("a part of a body that was not announced")
@@ -134,7 +134,7 @@ class NativeChannel(ServerChannel):
             self._complete(large)
 
     def place(self, size: int) -> memoryview | None:
-        """Where the next bytes of a part go, of which so many are to come; None: to `part`."""
+        """Return the buffer for the next `size` body bytes, or `None` to use `part`."""
         large = self.content
         if large is None or self.closing or self.model.closed or size > large.body.waiting:
             return None
@@ -148,10 +148,10 @@ class NativeChannel(ServerChannel):
         except (TypeError, ValueError) as error:
             raise SyntaxInvalid(str(error)) from error
 
-    # -- acks
+    # -- Acks
 
     def ack(self, payload: list[Any]) -> None:
-        """Acks of ranges of delivery tags. Raises AMQPError for the first that is unknown."""
+        """Ack the tag ranges of an ACK frame. Raises `AMQPError` at the first unknown tag."""
         ranges = payload[2] if len(payload) == 3 else None
         if type(ranges) is not list or len(ranges) % 2:
             raise SyntaxInvalid("ACK has one array, of pairs of first and last")
@@ -166,30 +166,30 @@ class NativeChannel(ServerChannel):
 
 
 class RepeatedFrames:
-    """Publishes like the one before, and acks of single messages: compared as bytes, not decoded.
+    """The fast path for repeated single publishes and acks, which compares bytes without decoding.
 
-    A client that publishes one message at a time sends the same frame again and again but for the
-    body. One for a connection; not thread-safe.
+    A client that publishes one message at a time sends frames that differ only in the body. Each
+    connection has one instance. Not thread-safe.
     """
 
     def __init__(self, connection: NativeConnection) -> None:
         self._connection = connection
         self._publishing: NativeChannel | None = None
-        """The channel that published last."""
+        """The channel whose publishes currently repeat."""
         self._item: list[Any] = []
         self._route: Route | None = None
-        """How, as it came and as it was understood."""
+        """The decoded form of the repeated route; `_item` is its raw form."""
         self._begin = b""
-        """What such a message begins with, behind the size of its frame."""
+        """The bytes that such a publish starts with, after the frame size."""
         self._head = b""
-        """The same from the size of the frame to that of the body, as it came last."""
+        """The bytes of the last such publish from the frame size through the body size."""
         self._acking: NativeChannel | None = None
-        """The channel that acked last."""
+        """The channel that sent the last single ack."""
         self._ack = b""
-        """What the frame of an ack begins with there."""
+        """The bytes that an ACK frame on that channel starts with."""
 
     def published(self, channel: NativeChannel, item: list[Any], route: Route) -> None:
-        """A single message came, and was decoded. After two of a kind the next are compared."""
+        """Record a decoded single publish. Two with the same route enable the fast path."""
         if item != self._item:
             self._publishing, self._item = None, item
         elif channel is not self._publishing:
@@ -198,13 +198,13 @@ class RepeatedFrames:
             self._head = b""
 
     def acked(self, channel: NativeChannel) -> None:
-        """A single ack came, and was decoded."""
+        """Record a decoded single ack, which enables the fast path for its channel."""
         if channel is not self._acking:
             self._acking = channel
             self._ack = frame([ACK, channel.number, [HIGHEST, HIGHEST]])[: -TAGS.size]
 
     def run(self, data: bytes) -> int:
-        """Handle as much as repeats from the beginning on; where that ends."""
+        """Handle repeated frames at the start of `data`, and return the offset after them."""
         connection = self._connection
         at, before = 0, -1
         while before < at < len(data) and connection.state is OPEN and not connection.full:
@@ -216,7 +216,7 @@ class RepeatedFrames:
         return at
 
     def _publish(self, channel: NativeChannel, data: bytes, at: int) -> int:
-        """Publish as long as messages differ in their bodies alone; where that ends."""
+        """Publish while frames differ only in the body, and return the offset after them."""
         assert self._route is not None
         exchange, routing_key, properties, mandatory = self._route
         connection, publish, head = self._connection, channel.model.publish, self._head
@@ -240,7 +240,7 @@ class RepeatedFrames:
         return at
 
     def _head_at(self, data: bytes, at: int) -> bytes:
-        """What stands before the body of such a message; nothing where that is not one, or cut."""
+        """Return the bytes before a matching publish's body; `b""` if truncated or different."""
         kind = at + SIZE + len(self._begin)
         body = kind + 1 + WIDTHS.get(data[kind : kind + 1], len(data))
         if body > len(data) or not data.startswith(self._begin, at + SIZE):
@@ -249,7 +249,7 @@ class RepeatedFrames:
         return data[at:body] if body + size == at + SIZE + _read_size(data, at)[0] else b""
 
     def _settle(self, channel: NativeChannel, data: bytes, at: int) -> int:
-        """Ack one message, and the next ones where their acks follow it; where that ends."""
+        """Handle a run of acks of consecutive tags, and return the offset after it."""
         begin, size = self._ack, len(self._ack) + TAGS.size
         if at + size > len(data) or not data.startswith(begin, at):
             return at

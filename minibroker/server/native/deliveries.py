@@ -1,7 +1,8 @@
-"""What lies in a connection's outbox, as frames of the native protocol: runs become one frame.
+"""Encodes outgoing messages for the native protocol, batching consecutive deliveries per frame.
 
-And the credit: bytes of deliveries that the client takes before it grants more. What it does not
-take waits here, at most one window of it, for the model pauses consumers meanwhile.
+This module also enforces credit: the number of body bytes that the client accepts before it grants
+more. Deliveries beyond the credit wait here. That is at most one delivery window, because the model
+pauses the consumers in the meantime.
 """
 
 from __future__ import annotations
@@ -18,36 +19,36 @@ from ...wire.native import BULK, DELIVER, GOT, RETURN, frame, pack_properties, p
 
 BOUNDLESS = 1 << 62
 NAMES = 1024
-"""Bytes of a frame that are kept for what is neither body nor properties."""
+"""Bytes per frame reserved for everything other than bodies and properties."""
 PER_BODY = 5
-"""Bytes of a body's head, at most."""
+"""Maximum size in bytes of the msgpack header of a body."""
 
 
 class NativeDeliveries:
-    """Encodes for one connection. Not thread-safe."""
+    """Encodes the deliveries of one native protocol connection. Not thread-safe."""
 
     def __init__(self, frame_max: int, credit: int = 0) -> None:
         self.most = frame_max - NAMES
-        """Bytes of one frame's bodies and properties."""
+        """Maximum total size in bytes of the bodies and properties in one frame."""
         self.bulk = min(self.most + 1, BULK)
-        """Bytes of a body that comes in parts."""
+        """Bodies of at least this many bytes are sent in PART frames."""
         self.bulky = False
-        """Whether there is a large piece in the output since somebody last asked."""
+        """Whether the output contains a large piece. The connection resets the flag."""
         self.credit = credit or BOUNDLESS
         self.held: deque[Entry] = deque()
-        """Deliveries that wait for credit, in order."""
+        """Deliveries waiting for credit, in order."""
         self._consumer: Consumer | None = None
         self._first = self._next = 0
         self._items: list[Any] = []
         self._size = 0
         self._last: tuple[Any, ...] = ()
-        """Exchange, routing key, properties and redelivered of the last route."""
+        """The exchange, routing key, properties and `redelivered` flag of the last route."""
 
     def forget(self) -> None:
-        """Consumers have ended: nothing is remembered of them."""
+        """Do nothing: this encoder caches nothing per consumer."""
 
     def deliver(self, entry: Entry, out: list[Piece]) -> None:
-        """Put a delivery into the frame that is made. Raises what `pack_properties` raises."""
+        """Add a delivery to the current frame. Raises the errors of `pack_properties`."""
         if self.credit <= 0 or self.held:
             self.held.append(entry)
             return
@@ -84,7 +85,7 @@ class NativeDeliveries:
                 packed = pack_properties(message.properties)
             except (TypeError, ValueError):
                 if not self._items:
-                    self._consumer = None  # nothing of this frame is there
+                    self._consumer = None  # the frame is still empty
                 raise
         if self._items and self._size + len(packed) + len(message.body) > self.most:
             consumer = self._consumer
@@ -97,7 +98,7 @@ class NativeDeliveries:
         self._size += len(packed) + len(message.exchange) + len(message.routing_key)
 
     def _large(self, body: bytes, out: list[Piece]) -> None:
-        """A body that needs frames of its own; its route is the last item."""
+        """Send a body in PART frames. Its route must be the last item of the current frame."""
         assert self._consumer is not None
         number = self._consumer.channel.number
         self._items.append(len(body))
@@ -109,7 +110,7 @@ class NativeDeliveries:
         self.bulky = True
 
     def finish(self, out: list[Piece]) -> None:
-        """End the frame that is made, if there is one."""
+        """Append the current DELIVER frame, if any, to `out`."""
         consumer = self._consumer
         if consumer is not None and self._items:
             out.append(
@@ -121,13 +122,13 @@ class NativeDeliveries:
         self._last = ()
 
     def grant(self, size: int) -> None:
-        """The client takes so many more bytes."""
+        """Add `size` bytes of credit."""
         self.credit = min(self.credit + size, BOUNDLESS)
 
     def release(self, out: list[Piece], drop: Callable[[Entry, Exception], None]) -> None:
-        """Deliver what waited, as far as the credit goes; what went back meanwhile is left out.
+        """Send waiting deliveries as far as the credit allows, skipping those already requeued.
 
-        `drop` is told of one that cannot be carried.
+        `drop` is called for each delivery that cannot be encoded.
         """
         waiting, self.held = self.held, deque()
         while waiting and self.credit > 0:
@@ -142,7 +143,7 @@ class NativeDeliveries:
     def content(
         self, number: int, method: MethodRecord, message: Message, out: list[Piece]
     ) -> None:
-        """Append the frames of `basic.return` or `get-ok`."""
+        """Append the RETURN or GOT frames for a message to `out`."""
         self.finish(out)
         packed = pack_properties(message.properties)
         body = message.body
@@ -160,7 +161,7 @@ class NativeDeliveries:
 
 
 def _is_wanted(entry: Entry) -> bool:
-    """Whether a delivery that waited is still one: its channel may have ended, or recovered it."""
+    """Return whether a waiting delivery's channel is still open and has not requeued it."""
     consumer = entry.consumer
     if consumer is None or consumer.channel.closed:
         return False

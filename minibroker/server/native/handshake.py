@@ -1,4 +1,4 @@
-"""The handshake of the native protocol: eight bytes, HELLO, LOGIN, OPEN."""
+"""The native protocol handshake: the protocol header, HELLO, LOGIN and OPEN."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 CAPABILITIES = frozenset({
     "authentication_failure_close", "connection.blocked", "consumer_cancel_notify",
 })  # fmt: skip
-"""What every client of this protocol understands, in AMQP's words."""
+"""The AMQP capabilities that every native protocol client must support."""
 FIELDS: dict[str, tuple[type, Any]] = {
     "mechanism": (str, "PLAIN"),
     "response": (bytes, b""),
@@ -28,12 +28,12 @@ FIELDS: dict[str, tuple[type, Any]] = {
     "credit": (int, 0),
     "properties": (dict, None),
 }
-"""The fields of LOGIN: their types, and what they are when they are not said."""
+"""The type and default of each LOGIN field."""
 MOST_HEARTBEAT = 0xFFFF
 
 
 def greet(connection: NativeConnection, header: bytes) -> None:
-    """The first eight bytes: say hello, or say which version is spoken here and hang up."""
+    """Send the server's protocol header, then HELLO, or close if the client's version differs."""
     connection.write(MAGIC)
     if header != MAGIC:
         connection.hang_up(f"it speaks another version: {header!r}")
@@ -51,7 +51,10 @@ def greet(connection: NativeConnection, header: bytes) -> None:
 
 
 def login(connection: NativeConnection, _: int, payload: list[Any]) -> None:
-    """LOGIN: who it is, where it wants to, what it takes. Raises AMQPError."""
+    """Handle LOGIN: authenticate, negotiate limits and open the virtual host.
+
+    Raises `AMQPError`.
+    """
     if connection.state is not STARTING:
         raise CommandInvalid("LOGIN comes once, as the first frame")
     said = _fields(payload)

@@ -1,7 +1,7 @@
-"""One client's connection in the native protocol: frames in, frames out.
+"""One native protocol client connection, without I/O.
 
-Methods, channels and errors are those of `server.channels`; here is what differs: the bytes,
-the handshake, batches, and credit. Source: docs/native-protocol.md.
+Methods, channels and errors are shared with AMQP 0-9-1 in `server.channels`. This package adds the
+framing, the handshake, batches and credit. Source: docs/native-protocol.md.
 """
 
 from __future__ import annotations
@@ -39,32 +39,32 @@ from .deliveries import NativeDeliveries
 from .handshake import CAPABILITIES, greet, login
 
 LONG = 64 << 10
-"""Bytes of a part from which on they are read into the place where they stay."""
+"""A PART with at least this many bytes outstanding is read directly into the body's buffer."""
 
 
 class NativeConnection(MethodConnection):
-    """A client of the native protocol. Thread-safe as far as the broker's lock goes."""
+    """The server side of a native protocol connection. Guarded by the broker's lock."""
 
     protocol: str = "MiniBroker"
     heartbeat_frame = HEARTBEAT_FRAME
     deliveries: NativeDeliveries
 
     def begin(self) -> None:
-        """Set up reading and writing, with the least `frame_max` until the client has chosen."""
+        """Create the reader and encoder, with the minimum `frame_max` until it is negotiated."""
         super().begin()
-        self.deliveries = NativeDeliveries(FRAME_MIN)  # pyright: ignore[reportIncompatibleVariableOverride]  # its own kind
+        self.deliveries = NativeDeliveries(FRAME_MIN)  # pyright: ignore[reportIncompatibleVariableOverride]  # narrower type
         self.capabilities = CAPABILITIES
         self.frame_max = self.settings.native_frame_max
         self.reader = Reader(FRAME_MIN)
         self.properties = PropertiesMemo(unpack_properties)
         self.repeated = RepeatedFrames(self)
         self.payloads: deque[list[Any]] = deque()
-        """What came and was not handled: it has to wait."""
+        """Decoded frames that have not been handled yet."""
 
-    # -- in
+    # -- Input
 
     def consume(self, data: bytes) -> None:
-        """Handle bytes, from where the last ones ended."""
+        """Parse and handle the next bytes from the client."""
         if self.state is GREETING:
             if len(data) < GREETING_SIZE:
                 self.keep(data, GREETING_SIZE - len(data))
@@ -108,16 +108,16 @@ class NativeConnection(MethodConnection):
         return channel is not None and not channel.closing
 
     def end(self, reason: str) -> None:
-        """Drop the frames that were not handled, too."""
+        """Mark the connection closed and discard unhandled frames."""
         super().end(reason)
         self.payloads.clear()
 
     def new_channel(self, number: int, model: Channel) -> NativeChannel:
-        """A channel whose messages come in batches."""
+        """Create a channel that accepts batched publishes."""
         return NativeChannel(self, number, model)
 
     def place(self) -> memoryview | None:
-        """Where the next bytes go, in the middle of a large body; None: they are for `receive`."""
+        """Return the buffer for the next bytes of a large body, or `None` to use `receive`."""
         number, left = self.reader.part
         if left < LONG or self.state is not OPEN or self.discarding:
             return None
@@ -127,7 +127,7 @@ class NativeConnection(MethodConnection):
         return None if channel is None else channel.place(left)
 
     def placed(self, size: int) -> None:
-        """So many bytes came into that place."""
+        """Account for `size` bytes that were read into the buffer from `direct_buffer`."""
         self.heartbeats.heard = True
         with self.guard, self.publish_batch:
             self.notice()
@@ -135,21 +135,21 @@ class NativeConnection(MethodConnection):
             self.reader.passed(size)
             channel: NativeChannel | None = self.channels.get(number)
             if channel is None or channel.closing or channel.content is None:
-                return  # it was closed meanwhile
+                return  # the channel was closed in the meantime
             body = channel.content.body
             body.waiting -= size
-            if not body.waiting:  # as a last part: the gate may be shut by now
+            if not body.waiting:  # finish via an empty PART, which is subject to flow control
                 self.payloads.append([PART, number, b""])
                 self.consume(b"")
 
     def room(self) -> int:
-        """Bytes of deliveries that the client has credit for, up to a window."""
+        """Return the client's remaining credit in bytes, capped at one delivery window."""
         return min(WINDOW, self.deliveries.credit)
 
-    # -- out
+    # -- Output
 
     def take(self) -> list[Piece]:
-        """What is to be written now; large bodies are not copied."""
+        """Return and clear the pending output, without copying large bodies."""
         pieces = super().take()
         if self.deliveries.bulky:
             self.deliveries.bulky = False
@@ -158,28 +158,28 @@ class NativeConnection(MethodConnection):
         return pieces
 
     def send(self, number: int, method: MethodRecord) -> None:
-        """A method for the client, behind the deliveries that were collected."""
+        """Queue a method for sending, after the deliveries batched so far."""
         self.deliveries.finish(self.out)
         frame = method_frame(number, method)
         self.weight += len(frame)
         self.out.append(frame)
 
     def drain(self) -> None:
-        """Turn deliveries that waited for credit, and what lies in the outbox, into frames."""
+        """Encode deliveries that were waiting for credit, then the model's delivery queue."""
         if self.deliveries.held:
             self.deliveries.release(self.out, self.undeliverable)
         super().drain()
         self.deliveries.finish(self.out)
 
 
-# -- what a client may send, by the kind of its frame
+# -- Frame handlers
 
 _CONTENT = frozenset({PUBLISH, PART})
 BY_FRAMES = (
     spec.BasicPublish, spec.BasicDeliver, spec.BasicReturn, spec.BasicGetOk, spec.ConnectionStartOk,
     spec.ConnectionTuneOk, spec.ConnectionOpen, spec.ConnectionSecureOk,
 )  # fmt: skip
-"""Methods that this protocol has frames of its own for."""
+"""Methods that are invalid in a METHOD frame, because dedicated frames replace them."""
 
 
 def _method(connection: NativeConnection, number: int, payload: list[Any]) -> None:
@@ -205,7 +205,7 @@ def _content(connection: NativeConnection, number: int, payload: list[Any]) -> N
     if channel is None:
         raise ChannelInvalid("expected 'channel.open'")
     if channel.model.closed:
-        connection.drain()  # the broker may have closed it just now
+        connection.drain()  # the broker may have just closed the channel
     if channel.closing:
         return
     kind = payload[0]
@@ -241,4 +241,4 @@ HANDLERS: dict[int, Callable[[NativeConnection, int, list[Any]], None]] = {
     PART: _content,
     PUBLISH: _content,
 }
-"""What a client may send."""
+"""Handlers for the frame kinds that a client may send."""
