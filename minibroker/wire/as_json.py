@@ -1,15 +1,17 @@
-"""Values of AMQP as JSON: as JSON that loses nothing, and back, and as people read them.
+"""Converts AMQP values to and from lossless JSON, and to a simplified JSON for display.
 
-What JSON has is itself: text, true and false, null, lists, tables as objects, integers of 32 bits
-(AMQP's `I`) and floats of 64 (`d`). Anything else is an object with one key, `$` and the letter
-that the field has on the wire: `{"$l": 1}` is a 64-bit 1, `{"$T": 1700000000}` a timestamp,
-`{"$x": "AP8="}` bytes in base64, `{"$D": "1.50"}` a decimal with its scale. `{"$d": "inf"}` and
-`{"$d": "nan"}` are floats that JSON cannot say, `{"$S": "/w=="}` is text that is not UTF-8. A table
-with a name of its own that begins so is `{"$F": {"$l": 1}}`.
+Values with a JSON equivalent map to it directly: strings, booleans, null, lists, tables, 32-bit
+integers (AMQP's `I`) and 64-bit floats (`d`). Any other value becomes an object with one key, `$`
+followed by the field's type letter:
 
-Not kept are the first of two fields with one name, the bits of a float that is no number, the
-letter `L`, which means what `l` means, an octet of true that is not 1, and the cluster id, which
-went with AMQP 0-9.
+- `{"$l": 1}` is a 64-bit integer, and `{"$T": 1700000000}` a timestamp.
+- `{"$x": "AP8="}` is bytes in base64, and `{"$S": "/w=="}` a string that is not UTF-8.
+- `{"$D": "1.50"}` is a decimal with its scale.
+- `{"$d": "inf"}` and `{"$d": "nan"}` are floats that JSON cannot represent.
+- `{"$F": {"$l": 1}}` is a table that itself has a key starting with `$`.
+
+The conversion does not preserve the first of two fields with the same name, the bits of a NaN, the
+letter `L` (equivalent to `l`), a true octet other than 1, or the obsolete cluster ID.
 """
 
 from __future__ import annotations
@@ -29,25 +31,25 @@ from .lettered import LETTERED, OddText
 from .properties import FIELDS, PLAIN, Properties
 
 Json: TypeAlias = Any
-"""Anything that JSON can say."""
+"""Any JSON-serializable value."""
 LETTERS = {cls: letter for letter, cls in LETTERED.items()}
 _INT32 = 1 << 31
 
 
 def bytes_to_json(data: bytes) -> str:
-    """Bytes as a text in base64."""
+    """Encode bytes as a base64 string."""
     return base64.b64encode(data).decode()
 
 
 def bytes_from_json(text: Json) -> bytes:
-    """The bytes of a text in base64. Raises ValueError."""
+    """Decode a base64 string. Raises `ValueError`."""
     try:
         return base64.b64decode(text, validate=True)
     except (binascii.Error, TypeError):
         raise ValueError(f"{text!r} is not base64") from None
 
 
-# -- for people
+# -- Simplified JSON for display
 
 
 def for_people(
@@ -55,9 +57,10 @@ def for_people(
     of_bytes: Callable[[bytes], Json] = bytes_to_json,
     of_time: Callable[[datetime], Json] = datetime.isoformat,
 ) -> Json:
-    """A value as simple as JSON allows; `of_bytes` and `of_time` say what bytes and times become.
+    """Convert a value to the simplest JSON form, without type tags.
 
-    What JSON lacks, such as decimals and infinity, is text.
+    `convert_bytes` and `convert_time` format bytes and datetimes. Other values that JSON lacks,
+    such as decimals and infinity, become strings.
     """
     if value is None or isinstance(value, bool | int | str):
         return value
@@ -74,11 +77,11 @@ def for_people(
     return str(value)
 
 
-# -- to JSON
+# -- To lossless JSON
 
 
 def table_to_json(table: Table) -> Json:
-    """A table as an object."""
+    """Convert a field table to a lossless JSON object."""
     return {name: _value_to_json(value) for name, value in table.items()}
 
 
@@ -113,12 +116,12 @@ def _lettered_to_json(letter: str, value: Any) -> Json:
 
 
 def _seconds(when: datetime | FarTimestamp) -> int:
-    """Whole seconds since 1970, as on the wire."""
+    """Return whole seconds since 1970, as encoded on the wire."""
     return int(when) if isinstance(when, FarTimestamp) else (when - EPOCH) // SECOND
 
 
 def properties_to_json(properties: Properties) -> Json:
-    """The properties that are there by their names, the timestamp in seconds since 1970."""
+    """Convert the properties that are present to a JSON object, with the timestamp in seconds."""
     found: dict[str, Json] = properties.as_dict()
     if properties.headers is not None:
         found["headers"] = table_to_json(properties.headers)
@@ -127,15 +130,18 @@ def properties_to_json(properties: Properties) -> Json:
     return found
 
 
-# -- from JSON
+# -- From lossless JSON
 
 
 def table_from_json(found: Json) -> dict[str, FieldValue]:
-    """The table again. Raises ValueError or TypeError that names what is no field."""
+    """Convert a JSON object to a field table.
+
+    Raises `ValueError` or `TypeError` if it is invalid.
+    """
     if not isinstance(found, dict):
         raise ValueError(f"{found!r} is not a table")
     table = _table(found)
-    encode_table(table)  # it names what cannot be carried
+    encode_table(table)  # validates, and names any value that cannot be encoded
     return table
 
 
@@ -161,7 +167,10 @@ def _table(found: Json) -> dict[str, FieldValue]:
 
 
 def _timestamp(seconds: Json) -> datetime | FarTimestamp:
-    """As the wire's codec reads it. Raises TypeError for what is no number."""
+    """Convert seconds to a timestamp, as the wire codec does.
+
+    Raises `TypeError` for a non-integer.
+    """
     if not isinstance(seconds, int):
         raise TypeError(f"{seconds!r} is not a number of seconds")
     return timestamp_of(seconds)
@@ -176,11 +185,11 @@ READERS: dict[str, Callable[[Any], FieldValue]] = {
     "d": float,
     "F": _table,
 }
-"""By the letter on the wire."""
+"""Decoders for tagged values, by type letter."""
 
 
 def properties_from_json(found: Json) -> Properties:
-    """The properties again. Raises ValueError or TypeError that names what is none."""
+    """Convert a JSON object to properties. Raises `ValueError` or `TypeError` if it is invalid."""
     if not isinstance(found, dict):
         raise ValueError(f"{found!r} are no properties")
     unknown = found.keys() - set(FIELDS)
@@ -192,5 +201,5 @@ def properties_from_json(found: Json) -> Properties:
     if "timestamp" in values:
         values["timestamp"] = _timestamp(values["timestamp"])
     properties = Properties(**values) if values else PLAIN
-    encode_properties(properties)  # it names what cannot be carried
+    encode_properties(properties)  # validates, and names any value that cannot be encoded
     return properties

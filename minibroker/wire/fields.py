@@ -1,8 +1,8 @@
-"""Values of an AMQP field table as Python values.
+"""The Python representation of AMQP field table values.
 
-Headers, arguments of declarations, bindings and consumers are tables. Types are classed as RabbitMQ
-classes them where it compares values (`rabbit_misc:type_class`): all integers and decimals are one
-class, both floats another, everything else is its own.
+Headers and the arguments of declarations, bindings and consumers are field tables. For comparisons,
+types are grouped as in RabbitMQ (`rabbit_misc:type_class`): all integers and decimals form one
+class, both floats another, and every other type its own.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from .lettered import OddText
 
 
 class FarTimestamp(int):
-    """A timestamp after the year 9999, which no datetime can say: seconds since 1970.
+    """A timestamp after the year 9999, which `datetime` cannot represent, in seconds since 1970.
 
-    Clients that send milliseconds where AMQP wants seconds come that far.
+    Such values come from clients that send milliseconds where AMQP specifies seconds.
     """
 
     __slots__ = ()
@@ -38,15 +38,15 @@ FieldValue: TypeAlias = (
     | Mapping[str, "FieldValue"]
     | None
 )
-"""What a field can hold. Arrays are lists or tuples, tables are dicts, timestamps are aware."""
+"""A field value. Arrays are lists or tuples, tables are dicts, and datetimes are timezone-aware."""
 
 Table: TypeAlias = Mapping[str, FieldValue]
-"""A field table, as something to read: a table that was handed over is never changed."""
+"""A field table, typed as read-only: code that receives a table never modifies it."""
 
 MAX_DEPTH = 100
-"""Tables within tables that are taken: deeper ones would exhaust Python's stack."""
+"""Maximum nesting depth of tables. Deeper nesting would exhaust Python's stack."""
 MAX_KEY = 255
-"""Bytes of UTF-8 in a field's name (AMQP 0-9-1 section 4.2.5.3: a short string)."""
+"""Maximum size of a field name in UTF-8 bytes (a short string, AMQP 0-9-1 section 4.2.5.3)."""
 
 _INT32 = 1 << 31
 _LEAST, _MOST = -(1 << 63), (1 << 63) - 1
@@ -64,7 +64,7 @@ _CLASSES: tuple[tuple[tuple[type, ...], str], ...] = (
     ((Mapping,), "table"),
     ((type(None),), "void"),
 )
-"""By Python type, in the order in which to ask: a bool is an int."""
+"""Type classes by Python type. The order matters, because `bool` is a subclass of `int`."""
 
 
 @lru_cache(1000)
@@ -72,36 +72,36 @@ def _class_of(kind: type) -> str | None:
     return next((name for types, name in _CLASSES if issubclass(kind, types)), None)
 
 
-short = Repr()  # values in the texts of errors
+short = Repr()  # abbreviates values in error messages
 short.maxstring = short.maxlong = 60
-short.maxother = 80  # a datetime has 75
+short.maxother = 80  # the repr of a datetime has 75 characters
 
 
 def in_order(table: Table) -> dict[str, FieldValue]:
-    """A new table with the fields in the order of their names (`rabbit_misc:sort_field_table`).
+    """Return a copy of the table sorted by field name (`rabbit_misc:sort_field_table`).
 
-    A name need not be a str: a broker in memory takes such tables.
+    Names that are not strings are allowed, because an in-memory broker accepts such tables.
     """
     return dict(sorted(table.items(), key=lambda field: str(field[0])))
 
 
 def type_class(value: object) -> str:
-    """The class in which RabbitMQ compares a value (`rabbit_misc:type_class`).
+    """Return the type class that RabbitMQ uses to compare a value (`rabbit_misc:type_class`).
 
-    "int" (decimals too), "float", "bool", "longstr", "binary", "timestamp", "array", "table" or
-    "void". Raises TypeError for what no field can hold.
+    The result is "int" (including decimals), "float", "bool", "longstr", "binary", "timestamp",
+    "array", "table" or "void". Raises `TypeError` if the value is not a field value.
     """
-    name = _class_of(type(value))  # type: ignore[arg-type]  # a class can be hashed
+    name = _class_of(type(value))  # type: ignore[arg-type]  # classes are hashable
     if name is not None:
         return name
     raise TypeError(f"{short.repr(value)} of type {type(value).__name__} is no AMQP field value")
 
 
 def type_name(value: object) -> str:
-    """The field type of a value in the words of RabbitMQ's error texts.
+    """Return the name of a value's field type as it appears in RabbitMQ's error texts.
 
-    An integer is a "signedint" where 32 bits hold it and a "long" otherwise, as clients send it.
-    Raises TypeError for what no field can hold.
+    An integer is "signedint" if it fits in 32 bits and "long" otherwise, matching how clients
+    encode it. Raises `TypeError` if the value is not a field value.
     """
     own: str | None = getattr(value, "type_name", None)
     if own is not None:
@@ -115,10 +115,10 @@ def type_name(value: object) -> str:
 
 
 def same_value(a: object, b: object) -> bool:
-    """Whether RabbitMQ takes two values for the same: of one type class, and equal.
+    """Return whether RabbitMQ considers two values equivalent: same type class and equal.
 
-    So 1 is neither "1" nor True nor 1.0, and a decimal equals no integer (their class is the
-    same, their values are not). Timestamps count whole seconds, as on the wire.
+    Thus 1 differs from "1", `True` and 1.0. A decimal never equals an integer, although they share
+    a type class. Timestamps are compared in whole seconds, as on the wire.
     """
     kind = type_class(a)
     if kind != type_class(b):
@@ -135,8 +135,10 @@ def same_value(a: object, b: object) -> bool:
 
 
 def is_plain(table: Table) -> bool:
-    """Whether AMQP can carry a table for sure, and a copy of it shares nothing that can change: a
-    look at types and lengths, in a third of the time that encoding takes.
+    """Return whether a table is certainly encodable and contains only immutable values.
+
+    This checks only types and lengths, in a third of the time that encoding takes. `False` does not
+    mean that the table is invalid.
     """
     for name, value in table.items():
         if type(name) is not str or len(name) > MAX_KEY or not name.isascii():
@@ -154,17 +156,17 @@ def is_plain(table: Table) -> bool:
 
 
 def scaled(value: Decimal) -> tuple[int, int]:
-    """Scale and number of a finite decimal, as on the wire: 1.0 is (1, 10), and 1 is (0, 1)."""
-    # From the digits: `scaleb` would round to the precision of the caller's decimal context.
+    """Return the wire scale and unscaled value of a finite decimal: 1.0 is (1, 10), 1 is (0, 1)."""
+    # Use the digits, because `scaleb` would round to the precision of the current context.
     sign, digits, exponent = value.as_tuple()
     number: int = int("".join(map(str, digits))) * 10 ** max(int(exponent), 0)
     return max(-int(exponent), 0), -number if sign else number
 
 
 def copy_table(table: Table) -> dict[str, FieldValue]:
-    """A copy that shares no table or array with the original; all other values are shared.
+    """Copy a table and its nested tables and arrays, so that the caller can modify the result.
 
-    Arrays become lists, bytearrays bytes. The result is the caller's to change.
+    Arrays become lists, and bytearrays become bytes. All other values are shared.
     """
     return {key: value if type(value) in _SHARED else _copy(value) for key, value in table.items()}
 

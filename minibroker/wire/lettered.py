@@ -1,8 +1,8 @@
-"""Numbers and texts of field tables whose type on the wire is not the one that Python's would get.
+"""Field table values whose wire type differs from the default for their Python type.
 
-An AMQP field says its width: whoever sent a 16-bit number gets one back, also from a broker that
-wrote the table again. In calculations and comparisons they are what they derive from. Source: the
-names are those of RabbitMQ's `rabbit_binary_parser`, its errors use them.
+These subclasses preserve the wire type: a 16-bit integer is still 16 bits after the broker
+re-encodes its table. In arithmetic and comparisons they behave like their base classes. The
+`type_name` values come from RabbitMQ's `rabbit_binary_parser` and appear in its error texts.
 """
 
 from __future__ import annotations
@@ -11,56 +11,56 @@ from typing import ClassVar
 
 
 class Byte(int):
-    """A signed number of 8 bits."""
+    """A signed 8-bit integer."""
 
     __slots__ = ()
     type_name: ClassVar[str] = "byte"
 
 
 class UnsignedByte(int):
-    """An unsigned number of 8 bits."""
+    """An unsigned 8-bit integer."""
 
     __slots__ = ()
     type_name: ClassVar[str] = "unsignedbyte"
 
 
 class Short(int):
-    """A signed number of 16 bits."""
+    """A signed 16-bit integer."""
 
     __slots__ = ()
     type_name: ClassVar[str] = "short"
 
 
 class UnsignedShort(int):
-    """An unsigned number of 16 bits."""
+    """An unsigned 16-bit integer."""
 
     __slots__ = ()
     type_name: ClassVar[str] = "unsignedshort"
 
 
 class UnsignedInt(int):
-    """An unsigned number of 32 bits."""
+    """An unsigned 32-bit integer."""
 
     __slots__ = ()
     type_name: ClassVar[str] = "unsignedint"
 
 
 class Long(int):
-    """A signed number of 64 bits, however small it is."""
+    """A signed 64-bit integer, encoded as such even if its value is small."""
 
     __slots__ = ()
     type_name: ClassVar[str] = "long"
 
 
 class Float(float):
-    """A number with a point of 32 bits."""
+    """A 32-bit floating-point number."""
 
     __slots__ = ()
     type_name: ClassVar[str] = "float"
 
 
 class OddText(bytes):
-    """A long string that is not UTF-8."""
+    """A long string whose bytes are not valid UTF-8."""
 
     type_name: ClassVar[str] = "longstr"
 
@@ -77,4 +77,4 @@ LETTERED: dict[
     "f": Float,
     "S": OddText,
 }
-"""By their letters on the wire."""
+"""The classes above, by their AMQP type letter."""

@@ -1,7 +1,7 @@
-"""MQTT's packets as bytes, and back: 3.1, 3.1.1 and 5.
+"""Encodes and decodes MQTT 3.1, 3.1.1 and 5 packets.
 
-A `Reader` goes through the contents of one packet; the functions below write whole packets. What a
-packet means is said where it is handled. Source: MQTT 3.1.1 and MQTT 5, chapters 2 and 3.
+`Reader` parses the fields of one packet, and the functions below it encode packets. Packet
+semantics are implemented by the callers. Source: MQTT 3.1.1 and MQTT 5, chapters 2 and 3.
 """
 
 from __future__ import annotations
@@ -17,17 +17,17 @@ from ..errors import FrameInvalid
 CONNECT, CONNACK, PUBLISH, PUBACK, PUBREC, PUBREL, PUBCOMP = range(1, 8)
 SUBSCRIBE, SUBACK, UNSUBSCRIBE, UNSUBACK, PINGREQ, PINGRESP, DISCONNECT = range(8, 15)
 MQTT5 = 5
-"""The version as CONNECT has it; 4 is 3.1.1, and 3 is 3.1."""
+"""The protocol level of MQTT 5 in CONNECT. Level 4 is MQTT 3.1.1, and level 3 is MQTT 3.1."""
 LONGEST = 4
-"""Bytes of the longest length."""
+"""Maximum size of a variable byte integer, in bytes."""
 LARGEST = (1 << 28) - 1
-"""Bytes of the largest packet, which that length can say."""
+"""The largest packet size that a variable byte integer can express."""
 
 PropertyValues: TypeAlias = Mapping[str, Any]
 
 
 class Reason(IntEnum):
-    """Reason codes of MQTT 5 (section 2.4)."""
+    """The MQTT 5 reason codes (section 2.4)."""
 
     SUCCESS = 0x00
     DISCONNECT_WITH_WILL = 0x04
@@ -55,7 +55,7 @@ class Reason(IntEnum):
 
 
 class MQTTError(FrameInvalid):
-    """What ends a connection: a reason code, and words for the log."""
+    """An error that closes the connection, with a reason code and a description for the log."""
 
     def __init__(self, reason: Reason, words: str) -> None:
         super().__init__(words)
@@ -67,9 +67,10 @@ def _malformed(words: str) -> MQTTError:
 
 
 def split(data: bytes, at: int, most: int) -> tuple[int, int] | None:
-    """Where the contents of the packet at `at` begin and end; None while its length has not come.
+    """Return the start and end offsets of the contents of the packet at `at`.
 
-    Raises MQTTError for a length that is none, and for one above `most`.
+    Returns `None` if the length field is incomplete. Raises `MQTTError` if the length is malformed
+    or exceeds `max_size`.
     """
     size = shift = 0
     for place in range(at + 1, at + 1 + LONGEST):
@@ -88,7 +89,7 @@ def split(data: bytes, at: int, most: int) -> tuple[int, int] | None:
 
 @dataclass(slots=True)
 class Reader:
-    """Reads the fields of one packet in order. Raises MQTTError for what is not there."""
+    """Reads the fields of one packet in order. Raises `MQTTError` if the packet is malformed."""
 
     data: bytes
     at: int
@@ -103,24 +104,24 @@ class Reader:
 
     @property
     def left(self) -> int:
-        """Bytes that were not read."""
+        """The number of unread bytes."""
         return self.end - self.at
 
     def byte(self) -> int:
-        """One byte."""
+        """Read one byte."""
         return self.data[self._take(1)]
 
     def number(self) -> int:
-        """A number of two bytes."""
+        """Read a two-byte integer."""
         at = self._take(2)
         return self.data[at] << 8 | self.data[at + 1]
 
     def long(self) -> int:
-        """A number of four bytes."""
+        """Read a four-byte integer."""
         return int.from_bytes(self.data[self._take(4) : self.at], "big")
 
     def short(self) -> int:
-        """A number that takes as many bytes as it needs."""
+        """Read a variable byte integer."""
         size = shift = 0
         for _ in range(LONGEST):
             byte = self.byte()
@@ -131,11 +132,11 @@ class Reader:
         raise _malformed("a number has more than four bytes")
 
     def binary(self) -> bytes:
-        """Bytes, with their number in front."""
+        """Read length-prefixed binary data."""
         return self.data[self._take(self.number()) : self.at]
 
     def text(self) -> str:
-        """A text. One with a null character is none (section 1.5.4)."""
+        """Read a UTF-8 string, which must not contain a null character (section 1.5.4)."""
         try:
             text = self.binary().decode()
         except UnicodeDecodeError:
@@ -145,15 +146,15 @@ class Reader:
         return text
 
     def pair(self) -> tuple[str, str]:
-        """Two texts."""
+        """Read a string pair."""
         return self.text(), self.text()
 
     def rest(self) -> bytes:
-        """All that is left."""
+        """Read all remaining bytes."""
         return self.data[self._take(self.left) : self.end]
 
     def properties(self) -> dict[str, Any]:
-        """The properties of MQTT 5 by their names in `_PROPERTIES`."""
+        """Read an MQTT 5 property list, keyed by the names in `_PROPERTIES`."""
         size = self.short()
         whole, self.end = self.end, self.at + size
         if self.end > whole:
@@ -177,21 +178,21 @@ class Reader:
 
 @dataclass(slots=True)
 class Publish:
-    """A message, as PUBLISH has it, or the will of a CONNECT."""
+    """The message of a PUBLISH packet, or the will of a CONNECT packet."""
 
     topic: str
     body: bytes
     qos: int
     retain: bool
     identifier: int = 0
-    """What it is acked by; 0 with QoS 0."""
+    """The packet identifier; 0 for QoS 0."""
     properties: dict[str, Any] = field(default_factory=dict)
     dup: bool = False
-    """Whether it may have come before."""
+    """Whether this may be a retransmission."""
 
 
 def read_publish(reader: Reader, flags: int, is_5: bool) -> Publish:
-    """What a PUBLISH says. Raises MQTTError."""
+    """Parse a PUBLISH packet. Raises `MQTTError`."""
     topic, qos = reader.text(), flags >> 1 & 3
     identifier = reader.number() if qos else 0
     values = reader.properties() if is_5 else {}
@@ -200,7 +201,7 @@ def read_publish(reader: Reader, flags: int, is_5: bool) -> Publish:
 
 @dataclass(slots=True)
 class Connect:
-    """What CONNECT says."""
+    """The contents of a CONNECT packet."""
 
     version: int
     clean: bool
@@ -213,7 +214,7 @@ class Connect:
 
 
 def read_connect(reader: Reader) -> Connect:
-    """What a CONNECT says. Raises MQTTError; behind an unknown version nothing is read."""
+    """Parse a CONNECT packet. Raises `MQTTError`; parsing stops at an unsupported version."""
     name, version = reader.text(), reader.byte()
     if (name, version) not in {("MQIsdp", 3), ("MQTT", 4), ("MQTT", MQTT5)}:
         raise MQTTError(Reason.UNSUPPORTED_VERSION, f"it speaks {name!r} {version}")
@@ -245,7 +246,7 @@ def _short(value: int) -> bytes:
 
 
 number = struct.Struct(">H").pack
-"""Two bytes."""
+"""Encodes a two-byte integer."""
 
 
 def _binary(value: bytes) -> bytes:
@@ -253,12 +254,12 @@ def _binary(value: bytes) -> bytes:
 
 
 def text(value: str) -> bytes:
-    """A text, with its length in front."""
+    """Encode a length-prefixed UTF-8 string."""
     return _binary(value.encode())
 
 
 def properties(values: PropertyValues) -> bytes:
-    """Properties, with their length in front. A list is one property for each element."""
+    """Encode a length-prefixed property list. A repeatable property takes a list of values."""
     out: list[bytes] = []
     for name, value in values.items():
         code, kind = _CODES[name]
@@ -269,16 +270,16 @@ def properties(values: PropertyValues) -> bytes:
 
 
 def packet(kind: int, contents: bytes = b"", flags: int = 0) -> bytes:
-    """A whole packet."""
+    """Encode a packet from its type, contents and flags."""
     return bytes((kind << 4 | flags,)) + _short(len(contents)) + contents
 
 
 def publish(
     topic: bytes, body: bytes, identifier: int, more: bytes, dup: bool = False, retain: bool = False
 ) -> bytes:
-    """A PUBLISH: of QoS 1 with a packet identifier, of QoS 0 where that is 0.
+    """Encode a PUBLISH packet: QoS 1 with a packet identifier, or QoS 0 if `identifier` is 0.
 
-    `more` are its encoded properties; nothing before MQTT 5.
+    `more` is the encoded property list, which is empty before MQTT 5.
     """
     flags = 0x30 | (identifier > 0) << 1 | dup << 3 | retain
     known = number(identifier) if identifier else b""
@@ -306,6 +307,6 @@ _PROPERTIES = {
     39: ("maximum_packet_size", "long"), 40: ("wildcards_available", "byte"),
     41: ("subscription_ids_available", "byte"), 42: ("shared_available", "byte"),
 }  # fmt: skip
-"""By code the name of a property, and the method of `Reader` for it (MQTT 5, 2.2.2.2)."""
+"""The name and the `Reader` method of each property, by identifier (MQTT 5, 2.2.2.2)."""
 _CODES = {name: (bytes((code,)), kind) for code, (name, kind) in _PROPERTIES.items()}
 _REPEATED = {"user", "subscription_id"}

@@ -1,8 +1,8 @@
-"""MiniBroker's own protocol as bytes. Source: docs/native-protocol.md.
+"""The codec of MiniBroker's native protocol. Source: docs/native-protocol.md.
 
-A frame is four bytes of size and one msgpack array. What msgpack lacks is an extension: the field
-as AMQP encodes it. So a timestamp, a decimal, or a number of 16 bits goes from an AMQP client to a
-native one and back without becoming something else.
+A frame is a four-byte size followed by one msgpack array. Types that msgpack lacks are sent as an
+extension that contains the AMQP encoding of the field. A timestamp, a decimal or a 16-bit integer
+therefore keeps its type between AMQP clients and native clients.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from .lettered import LETTERED
 from .properties import FIELDS, PLAIN, Properties
 
 MAGIC = b"MiniBrk\x01"
-"""What both sides send first; the last byte is the version."""
+"""The protocol header that both sides send first. The last byte is the version."""
 HELLO = 0
 LOGIN = 1
 OPEN = 2
@@ -40,30 +40,30 @@ GOT = 9
 PART = 10
 CREDIT = 11
 FRAME_MAX = 1 << 20
-"""Bytes of a frame's payload, unless something less was agreed upon."""
+"""Maximum payload size in bytes, unless a lower one is negotiated."""
 FRAME_MIN = 8192
-"""Bytes of a payload that every side takes."""
+"""The payload size in bytes that every peer must accept."""
 BULK = 64 << 10
-"""Bytes of a body from which on it is sent in parts, which nobody has to copy."""
+"""Bodies of at least this many bytes are sent in PART frames, which avoids copying them."""
 REUSED = 32 << 20
-"""Bytes of freed bodies that a process keeps for the next ones."""
+"""Bytes of freed memory that the allocator should keep for later large bodies."""
 SIZE = 4
 _pack_size = struct.Struct(">I").pack
 _read_size = struct.Struct(">I").unpack_from
 
-# -- values and properties
+# -- Values and properties
 
 
 FIELD = 1
-"""The extension type: one field in AMQP's encoding (0-9-1 section 4.2.5.5), its letter first."""
+"""The msgpack extension type for one AMQP field value (0-9-1 section 4.2.5.5), letter first."""
 NAME = b"\x01v"
-"""A field's name, as it stands in a table."""
+"""The encoded field name "v", used to wrap a single value in a table."""
 _TABLE_OR_NONE = dict, type(None)
 _FIELDS = (datetime, Decimal, FarTimestamp, *LETTERED.values())
 
 
 def _extended(value: object) -> object:
-    """What msgpack can pack instead of a value of a type that it does not have."""
+    """Convert a value that msgpack cannot pack directly to one that it can."""
     if isinstance(value, _FIELDS):
         return msgpack.ExtType(FIELD, encode_table({"v": value})[len(NAME) + 4 :])
     if isinstance(value, tuple):
@@ -71,7 +71,7 @@ def _extended(value: object) -> object:
     if isinstance(value, Mapping):
         return dict(value)
     if isinstance(value, bool | int):
-        return int(value)  # a subclass, as are these
+        return int(value)  # this and the following cases unwrap subclasses
     if isinstance(value, float):
         return float(value)
     if isinstance(value, str):
@@ -91,7 +91,7 @@ def _restored(code: int, data: bytes) -> object:
 
 
 def pack(value: object) -> bytes:
-    """A value as bytes. Raises TypeError or ValueError for what cannot be carried."""
+    """Encode a value as msgpack. Raises `TypeError` or `ValueError` if that is not possible."""
     packer = msgpack.Packer(default=_extended, strict_types=True)
     try:
         data: bytes = packer.pack(value)
@@ -101,9 +101,10 @@ def pack(value: object) -> bytes:
 
 
 def unpack(data: bytes | memoryview) -> Any:
-    """The value of bytes that are all of it. Raises SyntaxInvalid for what is none.
+    """Decode exactly one msgpack value. Raises `SyntaxInvalid` for malformed data.
 
-    Nothing larger is made than the bytes say: what claims to be longer than they are is refused.
+    A value that declares a length beyond the data is rejected, so allocation is bounded by the
+    input size.
     """
     try:
         return msgpack.unpackb(data, ext_hook=_restored)
@@ -115,15 +116,18 @@ def unpack(data: bytes | memoryview) -> Any:
 
 
 def _check(properties: Properties) -> None:
-    """Raise what AMQP cannot carry. Most properties pass by a look, in a quarter of the time."""
+    """Raise if AMQP cannot encode the properties.
+
+    Most pass a check that takes a quarter as long.
+    """
     if not (properties.is_plain() and type(properties.headers) in _TABLE_OR_NONE):
         refuse(properties)
 
 
 def pack_properties(properties: Properties) -> bytes:
-    """The properties as the native protocol carries them, made once for all who get them.
+    """Encode properties for the native protocol, and cache the result on the instance.
 
-    Raises as `wire.amqp.encode_properties`.
+    Raises the errors of `wire.amqp.encode_properties`.
     """
     data = properties.packed
     if data is None:
@@ -134,7 +138,10 @@ def pack_properties(properties: Properties) -> bytes:
 
 
 def unpack_properties(data: bytes) -> Properties:
-    """The properties of bytes, which they keep. Raises SyntaxInvalid that names the property."""
+    """Decode properties and cache the bytes on them.
+
+    Raises `SyntaxInvalid`, naming the property.
+    """
     if not data:
         return PLAIN
     values = unpack(data)
@@ -151,11 +158,11 @@ def unpack_properties(data: bytes) -> Properties:
     return properties
 
 
-# -- frames
+# -- Frames
 
 
 def frame(payload: list[Any]) -> bytes:
-    """A frame. Raises as `pack`."""
+    """Encode a payload as a frame. Raises the errors of `pack`."""
     data = pack(payload)
     return _pack_size(len(data)) + data
 
@@ -164,7 +171,7 @@ HEARTBEAT_FRAME = frame([HEARTBEAT, 0])
 
 
 def part_frames(channel: int, body: bytes, most: int) -> Iterator[bytes | memoryview]:
-    """The frames of a body in parts of at most `most` bytes: heads, and pieces of the body."""
+    """Yield PART frames of at most `max_part` bytes, as alternating headers and body slices."""
     view = memoryview(body)
     head = b"\x93" + bytes((PART,)) + pack(channel) + b"\xc6"
     for at in range(0, len(body), most):
@@ -174,7 +181,7 @@ def part_frames(channel: int, body: bytes, most: int) -> Iterator[bytes | memory
 
 
 def grouped(pieces: list[bytes | memoryview]) -> Iterator[bytes | memoryview]:
-    """The same bytes in few pieces: small ones are joined, large ones stay as they are."""
+    """Join runs of small chunks, and yield large chunks unchanged to avoid copying them."""
     small: list[bytes | memoryview] = []
     for piece in pieces:
         if len(piece) < BULK:
@@ -190,17 +197,17 @@ def grouped(pieces: list[bytes | memoryview]) -> Iterator[bytes | memoryview]:
 
 @cache
 def _reuse_large_blocks() -> None:
-    """Let the allocator keep the memory of large bodies for the next ones.
+    """Make the allocator keep the memory of large bodies for reuse.
 
-    glibc gives free memory back to the system from twice the size of the largest block that it has
-    freed so far (mallopt(3), M_MMAP_THRESHOLD). Each page of the next body is a fault then. So one
-    large block is freed, once; nobody touches its pages.
+    glibc returns free memory to the operating system once it exceeds twice the size of the largest
+    block freed so far (mallopt(3), M_MMAP_THRESHOLD). Every page of the next body then causes a
+    page fault. Freeing one large block raises that threshold. Its pages are never touched.
     """
     bytes(REUSED // 2)
 
 
 class LongBody:
-    """A body that comes in parts. It lies where it stays from the beginning, and is not copied."""
+    """A body that arrives in parts. It is assembled in its final buffer and never copied."""
 
     __slots__ = ("_buffer", "size", "waiting")
 
@@ -208,26 +215,29 @@ class LongBody:
         _reuse_large_blocks()
         self.size = size
         self.waiting = size
-        """Bytes that have not come."""
+        """Bytes not yet received."""
         self._buffer = BytesIO(bytes(size))
 
     def add(self, part: bytes) -> None:
-        """The next bytes, no more than are waited for."""
+        """Append the next part, which must not be longer than `remaining`."""
         self.room(len(part))[:] = part
         self.waiting -= len(part)
 
     def room(self, size: int) -> memoryview:
-        """Where the next bytes go, at most so many. Not to be kept: it could not be collected."""
+        """Return a writable view of the next `size` bytes at most.
+
+        Do not keep the view: it would prevent the buffer from being garbage-collected.
+        """
         at = self.size - self.waiting
         return self._buffer.getbuffer()[at : at + size]
 
     def whole(self) -> bytes:
-        """All of it, once nothing is waited for."""
+        """Return the complete body. Call this once `remaining` is 0."""
         return self._buffer.getvalue()
 
 
 def _part_head(data: bytes, at: int) -> tuple[int, int, int] | None:
-    """Channel, size and start of the bytes of a PART whose payload begins at `at`, if it is one."""
+    """Return the channel, size and data offset of the payload at `at` if it is a PART."""
     head = data[at : at + 10]
     if len(head) < 10 or head[:2] != b"\x93\x0a":
         return None
@@ -245,38 +255,43 @@ def _part_head(data: bytes, at: int) -> tuple[int, int, int] | None:
 
 
 class Reader:
-    """Cuts bytes into payloads. What is missing of one is counted, so that it is joined once.
+    """An incremental parser that splits a byte stream into payloads.
 
-    A long PART is given on as it comes, in as many parts as its bytes come in.
+    It tracks the bytes missing from a partial frame, so that each frame is joined only once. A
+    large PART is not buffered: each read yields a smaller PART with the bytes that have arrived.
     """
 
     __slots__ = ("_missing", "_parts", "failure", "limit", "part")
 
     def __init__(self, limit: int) -> None:
         self.limit = limit
-        """Bytes of a payload that are taken."""
+        """Maximum accepted payload size, in bytes."""
         self._parts: list[bytes] = []
         self._missing = 0
         self.part = (0, 0)
-        """The channel of a PART of which so many bytes are still to come."""
+        """The channel and the remaining byte count of the PART being streamed."""
         self.failure: AMQPError | None = None
-        """What is wrong behind the payloads that `feed` returned last; nothing more is read."""
+        """The error found after the payloads that `feed` last returned. It stops
+        further parsing.
+        """
 
     @property
     def is_between(self) -> bool:
-        """Whether the next bytes are those of frames, and not of a PART that is coming."""
+        """Whether the next bytes are ordinary frames: no PART is streaming, and no error."""
         return not (self.part[1] or self.failure is not None)
 
     def passed(self, size: int) -> None:
-        """So many bytes of the PART have come, and are where they belong."""
+        """Account for `size` bytes of the current PART that were read straight into place."""
         channel, left = self.part
         self.part = channel, left - size
 
     def feed(self, data: bytes) -> list[list[Any]]:
-        """The payloads that are whole now, each a list of at least two, a kind and a channel.
+        """Return the payloads completed by `data`.
 
-        Raises FrameInvalid for a size over the limit, SyntaxInvalid for what is no payload; where
-        payloads come before that, these are returned, and `failure` is what comes next.
+        Each is a list that starts with kind and channel.
+
+        Raises `FrameInvalid` for an oversized frame, and `SyntaxInvalid` for a malformed payload.
+        If valid payloads precede the error, they are returned and the error is stored in `failure`.
         """
         if self.failure is not None:
             raise self.failure
@@ -298,8 +313,9 @@ class Reader:
         return payloads
 
     def joined(self, data: bytes) -> bytes:
-        """The next bytes behind the beginning of a frame that is kept; nothing while that is not
-        whole. Not for those of a PART.
+        """Prepend the buffered partial frame to `data`, or return `b""` if still incomplete.
+
+        Do not call this while a PART is being streamed.
         """
         if not self._parts:
             return data
@@ -312,7 +328,7 @@ class Reader:
         return data
 
     def _go_on(self, data: bytes, payloads: list[list[Any]]) -> bytes:
-        """The next bytes of a PART; what comes behind it."""
+        """Emit the next bytes of the current PART, and return the data that follows it."""
         channel, left = self.part
         piece = data[:left]
         self.part = (channel, left - len(piece))
@@ -344,11 +360,11 @@ class Reader:
         return at
 
 
-# -- the methods of AMQP 0-9-1: their ids, and their fields in order
+# -- AMQP 0-9-1 methods, encoded as their IDs followed by their fields
 
 
 def method_frame(channel: int, method: MethodRecord) -> bytes:
-    """The frame of a method. Raises TypeError or ValueError that names a value."""
+    """Encode a METHOD frame. Raises `TypeError` or `ValueError`, naming the invalid value."""
     class_id, method_id, layout = LAYOUTS[type(method)]
     fields = list(method)
     layout.check(fields)
@@ -356,9 +372,9 @@ def method_frame(channel: int, method: MethodRecord) -> bytes:
 
 
 def method_of(number: object, fields: Sequence[Any]) -> MethodRecord:
-    """The method of a frame's number and fields.
+    """Build a method record from the method number and fields of a METHOD frame.
 
-    Raises CommandInvalid for one that there is not, SyntaxInvalid that names a wrong field.
+    Raises `CommandInvalid` for an unknown method, and `SyntaxInvalid` for an invalid field.
     """
     if type(number) is not int or not 0 <= number < 1 << 32:
         raise SyntaxInvalid(f"{short.repr(number)} is no number of a method")

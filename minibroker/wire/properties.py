@@ -1,4 +1,4 @@
-"""The basic properties of a message, decoded.
+"""The basic properties of a message, in decoded form.
 
 Source: AMQP 0-9-1 section 1.8.1 (properties of class basic).
 """
@@ -26,42 +26,59 @@ FIELDS = (
 )
 PERSISTENT = 2
 MAX_TEXT = 255
-"""Bytes of UTF-8 in a short string (AMQP 0-9-1 section 4.2.5.3)."""
+"""Maximum size of a short string in UTF-8 bytes (AMQP 0-9-1 section 4.2.5.3)."""
 MAX_OCTET = 255
 USUAL_MODES = frozenset({None, 1, PERSISTENT})
 STREAM_OFFSET = "x-stream-offset"
-"""A consumer's argument for where it begins in a stream, and the header that says where it is."""
+"""The consumer argument that sets a stream's start offset, and the header with a
+message's offset.
+"""
 PSEUDO_QUEUE = "amq.rabbitmq.reply-to"
-"""In `reply_to` it asks for the address of the publisher's channel (RabbitMQ's direct reply-to)."""
+"""The `reply_to` value that requests RabbitMQ's direct reply-to for the publishing channel."""
 
 
 class Properties:
-    """The basic properties of a message; `None` means that a property is absent.
+    """The AMQP basic properties of a message. `None` means that a property is absent.
 
-    Unchanging once a message carries it: a broker shares one instance between queues and
-    consumers, and a publisher may share one between messages. Headers alone may be changed by who
-    publishes: each message has those of the moment.
+    Treat an instance as immutable once it has been published: the broker shares it between queues
+    and consumers, and a publisher may reuse it for many messages. The exception is `headers`, which
+    the publisher may modify between publishes. Each message keeps the headers that it was published
+    with.
 
-    `expiration` is a decimal string of milliseconds, `delivery_mode` 1 (transient) or 2
-    (persistent), `timestamp` an aware datetime in whole seconds, or a `FarTimestamp`, `headers` a
-    field table.
+    Args:
+        content_type: The MIME type of the body.
+        content_encoding: The encoding of the body, such as `utf-8` or `gzip`.
+        headers: Application headers, as a field table.
+        delivery_mode: 1 for transient, 2 for persistent.
+        priority: The message priority, from 0 to 255.
+        correlation_id: An identifier that links a reply to its request.
+        reply_to: The name of the queue for replies.
+        expiration: The message TTL in milliseconds, as a decimal string.
+        message_id: An application-defined message identifier.
+        timestamp: A timezone-aware datetime in whole seconds, or a `FarTimestamp`.
+        type: An application-defined message type.
+        user_id: The publishing user. The broker checks it against the connection's user.
+        app_id: The name of the publishing application.
     """
 
     __slots__ = (*FIELDS, "checked", "encoded", "inspect", "packed", "reused")
 
     encoded: bytes | None
-    """The properties as AMQP carries them, once somebody needed that."""
+    """The cached AMQP 0-9-1 encoding; `None` until it is first needed."""
     packed: bytes | None
-    """The same for the native protocol."""
+    """The cached native protocol encoding; `None` until it is first needed."""
     checked: bool
-    """Whether AMQP can carry them, and no program can have changed the headers since."""
+    """Whether the properties are known to be encodable, and no application can modify
+    the headers.
+    """
     reused: bool
-    """Whether a connection keeps them for many messages: each gets a copy if there are headers."""
+    """Whether a connection caches this instance, so that each message with headers needs a copy."""
     inspect: bool
-    """Whether a rule of the broker depends on one of them. Most messages have none of those, and
-    publishing looks at nothing else here."""
+    """Whether a property triggers a broker rule, such as a TTL or `CC` routing. For most messages
+    this is false, and publishing reads nothing else from the instance.
+    """
     sections: bytes = b""
-    """What came over AMQP 1.0 and has no place here: see `wire.amqp1.sections`."""
+    """The original sections of a message published over AMQP 1.0. See `wire.amqp1.sections`."""
 
     def __init__(  # noqa: PLR0913 -- one parameter per property of AMQP's class basic
         self,
@@ -108,13 +125,13 @@ class Properties:
 
     @property
     def persistent(self) -> bool:
-        """Whether `delivery_mode` asks for the message to outlive the broker."""
+        """Whether `delivery_mode` is 2, which asks for the message to survive a broker restart."""
         return self.delivery_mode == PERSISTENT
 
     def is_plain(self) -> bool:
-        """Whether AMQP can carry them for sure, and the headers have no table or array.
+        """Return whether the properties are certainly encodable and have only flat headers.
 
-        Nearly every message passes it, in half of the time that encoding takes.
+        Nearly every message passes this check, which takes half as long as encoding.
         """
         for text in (
             self.content_type,
@@ -140,7 +157,14 @@ class Properties:
         )
 
     def with_headers(self, headers: Table | None) -> Properties:
-        """The same with other headers."""
+        """Return a copy with different headers.
+
+        Args:
+            headers: The new headers, which replace all existing ones. `None` removes them.
+
+        Returns:
+            A new `Properties` instance.
+        """
         return Properties(
             self.content_type,
             self.content_encoding,
@@ -158,13 +182,27 @@ class Properties:
         )
 
     def replace(self, **changes: object) -> Properties:
-        """A copy with some properties changed."""
+        """Return a copy with the given properties changed.
+
+        Args:
+            **changes: New values by property name. `None` removes a property.
+
+        Returns:
+            A new `Properties` instance.
+
+        Raises:
+            TypeError: A name is not a property.
+        """
         values: dict[str, object] = {name: getattr(self, name) for name in FIELDS}
         values.update(changes)
         return Properties(**values)  # type: ignore[arg-type]  # the names are FIELDS
 
     def as_dict(self) -> dict[str, object]:
-        """The properties that are present, by name."""
+        """Return the properties that are present.
+
+        Returns:
+            A new dict that maps the name of each property that is not `None` to its value.
+        """
         present: dict[str, object] = {}
         for name in FIELDS:
             value = getattr(self, name)
@@ -183,5 +221,5 @@ class Properties:
 
 
 PLAIN = Properties()
-"""No property at all: what a publish without properties carries."""
+"""The shared empty `Properties` instance, used for messages published without properties."""
 PLAIN.checked = True

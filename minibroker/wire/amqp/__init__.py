@@ -1,4 +1,4 @@
-"""AMQP 0-9-1 as bytes: tables, properties, methods and frames."""
+"""The AMQP 0-9-1 codec: field tables, properties, methods and frames."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Frames as bytes. Source: AMQP 0-9-1 section 4.2.3."""
+"""Encodes AMQP 0-9-1 frames. Source: AMQP 0-9-1 section 4.2.3."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from .constants import BODY, FRAME_OVERHEAD, HEADER, METHOD
 from .spec import MethodRecord, encode_method
 
 Piece: TypeAlias = bytes | memoryview
-"""A piece of output; a body that is cut into frames is not copied for that."""
+"""A chunk of output. Memory views allow splitting a body into frames without copying it."""
 
 BASIC = 60
 _pack = struct.Struct(">BHI").pack
@@ -18,20 +18,20 @@ _END = b"\xce"
 
 
 def method_frame(channel: int, method: MethodRecord) -> bytes:
-    """The frame of one method."""
+    """Encode a method frame."""
     payload = encode_method(method)
     return _pack(METHOD, channel, len(payload)) + payload + _END
 
 
 def header_frame(channel: int, size: int, properties: bytes) -> bytes:
-    """The frame of a content header: `size` is that of the body, `properties` are encoded."""
+    """Encode a content header frame from the body size and the encoded properties."""
     return _pack_header(HEADER, channel, 12 + len(properties), BASIC, 0, size) + properties + _END
 
 
 def body_frames(channel: int, body: bytes, frame_max: int) -> list[Piece]:
-    """The frames of a body, in pieces to be joined or written one after the other.
+    """Encode a body as frames, returned as chunks to be joined or written in order.
 
-    `frame_max` is what was negotiated, 0 for no limit. An empty body has no frame.
+    `frame_max` is the negotiated frame size, or 0 for no limit. An empty body produces no frame.
     """
     most = frame_max - FRAME_OVERHEAD if frame_max else len(body)
     if len(body) <= most:
@@ -47,7 +47,7 @@ def body_frames(channel: int, body: bytes, frame_max: int) -> list[Piece]:
 def content_frames(
     channel: int, method: MethodRecord, properties: bytes, body: bytes, frame_max: int
 ) -> list[Piece]:
-    """A method with its content, in pieces."""
+    """Encode a method with its content header and body, as a list of chunks."""
     return [
         method_frame(channel, method),
         header_frame(channel, len(body), properties),

@@ -1,6 +1,6 @@
-"""How the fields of a method are laid out as bytes.
+"""The binary layout of method fields.
 
-Source: AMQP 0-9-1 section 4.2.5: bits that follow each other share octets, the lowest first.
+Consecutive bit fields are packed into octets, lowest bit first. Source: AMQP 0-9-1 section 4.2.5.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from ..properties import MAX_TEXT
 from .table import FAILURES, Reader, decode_short_text, decode_table, encode_table
 
 SHOWN = 60
-"""Octets that an error shows; RabbitMQ cuts its texts at 255 bytes."""
+"""Maximum number of octets quoted in an error. RabbitMQ truncates reply texts at 255 bytes."""
 _Writer: TypeAlias = Callable[[Any], bytes]
 
 
@@ -30,7 +30,7 @@ def _number(layout: str) -> tuple[Reader, _Writer]:
 
 
 def encode_short_text(text: str) -> bytes:
-    """A short string with its length. Raises ValueError for one that is too long."""
+    """Encode a length-prefixed short string. Raises `ValueError` if it exceeds 255 bytes."""
     raw = text.encode()
     if len(raw) > MAX_TEXT:
         raise ValueError(f"{short.repr(text)} is longer than {MAX_TEXT} bytes")
@@ -58,14 +58,14 @@ _DOMAINS: dict[str, tuple[Reader, _Writer]] = {
     "table": (decode_table, encode_table),
 }
 _BLANK: dict[str, object] = {"short": 0, "shortstr": "", "longstr": b"", "bit": False}
-"""What a reserved field carries."""
+"""The value written for a reserved field, by domain."""
 
 
 class Layout:
-    """The fields of one method, from words such as "-short shortstr bit bit table".
+    """The field layout of one method, built from a description such as "-short shortstr bit table".
 
-    A word with a dash in front is a reserved field, which is skipped when it is read, and blank
-    when it is written.
+    A leading dash marks a reserved field, which is skipped when decoding and left blank when
+    encoding.
     """
 
     __slots__ = ("_fields", "domains")
@@ -73,10 +73,10 @@ class Layout:
     def __init__(self, words: str) -> None:
         self._fields = [(word.lstrip("-"), word.startswith("-")) for word in words.split()]
         self.domains = [domain for domain, reserved in self._fields if not reserved]
-        """Those of the fields that are not reserved."""
+        """The AMQP domains (types) of the fields that are not reserved."""
 
     def check(self, values: Sequence[Any]) -> None:
-        """Raise TypeError or ValueError that names the first value that cannot be carried."""
+        """Raise `TypeError` or `ValueError` for the first value that cannot be encoded."""
         for index, (domain, value) in enumerate(zip(self.domains, values, strict=True)):
             if domain == "table":
                 encode_table(value)
@@ -92,7 +92,10 @@ class Layout:
                 raise ValueError(f"field {index}: {short.repr(value)} is no {domain}{why}")
 
     def encode(self, values: Iterable[Any]) -> bytes:
-        """The fields as bytes. Raises TypeError, ValueError or struct.error for what is none."""
+        """Encode field values.
+
+        Raises `TypeError`, `ValueError` or `struct.error` for invalid ones.
+        """
         given = iter(values)
         parts: list[bytes] = []
         bits = count = 0
@@ -111,9 +114,10 @@ class Layout:
         return b"".join(parts)
 
     def decode(self, data: bytes, at: int = 0) -> list[Any]:
-        """The values of the fields that are not reserved; `data` ends where they end.
+        """Decode the non-reserved fields, which must extend exactly to the end of `data`.
 
-        Raises FrameInvalid for what are not these fields, SyntaxInvalid for a table that is none.
+        Raises `FrameInvalid` if the bytes do not match the layout, and `SyntaxInvalid` for a
+        malformed table.
         """
         values: list[Any] = []
         bits = count = 0

@@ -1,8 +1,8 @@
-"""The basic properties as bytes.
+"""Encodes and decodes the basic properties of a content header.
 
-Source: AMQP 0-9-1 section 4.2.6.1 (property flags, then the property list) and section 1.8.1 (the
-properties of class basic, in their order): the first property has the highest bit. A property that
-is None is absent, an empty table of headers is present.
+Property flags precede the property list, and the first property has the highest bit. A property
+that is `None` is absent; an empty header table is present. Source: AMQP 0-9-1 section 4.2.6.1, and
+section 1.8.1 for the order of the properties.
 """
 
 from __future__ import annotations
@@ -30,39 +30,39 @@ from .table import (
 )
 
 MAX_SECONDS = (1 << 64) - 1
-"""Of a timestamp."""
+"""The largest timestamp, in seconds."""
 
 _pack_flags = struct.Struct(">H").pack
 
 
 def encode_properties(properties: Properties) -> bytes:
-    """The property flags and the property list.
+    """Encode the property flags and the property list.
 
-    Raises TypeError or ValueError that names the property, or the field of the headers, and its
-    value: a value of another type, a text over 255 bytes or not Unicode, an octet over 255, a
-    timestamp without a time zone or before 1970.
+    Raises `TypeError` or `ValueError`, naming the property or header and its value, for a wrong
+    type, a string that exceeds 255 bytes or is not valid Unicode, an octet above 255, or a
+    timestamp that is naive or before 1970.
     """
     parts = [b""]
     try:
         flags = _encode_list(properties, parts)
     except FAILURES:
         refuse(properties)
-        raise  # pragma: no cover -- a value that changed between the two
+        raise  # pragma: no cover -- only if a value changed between the two calls
     parts[0] = _pack_flags(flags)
     return b"".join(parts)
 
 
 def encoded_once(properties: Properties) -> bytes:
-    """As `encode_properties`, but the bytes are kept with the properties for the next caller."""
+    """Encode properties like `encode_properties`, and cache the result on the instance."""
     data = properties.encoded
     if data is None:
         data = properties.encoded = encode_properties(properties)
     return data
 
 
-# One `if` for each property: a loop over a table of them takes 0.8 us longer, twice the time.
+# One `if` per property: looping over a table takes 0.8 us longer, which doubles the time.
 def _encode_list(properties: Properties, parts: list[bytes]) -> int:  # noqa: C901, PLR0912 -- see above
-    """Append the properties that are present to `parts`, and return their flags."""
+    """Append the encoded properties that are present to `parts`, and return their flags."""
     flags = 0
     if properties.content_type is not None:
         flags |= 0x8000
@@ -112,7 +112,7 @@ def _encode_text(text: str) -> bytes:
 
 
 def refuse(properties: Properties) -> None:
-    """Raise what is wrong with properties that cannot be encoded, if something is."""
+    """Raise `TypeError` or `ValueError` for the first property that cannot be encoded, if any."""
     for name, what, check in _CHECKS:
         value = getattr(properties, name)
         if value is not None:
@@ -151,19 +151,20 @@ _OTHER_CHECKS: dict[str, Callable[[str, Any], None]] = {
     "priority": _check_octet,
     "timestamp": _check_timestamp,
 }
-"""Of the properties that are not texts."""
+"""Validators for the properties that are not short strings."""
 _CHECKS = [
     (name, f"property {name!r}", _OTHER_CHECKS.get(name, check_short_text)) for name in FIELDS
 ]
 
 
 def decode_properties(data: bytes, offset: int = 0) -> tuple[Properties, int]:
-    """The properties whose flags are at `offset`, and the offset behind the property list.
+    """Decode the properties whose flags start at `offset`; return them and the offset after them.
 
-    Not to be changed: those without any property, or with a usual delivery mode alone, are shared.
-    A cluster id is read and dropped. Raises SyntaxInvalid, which names the property or the field
-    of the headers and its byte, for what cannot be read: a list cut short, a text that is not
-    UTF-8, a flag of no property, headers that `decode_table` would refuse.
+    Do not modify the result: instances with no properties, or with only delivery mode 1 or 2, are
+    shared. A cluster ID is read and discarded.
+
+    Raises `SyntaxInvalid`, naming the property or header and its offset, for a truncated list, a
+    string that is not UTF-8, an unknown flag, or headers that `decode_table` rejects.
     """
     shared = _SHARED.get(data[offset : offset + 3])
     if shared is not None:
@@ -185,7 +186,7 @@ def decode_properties(data: bytes, offset: int = 0) -> tuple[Properties, int]:
     except UnicodeDecodeError:
         what = "is not UTF-8"
     else:
-        values.pop()  # the cluster id
+        values.pop()  # discard the cluster ID
         properties = Properties(*values)
         properties.checked = True
         return properties, at
@@ -199,7 +200,7 @@ def _decode_flags(data: bytes, at: int) -> int:
 
 
 def _end_of_flags(data: bytes, offset: int) -> int:
-    """The offset behind all words of flags, which may come in any number but must be known."""
+    """Return the offset after all flag words. Raises `SyntaxInvalid` if an unknown flag is set."""
     at = offset
     known = _KNOWN
     while True:
@@ -223,11 +224,11 @@ _NO_TEXTS: dict[str, Reader] = {
     "timestamp": decode_timestamp,
 }
 _READERS = [(name, _NO_TEXTS.get(name, decode_short_text)) for name in (*FIELDS, "cluster_id")]
-"""In the order of the flags, from the highest bit. The cluster id went with AMQP 0-9."""
+"""Readers in flag order, from the highest bit. The cluster ID is obsolete."""
 
 _KNOWN = 0xFFFC
 _MORE = 0x0001
-"""Another word of flags follows. Class basic has no property for it."""
+"""The continuation bit: another flag word follows. Class basic defines no properties there."""
 
 _SHARED = {
     encode_properties(each): each
@@ -237,10 +238,10 @@ for _each in _SHARED.values():
     _each.checked = True
 
 
-# Reading by a plan takes 0.8 us less than asking for each flag.
+# Using a cached plan takes 0.8 us less than testing each flag.
 @lru_cache(maxsize=256)
 def _plan(flags: int) -> tuple[tuple[int, Reader], ...]:
-    """The place among the values and the reader of each property that is there."""
+    """Return the index and the reader of each property whose flag is set."""
     return tuple(
         (index, read) for index, (_, read) in enumerate(_READERS) if flags & 0x8000 >> index
     )

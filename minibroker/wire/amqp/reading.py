@@ -1,6 +1,6 @@
-"""Bytes in any pieces into frames, and frames into methods with what they carry.
+"""Splits a byte stream into frames, and assembles frames into methods with their content.
 
-The server, the client, the recordings and the differential test all read with this. Source: AMQP
+The server, the client, the recorder and the differential test all use this module. Source: AMQP
 0-9-1 section 4.2.3 (frames) and section 4.2.6 (content).
 """
 
@@ -18,28 +18,33 @@ from .property_list import decode_properties
 from .spec import BasicDeliver, BasicGetOk, BasicPublish, BasicReturn, MethodRecord, decode_method
 
 STOP = "stop"
-"""A handler's answer: this frame is taken, and no more are wanted for now."""
+"""Returned by a frame handler: this frame was handled; stop reading after it."""
 LATER = "later"
-"""A handler's answer: no frame is wanted for now, not even this one."""
+"""Returned by a frame handler: this frame was not handled; stop reading before it."""
 UNLIMITED = 1 << 32
 CARRIERS = (BasicPublish, BasicDeliver, BasicReturn, BasicGetOk)
-"""The methods that content follows."""
+"""The methods that are followed by content."""
 HEADER_SIZE = 14
-"""Bytes of the shortest content header."""
+"""Minimum size of a content header, in bytes."""
 SHOWN = 16
-"""Octets of a frame that an error shows."""
+"""Maximum number of frame octets quoted in an error."""
 _read_frame = struct.Struct(">BHI").unpack_from
 _read_body_size = struct.Struct(">Q").unpack_from
 
 FrameHandler: TypeAlias = Callable[[int, int, bytes], str | None]
-"""Gets the type, the channel and the payload of a frame; returns None, `STOP` or `LATER`."""
+"""Receives a frame's type, channel and payload, and returns `None`, `STOP` or `LATER`."""
 FastPath: TypeAlias = Callable[[int, bytes, int], int]
-"""Handles frequent methods without the cost of cutting frames out. Gets the channel, the data and
-the offset of a method frame that may be incomplete; returns the offset behind what it took."""
+"""Handles frequent methods without slicing out their frames. Receives the channel, the data and the
+offset of a possibly incomplete method frame; returns the offset after the bytes it handled.
+"""
 
 
 class MalformedFrame(FrameInvalid):
-    """Bytes that are no frame. The text quotes some of them, as RabbitMQ does; `why` does not."""
+    """Bytes that are not a valid frame.
+
+    The reply text quotes some of the bytes, as RabbitMQ's does. `description` explains the problem
+    without them.
+    """
 
     def __init__(self, kind: int, payload: bytes, rabbitmq: str, why: str) -> None:
         super().__init__(shown(kind, payload, rabbitmq))
@@ -48,7 +53,7 @@ class MalformedFrame(FrameInvalid):
 
 
 class FrameReader:
-    """Finds the frames in one direction of a connection. Not thread-safe."""
+    """An incremental frame parser for one direction of a connection. Not thread-safe."""
 
     __slots__ = ("_missing", "_parts", "_quick", "_take", "limit")
 
@@ -58,20 +63,20 @@ class FrameReader:
         self._take = take
         self._quick = quick
         self.limit = limit
-        """Bytes of a frame that are taken."""
+        """Maximum accepted frame size, in bytes."""
         self._parts: list[bytes] = []
         self._missing = 0
-        """Bytes without which nothing more can be read: what comes byte by byte is joined once."""
+        """Bytes needed to complete the buffered frame. Tracking this avoids repeated joins."""
 
     def clear(self) -> None:
-        """Nothing of what came is wanted any more."""
+        """Discard the buffered partial frame."""
         self._parts = []
 
     def read(self, data: bytes) -> bytes:
-        """Hand on all whole frames, and keep the beginning of the next one.
+        """Pass all complete frames to the handler, and buffer a trailing partial frame.
 
-        Returns what is left when no more were wanted. Raises MalformedFrame, and what is raised by
-        those who take the frames.
+        Returns the unread bytes if the handler stopped early. Raises `MalformedFrame` and any error
+        from the handlers.
         """
         if self._parts:
             self._parts.append(data)
@@ -119,21 +124,21 @@ class FrameReader:
 
 @dataclass(slots=True)
 class Command:
-    """A method, and its content if it has one."""
+    """A method together with its content, if it has any."""
 
     channel: int
     method: MethodRecord
     header: bytes | None = None
-    """The encoded properties; None for a method without content."""
+    """The encoded properties; `None` for a method without content."""
     body: bytes | None = None
-    """None also where bodies are not kept."""
+    """The body; `None` for a method without content, or if bodies are not kept."""
     size: int = 0
-    """Bytes of the body."""
+    """Body size in bytes."""
     _properties: Properties | None = field(default=None, compare=False, repr=False)
 
     @property
     def properties(self) -> Properties | None:
-        """The properties of the content. Raises SyntaxInvalid."""
+        """The decoded properties of the content. Raises `SyntaxInvalid` if they are malformed."""
         if self._properties is None and self.header is not None:
             self._properties = decode_properties(self.header)[0]
         return self._properties
@@ -141,7 +146,7 @@ class Command:
 
 @dataclass(slots=True)
 class _Content:
-    """A content that has not come whole."""
+    """A command whose content has not fully arrived."""
 
     command: Command
     parts: list[bytes] = field(default_factory=list)
@@ -149,21 +154,21 @@ class _Content:
 
 
 class Contents:
-    """Puts methods and the content that follows them together, for all channels."""
+    """Assembles methods and their content frames into commands, across all channels."""
 
     __slots__ = ("_decode", "_keep_bodies", "waiting")
 
     def __init__(
         self, decode: Callable[[bytes], MethodRecord] = decode_method, *, keep_bodies: bool = True
     ) -> None:
-        """`decode` makes methods of payloads. Bodies may be only measured."""
+        """Use `decode` for method payloads. With `keep_bodies=False`, only record body sizes."""
         self._decode = decode
         self._keep_bodies = keep_bodies
         self.waiting: dict[int, _Content] = {}
-        """What has not come whole, by channel."""
+        """Incomplete commands, by channel number."""
 
     def take(self, kind: int, channel: int, payload: bytes) -> Command | None:
-        """Take a frame; the method that is whole with it. Raises AMQPError."""
+        """Add a frame, and return the command that it completes, if any. Raises `AMQPError`."""
         if kind == METHOD:
             self.waiting.pop(channel, None)
             if len(payload) < 4:
@@ -204,7 +209,7 @@ class Contents:
 
 
 def shown(kind: int, payload: bytes, what: str = "") -> str:
-    """A frame as RabbitMQ shows it in an error."""
+    """Describe a frame in the format of RabbitMQ's frame errors."""
     begin = "all octets" if len(payload) <= SHOWN else f"first {SHOWN} octets"
     octets = payload[:SHOWN]
     if octets and octets.isascii() and octets.decode().isprintable():

@@ -1,7 +1,7 @@
-"""The methods of AMQP 0-9-1 as RabbitMQ speaks it, one record each, and their bytes.
+"""One record type for each AMQP 0-9-1 method that RabbitMQ supports, and their codec.
 
-Source: AMQP 0-9-1 section 1.6 to 1.8 and RabbitMQ's extensions to them: class confirm, basic.nack,
-exchange.bind and unbind, connection.blocked, unblocked and update-secret.
+Source: AMQP 0-9-1 sections 1.6 to 1.8, and RabbitMQ's extensions: class confirm, basic.nack,
+exchange.bind and unbind, and connection.blocked, unblocked and update-secret.
 """
 
 from __future__ import annotations
@@ -17,16 +17,16 @@ from .layout import Layout
 
 
 class MethodRecord(Protocol):
-    """What every record of a method is: its fields in order."""
+    """Any method record: a tuple of the method's fields in wire order."""
 
     def __iter__(self) -> Iterator[object]: ...
 
 
 _Record = TypeVar("_Record", bound=type)
 BY_ID: dict[tuple[int, int], type[MethodRecord]] = {}
-"""The records by class and method id."""
+"""Record types by class ID and method ID."""
 LAYOUTS: dict[type[MethodRecord], tuple[int, int, Layout]] = {}
-"""Class id, method id and layout of each record."""
+"""The class ID, method ID and field layout of each record type."""
 _NONE: Table = {}
 _pack_ids = struct.Struct(">HH").pack
 _read_ids = struct.Struct(">HH").unpack_from
@@ -42,7 +42,7 @@ def _method(class_id: int, method_id: int, words: str) -> Callable[[_Record], _R
 
 
 def method_name(class_id: int, method_id: int) -> str:
-    """As the specification writes it, such as "queue.declare-ok"; the ids where there is none."""
+    """Return a method's name in the specification, such as "queue.declare-ok", or else its IDs."""
     record = BY_ID.get((class_id, method_id))
     if record is None:
         return f"{class_id}.{method_id}"
@@ -51,19 +51,19 @@ def method_name(class_id: int, method_id: int) -> str:
 
 
 def encode_method(method: MethodRecord) -> bytes:
-    """The payload of a method frame.
+    """Encode a method as the payload of a method frame.
 
-    Raises ValueError, TypeError or struct.error for a field that cannot be carried.
+    Raises `ValueError`, `TypeError` or `struct.error` if a field cannot be encoded.
     """
     class_id, method_id, layout = LAYOUTS[type(method)]
     return _pack_ids(class_id, method_id) + layout.encode(method)
 
 
 def decode_method(payload: bytes) -> MethodRecord:
-    """The method of a payload of at least four bytes.
+    """Decode the payload of a method frame, which must have at least four bytes.
 
-    Raises CommandInvalid for a method that there is not, FrameInvalid or SyntaxInvalid
-    for fields that cannot be read.
+    Raises `CommandInvalid` for an unknown method, and `FrameInvalid` or `SyntaxInvalid` for
+    malformed fields.
     """
     ids = _read_ids(payload)
     record = BY_ID.get(ids)

@@ -1,21 +1,21 @@
-"""Field tables as bytes.
+"""Encodes and decodes AMQP 0-9-1 field tables.
 
-Source: AMQP 0-9-1 section 4.2.5.5. Where RabbitMQ gives a type letter another meaning than the
-section, RabbitMQ's is the one that clients send (`rabbit_binary_parser:parse_table`): `s` is a
-16-bit integer and not a short string, `l` and `L` are both signed.
+Source: AMQP 0-9-1 section 4.2.5.5. Where RabbitMQ interprets a type letter differently, this module
+follows RabbitMQ, as clients do (`rabbit_binary_parser:parse_table`): `s` is a 16-bit integer rather
+than a short string, and `l` and `L` are both signed.
 
-| letter | value | written for |
+| letter | decoded as | encoded from |
 | --- | --- | --- |
-| `t` | bool: any octet but 0 is true | bool |
-| `b` `B` `s` `u` `i` | int of 8, 8, 16, 16, 32 bits, as Byte, UnsignedByte and so on | the same |
-| `I` | int of 32 bits, signed | int, if they hold it |
-| `l` `L` | int of 64 bits, signed, as Long | Long: `l`, and int otherwise |
-| `f` `d` | float of 32 bits, as Float, and of 64 bits | Float: `f`, float: `d` |
-| `D` | Decimal: an octet of scale, then a signed 32-bit integer | Decimal |
-| `S` | str, or OddText, which are bytes, where it is not UTF-8 | str, OddText |
+| `t` | bool: any non-zero octet is true | bool |
+| `b` `B` `s` `u` `i` | Byte, UnsignedByte, Short, UnsignedShort, UnsignedInt | the same types |
+| `I` | int (signed 32-bit) | int, if it fits |
+| `l` `L` | Long (signed 64-bit) | `l`: Long, and any larger int |
+| `f` `d` | Float (32-bit), float (64-bit) | the same types |
+| `D` | Decimal: a scale octet, then a signed 32-bit integer | Decimal |
+| `S` | str, or RawLongString (bytes) if it is not UTF-8 | str, RawLongString |
 | `x` | bytes | bytes, bytearray |
-| `T` | aware datetime in UTC, or FarTimestamp: unsigned 64-bit seconds | both, fractions cut off |
-| `A` `F` | list, dict | list and tuple, Mapping |
+| `T` | UTC datetime or FarTimestamp: unsigned 64-bit seconds | both, truncated to seconds |
+| `A` `F` | list, dict | list or tuple, Mapping |
 | `V` | None | None |
 """
 
@@ -35,22 +35,22 @@ from ..lettered import LETTERED, OddText
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 SECOND = timedelta(seconds=1)
 MAX_SECONDS = (datetime.max.replace(tzinfo=UTC) - EPOCH) // SECOND
-"""The last timestamp that a datetime can say: the end of the year 9999."""
+"""The latest timestamp that `datetime` can represent: the end of the year 9999."""
 MAX_DIGITS = 10
-"""More of them do not fit the 32 bits of a decimal."""
+"""A decimal with more digits than this does not fit in 32 bits."""
 
-# What the optimistic encoders run into where a value is not what they take it for.
+# The encoders do not validate up front; an invalid value makes them raise one of these.
 FAILURES = (ArithmeticError, AttributeError, LookupError, TypeError, ValueError, struct.error)
 
 Reader: TypeAlias = Callable[[bytes, int], tuple[Any, int]]
-"""Reads the value at an offset; returns it and the offset behind it."""
+"""Decodes the value at an offset, and returns it with the offset after it."""
 
 OCTETS = tuple(bytes((octet,)) for octet in range(256))
-"""The length in front of a short string; an IndexError for a string that is too long."""
+"""Length prefixes for short strings. Indexing raises `IndexError` for a string that is too long."""
 
 _INT32 = 1 << 31
 _LAYOUTS = {"b": "b", "B": "B", "s": "h", "u": "H", "i": "I", "l": "q", "f": "f"}
-"""Of the letters that have types of their own."""
+"""`struct` formats for the type letters that have their own Python classes."""
 _pack_u32 = struct.Struct(">I").pack
 _pack_u64 = struct.Struct(">Q").pack
 _pack_int = struct.Struct(">ci").pack
@@ -64,12 +64,15 @@ _read_decimal = struct.Struct(">Bi").unpack_from
 
 
 def encode_table(table: Table) -> bytes:
-    """A table with its 32-bit length in front.
+    """Encode a field table, including its 32-bit length prefix.
 
-    What AMQP cannot carry is refused with the field and its value: by TypeError a type that no
-    field has (a set, an object of your own), by ValueError a value out of its type's range: an
-    integer beyond 64 bits, a decimal beyond 32, a datetime that is naive or before 1970, text that
-    is not Unicode, a name over 255 bytes, tables nested over 100 deep.
+    Errors name the field and its value.
+
+    Raises:
+        TypeError: A value has a type that AMQP lacks, such as a set or a custom object.
+        ValueError: A value is out of range: an integer beyond 64 bits, a decimal beyond 32 bits, a
+            datetime that is naive or before 1970, a string that is not valid Unicode, a name over
+            255 bytes, or tables nested more than 100 deep.
     """
     try:
         body = _encode_fields(table, 0)
@@ -78,17 +81,17 @@ def encode_table(table: Table) -> bytes:
         if not isinstance(table, Mapping):
             raise TypeError(f"{short.repr(table)} is not a field table") from error
         _refuse_fields(table, "", 0)
-        raise ValueError(f"{short.repr(table)}: {error}") from error  # over 4 GiB in all
+        raise ValueError(f"{short.repr(table)}: {error}") from error  # the table exceeds 4 GiB
 
 
 def encode_timestamp(when: datetime | FarTimestamp) -> bytes:
-    """Unsigned 64-bit seconds since 1970, fractions cut off.
+    """Encode a timestamp as unsigned 64-bit seconds since 1970, truncating fractions.
 
-    Raises TypeError for a datetime without a time zone, ValueError before 1970.
+    Raises `TypeError` for a naive datetime, and `ValueError` for one before 1970.
     """
     if isinstance(when, FarTimestamp):
         return _pack_u64(when)
-    # In integers: a float of seconds rounds the end of a second up in the far future.
+    # Integer arithmetic: far in the future, a float would round the end of a second up.
     seconds = (when - EPOCH) // SECOND
     if seconds < 0:
         raise ValueError("no timestamp is before 1970")
@@ -96,7 +99,7 @@ def encode_timestamp(when: datetime | FarTimestamp) -> bytes:
 
 
 def check_short_text(what: str, value: object) -> None:
-    """Refuse what is no short string. Raises TypeError or ValueError that names it."""
+    """Raise `TypeError` or `ValueError`, naming `label`, unless the value is a short string."""
     if not isinstance(value, str):
         raise TypeError(f"{what}: {short.repr(value)} is not a string")
     try:
@@ -108,7 +111,7 @@ def check_short_text(what: str, value: object) -> None:
 
 
 def _refuse_fields(table: Mapping[Any, object], path: str, depth: int) -> None:
-    """Raise what is wrong with the first field that cannot be encoded."""
+    """Raise a descriptive error for the first field that cannot be encoded."""
     for name, value in table.items():
         if not isinstance(name, str):
             where = path or "a table"
@@ -162,7 +165,7 @@ def _encode_fields(table: Mapping[str, object], depth: int) -> bytes:
 
 
 def _encode_value(value: object, depth: int) -> bytes:
-    """Any value, also of a type that is only derived from one of a field's."""
+    """Encode any field value with its type letter, including instances of subclasses."""
     encode = _SCALARS.get(type(value))
     if encode is not None:
         return encode(value)
@@ -230,15 +233,15 @@ _BY_CLASS: dict[str, Callable[[Any], bytes]] = {
     "binary": _encode_bytes,
     "timestamp": _encode_datetime,
 }
-"""For derived types, by `fields.type_class`; bool and None have none."""
+"""Encoders for subclasses, by `fields.type_class`. `bool` and `None` cannot be subclassed."""
 
 
 def decode_table(data: bytes, offset: int = 0) -> tuple[dict[str, FieldValue], int]:
-    """The table at `offset`, which begins with its length, and the offset behind it.
+    """Decode the length-prefixed table at `offset`; return it and the offset after it.
 
-    Of two fields with one name the latter counts. Raises SyntaxInvalid, which names the field and
-    its byte, for anything that is not a table: cut short, an unknown type, a name that is not
-    UTF-8, tables nested deeper than `fields.MAX_DEPTH`.
+    If a name occurs twice, the last value wins. Raises `SyntaxInvalid`, naming the field and its
+    offset, for truncated data, an unknown type, a name that is not UTF-8, or tables nested deeper
+    than `fields.MAX_DEPTH`.
     """
     start = offset + 4
     if start > len(data):
@@ -250,9 +253,9 @@ def decode_table(data: bytes, offset: int = 0) -> tuple[dict[str, FieldValue], i
 
 
 def decode_short_text(data: bytes, at: int) -> tuple[str, int]:
-    """The short string at `at`, and the offset behind it.
+    """Decode the short string at `at`; return it and the offset after it.
 
-    Raises IndexError where the data ends, UnicodeDecodeError for what is not UTF-8.
+    Raises `IndexError` if the data is truncated, and `UnicodeDecodeError` if it is not UTF-8.
     """
     end = at + 1 + data[at]
     if end > len(data):
@@ -261,14 +264,14 @@ def decode_short_text(data: bytes, at: int) -> tuple[str, int]:
 
 
 def timestamp_of(seconds: int) -> datetime | FarTimestamp:
-    """What so many seconds since 1970 are in a field."""
+    """Convert seconds since 1970 to a UTC datetime, or to a `FarTimestamp` after the year 9999."""
     return FarTimestamp(seconds) if seconds > MAX_SECONDS else EPOCH + timedelta(seconds=seconds)
 
 
 def decode_timestamp(data: bytes, at: int) -> tuple[datetime | FarTimestamp, int]:
-    """The timestamp at `at`, in UTC, and the offset behind it.
+    """Decode the timestamp at `at`; return it in UTC, and the offset after it.
 
-    Raises struct.error where the data ends.
+    Raises `struct.error` if the data is truncated.
     """
     seconds = _read_u64(data, at)[0]
     if seconds > MAX_SECONDS:
@@ -277,10 +280,10 @@ def decode_timestamp(data: bytes, at: int) -> tuple[datetime | FarTimestamp, int
 
 
 def _decode_fields(data: bytes, at: int, end: int, depth: int) -> dict[str, FieldValue]:
-    """The fields from `at` to `end`.
+    """Decode the fields between `at` and `end`.
 
-    A value may be read past `end`, and a slice of it come out too short: the table is refused
-    afterwards, for then `at` is not `end`.
+    Individual values are not bounds-checked, so one may be read past `end` or come out truncated.
+    `at` then differs from `end`, and the table is rejected.
     """
     fields: dict[str, FieldValue] = {}
     start = at
@@ -318,9 +321,9 @@ def _decode_array(data: bytes, at: int, end: int, depth: int) -> list[FieldValue
 
 
 def _decode_value(data: bytes, at: int, end: int, depth: int) -> tuple[FieldValue, int]:
-    """The value whose type letter is at `at`, and the offset behind it.
+    """Decode the value whose type letter is at `at`; return it and the offset after it.
 
-    Where the data ends too soon, IndexError, struct.error or an offset past `end`.
+    Truncated data causes `IndexError`, `struct.error` or a returned offset past `end`.
     """
     kind = data[at]
     at += 1

@@ -1,6 +1,8 @@
-"""Methods of AMQP 0-8 from and to those of 0-9-1: three differ, of those that RabbitMQ has in both.
+"""Translates methods between AMQP 0-8 and 0-9-1.
 
-Source: the XML specification of AMQP 0-8, compared with that of 0-9-1.
+Only the methods that RabbitMQ supports in both versions are covered: `connection.close` and its
+reply, `basic.consume` and `channel.open-ok` differ. Source: a comparison of the two XML
+specifications.
 """
 
 from __future__ import annotations
@@ -14,21 +16,21 @@ _pack = struct.Struct(">BHI").pack
 _CONSUME = b"\x00\x3c\x00\x14"
 _OPEN_OK = b"\x00\x14\x00\x0b"
 _CLOSING = {b"\x00\x0a\x00\x3c": b"\x00\x0a\x00\x32", b"\x00\x0a\x00\x3d": b"\x00\x0a\x00\x33"}
-"""`connection.close` and `close-ok`: 60 and 61 there, 50 and 51 here."""
+"""The method IDs of `connection.close` and `close-ok`: 60 and 61 in 0-8, 50 and 51 in 0-9-1."""
 _CLOSING_THERE = {here: there for there, here in _CLOSING.items()}
 _NO_TABLE = bytes(4)
 
 
 def to_0_9_1(payload: bytes) -> bytes:
-    """A method that came, as 0-9-1 encodes it."""
+    """Convert a method payload from an AMQP 0-8 client to its 0-9-1 encoding."""
     ids = payload[:4]
     if ids == _CONSUME:
-        return payload + _NO_TABLE  # it has no arguments there
+        return payload + _NO_TABLE  # basic.consume has no arguments table in 0-8
     return _CLOSING.get(ids, ids) + payload[4:]
 
 
 def method_frame(channel: int, method: MethodRecord) -> bytes:
-    """The frame of a method for a client of 0-8."""
+    """Encode a method frame for an AMQP 0-8 client."""
     payload = encode_method(method)
     ids = payload[:4]
     payload = ids if ids == _OPEN_OK else _CLOSING_THERE.get(ids, ids) + payload[4:]

@@ -1,5 +1,5 @@
-"""AMQP 1.0 as bytes: `values` are its types, `records` its lists with a name, `frames` and
-`sections` what both stand in.
+"""The AMQP 1.0 codec. It implements the encoding only, not the protocol's behaviour.
 
-Nothing here knows what a record asks for.
+`values` covers the type system, `records` the composite types, `frames` the framing, and `sections`
+the message format.
 """

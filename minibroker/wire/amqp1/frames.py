@@ -1,4 +1,4 @@
-"""The frames of AMQP 1.0. Source: AMQP 1.0 part 2, 2.3."""
+"""AMQP 1.0 framing. Source: AMQP 1.0 part 2, 2.3."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ SASL_GREETING = b"AMQP\x03\x01\x00\x00"
 AMQP = 0
 SASL = 1
 HEAD = 8
-"""Bytes before the body, and of the smallest frame: a heartbeat."""
+"""Size in bytes of a frame header, and therefore of the smallest frame: a heartbeat."""
 SMALLEST_MAX = 512
-"""Bytes of a frame that everybody takes."""
+"""The frame size in bytes that every peer must accept (`MIN-MAX-FRAME-SIZE`)."""
 HEARTBEAT = b"\x00\x00\x00\x08\x02\x00\x00\x00"
 _pack = struct.Struct(">IBBH").pack
 _unpack = struct.Struct(">IBBH").unpack_from
 
 
 class Frame(NamedTuple):
-    """One frame."""
+    """A decoded frame: its type, channel and body."""
 
     kind: int
     channel: int
@@ -29,14 +29,15 @@ class Frame(NamedTuple):
 
 
 def frame(channel: int, body: bytes, kind: int = AMQP) -> bytes:
-    """A frame as bytes."""
+    """Encode a frame with the given body."""
     return _pack(HEAD + len(body), 2, kind, channel) + body
 
 
 def read(data: bytes, at: int, most: int) -> tuple[Frame | None, int]:
-    """The frame at an offset, None while it is not whole, and where it ends, or its head does.
+    """Parse the frame at offset `at`; return it and the offset after it.
 
-    `most` is how many bytes it may have. Raises FrameInvalid.
+    If the data is incomplete, return `None` and the offset up to which data is needed. Raises
+    `FrameInvalid` for a malformed frame or one larger than `max_size` bytes.
     """
     if len(data) - at < HEAD:
         return None, at + HEAD

@@ -1,6 +1,7 @@
-"""The lists of AMQP 1.0 whose places have names: what frames ask for, and the parts of a message.
+"""AMQP 1.0 composite types: performatives, delivery states, termini and message sections.
 
-A field that is None is absent. Source: AMQP 1.0 parts 2 (transport), 3 (messaging), 5 (security).
+A field that is `None` is absent. Source: AMQP 1.0 parts 2 (transport), 3 (messaging) and 5
+(security).
 """
 
 from __future__ import annotations
@@ -20,13 +21,13 @@ Uint: TypeAlias = int | None
 Ulong: TypeAlias = int | None
 Time: TypeAlias = int | None
 Name: TypeAlias = str | None
-"""A symbol."""
+"""A field of type `symbol`."""
 Text: TypeAlias = str | None
 Binary: TypeAlias = bytes | None
 Flag: TypeAlias = bool | None
 Map: TypeAlias = dict[Any, Any] | None
 Names: TypeAlias = list[str] | str | None
-"""One symbol, or an array of them."""
+"""A field that holds one symbol or an array of symbols."""
 
 _KINDS: dict[str, tuple[type | tuple[type, ...], Callable[[Any], Any]]] = {
     "Ubyte": (int, UnsignedByte),
@@ -42,7 +43,7 @@ _KINDS: dict[str, tuple[type | tuple[type, ...], Callable[[Any], Any]]] = {
     "Names": ((list, str), lambda value: value),
     "Any": (object, lambda value: value.described() if isinstance(value, Record) else value),
 }
-"""By the annotation of a field what may come in it, and the type in which it is sent."""
+"""For each field annotation, the Python types accepted on input and the conversion for output."""
 _RANGES: dict[object, range] = {
     UnsignedByte: range(1 << 8),
     UnsignedShort: range(1 << 16),
@@ -53,16 +54,16 @@ _RANGES: dict[object, range] = {
 
 
 class Record:
-    """A described list. The annotations of its fields say in which types they are sent."""
+    """A composite type, encoded as a described list. Field annotations select the wire types."""
 
     __slots__ = ()
 
     code: ClassVar[int]
-    """The descriptor."""
+    """The numeric descriptor."""
     layout: ClassVar[tuple[tuple[str, Any, Callable[[Any], Any]], ...]]
 
     def described(self) -> Described:
-        """The record as a value."""
+        """Convert the record to a described list, omitting trailing absent fields."""
         values = [
             None if (value := getattr(self, name)) is None else kind(value)
             for name, _, kind in self.layout
@@ -72,16 +73,16 @@ class Record:
         return Described(UnsignedLong(self.code), values)
 
     def encoded(self) -> bytes:
-        """The record as bytes."""
+        """Encode the record as bytes."""
         return encode(self.described())
 
 
 RECORDS: dict[object, type[Record]] = {}
-"""By descriptor, as a number and as a symbol."""
+"""Record types by descriptor, in both numeric and symbolic form."""
 Made = TypeVar("Made", bound=Record)
 FITTING = 1000
 _fitting: set[tuple[type, ...]] = set()
-"""Records and the types of their values, once they were found right: they repeat."""
+"""Combinations of record type and field types that have already passed validation."""
 
 
 @dataclass_transform()
@@ -97,13 +98,16 @@ def _record(code: int, symbol: str) -> Callable[[type[Made]], type[Made]]:
 
 
 def decoded(data: bytes, at: int = 0) -> tuple[Record, int]:
-    """The record at an offset, and the offset behind it. Raises SyntaxInvalid."""
+    """Decode the record at offset `at`; return it and the offset after it.
+
+    Raises `SyntaxInvalid`.
+    """
     value, end = decode(data, at)
     return record_of(value), end
 
 
 def record_of(value: object) -> Record:
-    """The record that a described list is. Raises SyntaxInvalid."""
+    """Convert a described list to its record. Raises `SyntaxInvalid`."""
     kind = RECORDS.get(value.descriptor) if isinstance(value, Described) else None
     if kind is None:
         raise SyntaxInvalid(f"{value!r:.100} is nothing that AMQP 1.0 knows")
@@ -118,7 +122,7 @@ def record_of(value: object) -> Record:
 
 
 def _check(kind: type[Record], items: list[Any]) -> bool:
-    """Raise SyntaxInvalid for what its field cannot hold. Whether the types alone said that."""
+    """Raise `SyntaxInvalid` for an invalid field; return whether types alone prove validity."""
     by_types = True
     for item, (field, accepted, sent) in zip(items, kind.layout, strict=False):
         fits = item is None or isinstance(item, accepted)
@@ -129,12 +133,12 @@ def _check(kind: type[Record], items: list[Any]) -> bool:
     return by_types
 
 
-# -- the connection
+# -- Transport performatives
 
 
 @_record(0x10, "amqp:open:list")
 class Open(Record):
-    """The connection begins."""
+    """The `open` performative, which negotiates connection parameters."""
 
     container_id: Text = None
     hostname: Text = None
@@ -150,7 +154,7 @@ class Open(Record):
 
 @_record(0x11, "amqp:begin:list")
 class Begin(Record):
-    """A session begins."""
+    """The `begin` performative, which starts a session."""
 
     remote_channel: Ushort = None
     next_outgoing_id: Uint = None
@@ -164,12 +168,12 @@ class Begin(Record):
 
 @_record(0x12, "amqp:attach:list")
 class Attach(Record):
-    """A link begins."""
+    """The `attach` performative, which attaches a link to a session."""
 
     name: Text = None
     handle: Uint = None
     role: Flag = None
-    """True: who sends this is the receiver."""
+    """True if the peer that sends this frame is the link's receiver."""
     snd_settle_mode: Ubyte = None
     rcv_settle_mode: Ubyte = None
     source: Any = None
@@ -185,7 +189,7 @@ class Attach(Record):
 
 @_record(0x13, "amqp:flow:list")
 class Flow(Record):
-    """How much may be sent, in a session and on a link."""
+    """The `flow` performative, which updates the session window and link credit."""
 
     next_incoming_id: Uint = None
     incoming_window: Uint = None
@@ -202,7 +206,7 @@ class Flow(Record):
 
 @_record(0x14, "amqp:transfer:list")
 class Transfer(Record):
-    """A message, or a piece of one: its bytes follow."""
+    """The `transfer` performative. All or part of a message follows it in the frame."""
 
     handle: Uint = None
     delivery_id: Uint = None
@@ -219,7 +223,7 @@ class Transfer(Record):
 
 @_record(0x15, "amqp:disposition:list")
 class Disposition(Record):
-    """What became of deliveries."""
+    """The `disposition` performative, which reports the state of a range of deliveries."""
 
     role: Flag = None
     first: Uint = None
@@ -231,7 +235,7 @@ class Disposition(Record):
 
 @_record(0x16, "amqp:detach:list")
 class Detach(Record):
-    """A link ends."""
+    """The `detach` performative, which detaches a link."""
 
     handle: Uint = None
     closed: Flag = None
@@ -240,40 +244,40 @@ class Detach(Record):
 
 @_record(0x17, "amqp:end:list")
 class End(Record):
-    """A session ends."""
+    """The `end` performative, which ends a session."""
 
     error: Any = None
 
 
 @_record(0x18, "amqp:close:list")
 class Close(Record):
-    """The connection ends."""
+    """The `close` performative, which closes the connection."""
 
     error: Any = None
 
 
 @_record(0x1D, "amqp:error:list")
 class Error(Record):
-    """Why something ended."""
+    """The details of an error: its condition, description and additional information."""
 
     condition: Name = None
     description: Text = None
     info: Map = None
 
 
-# -- logging in
+# -- SASL
 
 
 @_record(0x40, "amqp:sasl-mechanisms:list")
 class SaslMechanisms(Record):
-    """How one may log in."""
+    """The SASL mechanisms that the server offers."""
 
     sasl_server_mechanisms: Names = None
 
 
 @_record(0x41, "amqp:sasl-init:list")
 class SaslInit(Record):
-    """How a client logs in."""
+    """The client's chosen SASL mechanism and initial response."""
 
     mechanism: Name = None
     initial_response: Binary = None
@@ -282,25 +286,25 @@ class SaslInit(Record):
 
 @_record(0x43, "amqp:sasl-response:list")
 class SaslResponse(Record):
-    """What a client says to a challenge."""
+    """The client's response to a SASL challenge."""
 
     response: Binary = None
 
 
 @_record(0x44, "amqp:sasl-outcome:list")
 class SaslOutcome(Record):
-    """Whether a client is logged in: 0, or 1 for a wrong name or password."""
+    """The result of authentication: 0 for success, 1 for invalid credentials."""
 
     outcome: Ubyte = None
     additional_data: Binary = None
 
 
-# -- what becomes of a message
+# -- Delivery states
 
 
 @_record(0x23, "amqp:received:list")
 class Received(Record):
-    """A part of it is there."""
+    """The `received` state: part of the message has arrived."""
 
     section_number: Uint = None
     section_offset: Ulong = None
@@ -308,36 +312,36 @@ class Received(Record):
 
 @_record(0x24, "amqp:accepted:list")
 class Accepted(Record):
-    """It is done with."""
+    """The `accepted` outcome: the message was processed successfully."""
 
 
 @_record(0x25, "amqp:rejected:list")
 class Rejected(Record):
-    """It is invalid."""
+    """The `rejected` outcome: the message is invalid and cannot be processed."""
 
     error: Any = None
 
 
 @_record(0x26, "amqp:released:list")
 class Released(Record):
-    """Nothing was done with it."""
+    """The `released` outcome: the message was not processed and may be redelivered."""
 
 
 @_record(0x27, "amqp:modified:list")
 class Modified(Record):
-    """It goes back changed."""
+    """The `modified` outcome: the message was not processed and is returned with changes."""
 
     delivery_failed: Flag = None
     undeliverable_here: Flag = None
     message_annotations: Map = None
 
 
-# -- the ends of a link
+# -- Termini
 
 
 @_record(0x28, "amqp:source:list")
 class Source(Record):
-    """Where messages come from."""
+    """The source terminus of a link, from which messages originate."""
 
     address: Any = None
     durable: Uint = None
@@ -354,7 +358,7 @@ class Source(Record):
 
 @_record(0x29, "amqp:target:list")
 class Target(Record):
-    """Where messages go."""
+    """The target terminus of a link, to which messages are sent."""
 
     address: Any = None
     durable: Uint = None
@@ -367,17 +371,17 @@ class Target(Record):
 
 @_record(0x30, "amqp:coordinator:list")
 class Coordinator(Record):
-    """Where transactions are asked for."""
+    """The target terminus of a link that controls transactions."""
 
     capabilities: Names = None
 
 
-# -- parts of a message that are lists
+# -- Message sections that are lists
 
 
 @_record(0x70, "amqp:header:list")
 class Header(Record):
-    """What may change on the way."""
+    """The `header` section: delivery details that intermediaries may change."""
 
     durable: Flag = None
     priority: Ubyte = None
@@ -388,7 +392,7 @@ class Header(Record):
 
 @_record(0x73, "amqp:properties:list")
 class MessageProperties(Record):
-    """What stays as it is."""
+    """The `properties` section: the immutable standard properties of a message."""
 
     message_id: Any = None
     user_id: Binary = None
@@ -405,7 +409,7 @@ class MessageProperties(Record):
     reply_to_group_id: Text = None
 
 
-# -- the short way for `Transfer`, which comes and goes with every message
+# -- Fast paths for `Transfer`, which accompanies every message
 
 _transfer = struct.Struct(">3sBBBBBBIBB").pack
 TRANSFER_HEAD = b"\x00\x53\x14\xc0"
@@ -413,16 +417,16 @@ _FLAGS = {0x40: None, 0x41: True, 0x42: False}
 
 
 def transfer_head(handle: int, delivery: int, tag: bytes, settled: bool, more: bool) -> bytes:
-    """A `Transfer` of one byte's handle as bytes, without making a record of it."""
+    """Encode a `Transfer` directly, without building a record. The handle must fit in one byte."""
     size = len(tag)
     first = _transfer(b"\x00\x53\x14", 0xC0, 13 + size, 6, 0x52, handle, 0x70, delivery, 0xA0, size)
     return first + tag + (b"\x43\x41" if settled else b"\x43\x42") + (b"\x41" if more else b"\x42")
 
 
 def transfer_in(data: bytes) -> tuple[Transfer, int] | None:
-    """As `decoded`, for a `Transfer` as nearly all clients write it; None for any other frame.
+    """Decode a `Transfer` in the form that nearly all clients send, or else return `None`.
 
-    It takes a fraction of the time.
+    The result equals that of `decode_record`, in a fraction of the time.
     """
     if data[:4] != TRANSFER_HEAD:
         return None
@@ -433,10 +437,10 @@ def transfer_in(data: bytes) -> tuple[Transfer, int] | None:
         end = 5 + data[4]
         rest = data[tag:end]
         if (
-            data[at] != 0xA0  # a short piece of bytes
-            or rest[0] != 0x43  # the message format 0
-            or len(rest) != data[5] - 3  # what follows are fields of one byte
-            or rest[3:].strip(b"\x40\x42")  # which say nothing
+            data[at] != 0xA0  # the delivery tag must be a short binary
+            or rest[0] != 0x43  # the message format must be 0
+            or len(rest) != data[5] - 3  # the remaining fields must be one byte each
+            or rest[3:].strip(b"\x40\x42")  # and, after `more`, null or false
             or end > len(data)
         ):
             return None
@@ -448,7 +452,7 @@ def transfer_in(data: bytes) -> tuple[Transfer, int] | None:
 
 
 def _number_in(data: bytes, at: int) -> tuple[int, int]:
-    """A `uint` and the offset behind it. Raises KeyError for anything else."""
+    """Decode a `uint`; return it and the offset after it. Raises `KeyError` for any other type."""
     code = data[at]
     if code == 0x52:
         return data[at + 1], at + 2

@@ -1,7 +1,7 @@
-"""A message of AMQP 1.0: its sections, and how the broker keeps those that it does not read.
+"""The AMQP 1.0 message format, and how the broker stores the sections that it does not interpret.
 
-A body that is one section of bytes is the body of the message. All else of the bare message stays
-as it came, for a client may have signed it (AMQP 1.0 part 3, 3.2).
+The contents of a single `data` section become the message body. The rest of the bare message is
+preserved byte for byte, because the sender may have signed it (AMQP 1.0 part 3, 3.2).
 """
 
 from __future__ import annotations
@@ -32,32 +32,32 @@ _sizes = struct.Struct("<BII")
 SMALL_ULONG = 0x53
 NARROW = {0xA0, 0xC0, 0xC1}
 WIDE = {0xB0, 0xD0, 0xD1}
-"""Constructors of bytes, lists and maps, with a length of one byte and of four."""
+"""Constructors of binary, list and map values, with a one-byte and a four-byte length."""
 LONGEST_HEAD = 8
-"""Bytes before what is in a section: a shorter message is not worth a look."""
+"""Maximum bytes before a section's contents. The fast path skips anything shorter."""
 
 
 @dataclass(slots=True)
 class KeptSections:
-    """What the broker keeps of a message beside its body."""
+    """The encoded sections that the broker stores alongside a message's body."""
 
     annotations: bytes = b""
-    """Those of the message, without their descriptor."""
+    """The message annotations, without their descriptor."""
     before: bytes = b""
-    """What stands before the body, from the properties on."""
+    """The bytes from the properties section up to the body."""
     after: bytes = b""
-    """What stands behind it."""
+    """The bytes after the body: the footer."""
     holds_body: bool = False
-    """Whether `before` has the body in it, as that was in several pieces."""
+    """Whether `before` includes the body, because it consisted of several `data` sections."""
 
     def packed(self) -> bytes:
-        """One piece of bytes for all."""
+        """Serialize the sections to a single byte string."""
         sizes = _sizes.pack(self.holds_body, len(self.annotations), len(self.before))
         return b"".join((sizes, self.annotations, self.before, self.after))
 
     @classmethod
     def unpacked(cls, data: bytes) -> KeptSections:
-        """What `packed` gave."""
+        """Deserialize the result of `packed`."""
         holds_body, annotations, before = _sizes.unpack_from(data)
         middle = _sizes.size + annotations
         end = middle + before
@@ -66,7 +66,7 @@ class KeptSections:
 
 @dataclass(slots=True)
 class Sections:
-    """A message, read."""
+    """A decoded AMQP 1.0 message."""
 
     header: Header = field(default_factory=Header)
     annotations: dict[Any, Any] = field(default_factory=dict)
@@ -74,14 +74,14 @@ class Sections:
     application: dict[Any, Any] = field(default_factory=dict)
     body: bytes = b""
     is_data: bool = False
-    """Whether the body is bytes; else it is encoded sections."""
+    """Whether `body` is the contents of `data` sections rather than encoded sections."""
     kept: KeptSections = field(default_factory=KeptSections)
 
 
 def read(data: bytes, stored: bool = False) -> Sections:
-    """The sections of a message. Raises SyntaxInvalid.
+    """Decode a message into its sections. Raises `SyntaxInvalid`.
 
-    The annotations of a `stored` one may have any names: earlier versions took them.
+    With `stored`, annotation keys are not validated, because earlier versions stored any keys.
     """
     made = Sections(is_data=True)
     at, bare, body, end = 0, -1, -1, len(data)
@@ -105,7 +105,7 @@ def read(data: bytes, stored: bool = False) -> Sections:
     if body < 0:
         raise SyntaxInvalid("a message without a body")
     if not made.is_data:
-        made.body = data[body:]  # with the footer: it is a section like them
+        made.body = data[body:]  # the footer stays part of the encoded body
         made.kept.before, made.kept.after = data[bare:body], b""
     elif len(pieces) == 1:
         made.body = pieces[0]
@@ -119,9 +119,9 @@ def read(data: bytes, stored: bool = False) -> Sections:
 
 
 def plain_body(data: bytes) -> int:
-    """Where the body of a message begins that ends with one section of bytes; 0 for any other.
+    """Return the offset of the body if the message ends with a single `data` section, otherwise 0.
 
-    Nothing is decoded: what stands before it may be known.
+    Nothing is decoded, so that the caller can look up the preceding bytes in a cache.
     """
     at, end = 0, len(data)
     while end - at > LONGEST_HEAD:
@@ -143,11 +143,11 @@ def plain_body(data: bytes) -> int:
 
 
 def only_carried(data: bytes) -> int:
-    """Where the properties of a message begin that no rule of the broker has to look at; -1 for any
-    other message, and for one that `read` may refuse.
+    """Return the offset of the properties section if the broker can leave it undecoded, else -1.
 
-    `plain_body` has found its body. Before that such a message has properties without `user-id` and
-    `reply-to`, maybe a header, and nothing else.
+    Call this only after `find_data_body` has found the body. A message qualifies if the body is
+    preceded only by an optional header and by properties without `user-id` and `reply-to`. A
+    message that `read` might reject never qualifies.
     """
     try:
         first = 5 + data[4] if data[2] == HEADER else 0
@@ -175,7 +175,7 @@ def only_carried(data: bytes) -> int:
 LIST = 0xC0
 TEXT = 0xA1
 _WIDTHS = {4: 0, 5: 1, 7: 4, 8: 8, 9: 16}
-"""By the first half of a constructor how many bytes follow it."""
+"""The width of a fixed-size value in bytes, by the high nibble of its constructor."""
 _ID, _NOTHING, _TEXT, _NAME, _TIME, _NUMBER = (
     frozenset(kinds)
     for kinds in (b"@\x44\x53\x80\x98\xa1", b"@", b"@\xa1", b"@\xa3", b"@\x83", b"@\x43\x52\x70")
@@ -183,7 +183,7 @@ _ID, _NOTHING, _TEXT, _NAME, _TIME, _NUMBER = (
 _CARRIED = (
     _ID, _NOTHING, _TEXT, _TEXT, _NOTHING, _ID, _NAME, _NAME, _TIME, _TIME, _TEXT, _NUMBER, _TEXT,
 )  # fmt: skip
-"""By the place of a property the constructors that are looked for; `@` is null."""
+"""The accepted constructors for each property, by position. `@` (0x40) is null."""
 
 
 def _code(section: object, start: int) -> int:
@@ -214,27 +214,25 @@ def _take(made: Sections, code: int, value: Any, stored: bool) -> None:
 
 
 def reserved(annotations: dict[Any, Any]) -> str:
-    """What is wrong with the names of annotations (part 3, 3.2.10); empty where nothing is."""
+    """Return an error text if an annotation key is not an `x-` symbol (part 3, 3.2.10), else ""."""
     other = [name for name in annotations if type(name) is not Symbol or name[:2] != "x-"]
     return f"annotations are called by symbols 'x-...', not {other!r:.300}" if other else ""
 
 
 def section(code: int, value: Any) -> bytes:
-    """One section as bytes."""
+    """Encode one section from its descriptor code and value."""
     return bytes((0, SMALL_ULONG, code)) + encode(value)
 
 
 def data_head(size: int) -> bytes:
-    """What stands before a body of so many bytes."""
+    """Encode the start of a `data` section for a body of `size` bytes."""
     if size < 256:
         return bytes((0, SMALL_ULONG, DATA, 0xA0, size))
     return bytes((0, SMALL_ULONG, DATA, 0xB0)) + size.to_bytes(4, "big")
 
 
 class KeptProperties(Properties):
-    """The properties of a message that came over AMQP 1.0, with all that AMQP 0-9-1 has no place
-    for.
-    """
+    """Properties of a message published over AMQP 1.0, including its original sections."""
 
     __slots__ = ("sections",)
 
@@ -242,7 +240,7 @@ class KeptProperties(Properties):
 
     @classmethod
     def of(cls, properties: Properties, sections: bytes) -> KeptProperties:
-        """The same properties with these sections, `KeptSections` and packed."""
+        """Copy the properties and attach `sections`, the result of `StoredSections.packed`."""
         made = cls(*[getattr(properties, name) for name in FIELDS])
         made.sections = sections
         made.encoded = properties.encoded
@@ -250,9 +248,9 @@ class KeptProperties(Properties):
         return made
 
     def with_headers(self, headers: Any) -> KeptProperties:
-        """A copy with other headers and the same sections."""
+        """Return a copy with different headers and the same sections."""
         return self.of(super().with_headers(headers), self.sections)
 
     def replace(self, **changes: object) -> KeptProperties:
-        """A copy with some properties changed and the same sections."""
+        """Return a copy with the given properties changed and the same sections."""
         return self.of(super().replace(**changes), self.sections)

@@ -1,7 +1,7 @@
-"""The types of AMQP 1.0 as bytes, and back.
+"""Encodes and decodes the AMQP 1.0 type system.
 
-Numbers keep their width: those of a table of AMQP 0-9-1 are the same classes. A plain int is one of
-32 bits, or of 64 where it needs them. Source: AMQP 1.0 part 1, "Types".
+Numbers keep their width, using the same classes as AMQP 0-9-1 field tables. A plain `int` is
+encoded with 32 bits, or with 64 if necessary. Source: AMQP 1.0 part 1, "Types".
 """
 
 from __future__ import annotations
@@ -18,54 +18,54 @@ from ..lettered import Byte, Float, Long, Short, UnsignedByte, UnsignedInt, Unsi
 
 T = TypeVar("T")
 EMPTY_ITEMS = 1000
-"""Items of an array that take no bytes, such as `true`: more of them are refused."""
+"""Maximum number of zero-width items, such as `true`, that an array may contain."""
 
 
 class Symbol(str):
-    """A name of ASCII, such as `amqp:accepted:list`."""
+    """An AMQP `symbol`: an ASCII name such as `amqp:accepted:list`."""
 
     __slots__ = ()
 
 
 class UnsignedLong(int):
-    """An unsigned number of 64 bits."""
+    """An unsigned 64-bit integer."""
 
     __slots__ = ()
 
 
 class Timestamp(int):
-    """Milliseconds since the epoch."""
+    """An AMQP `timestamp`: milliseconds since the Unix epoch."""
 
     __slots__ = ()
 
 
 class Char(str):
-    """One character."""
+    """An AMQP `char`: a single Unicode character."""
 
     __slots__ = ()
 
 
 class Decimals(bytes):
-    """A decimal number of 4, 8 or 16 bytes, as IEEE 754 has it: carried, and not read."""
+    """An IEEE 754 decimal of 4, 8 or 16 bytes, passed through without being interpreted."""
 
     __slots__ = ()
 
 
 class Array(list[Any]):
-    """Values of one type."""
+    """An AMQP `array`: a sequence of values of a single type."""
 
     __slots__ = ()
 
 
 class Described(NamedTuple):
-    """A value, and what it means: a number or a symbol."""
+    """A value with a descriptor (a number or a symbol) that identifies its meaning."""
 
     descriptor: Any
     value: Any
 
 
 Value: TypeAlias = Any
-"""None, bool, int, float, str, bytes, UUID, list, Mapping, or one of the classes here."""
+"""`None`, bool, int, float, str, bytes, UUID, list, Mapping, or one of this module's classes."""
 
 _NUMBERS: dict[type, tuple[int, str]] = {
     UnsignedByte: (0x50, "B"),
@@ -79,14 +79,14 @@ _NUMBERS: dict[type, tuple[int, str]] = {
     float: (0x82, "d"),
     Timestamp: (0x83, "q"),
 }
-"""By type the constructor of a number in its full width, and its layout for `struct`."""
+"""The full-width constructor and the `struct` format of each numeric type."""
 
 
-# -- out
+# -- Encoding
 
 
 def encode(value: Value) -> bytes:
-    """A value with its constructor. Raises TypeError for what has no type here."""
+    """Encode a value with its constructor. Raises `TypeError` if AMQP 1.0 has no matching type."""
     make = _ENCODERS.get(type(value)) or _of_base_class(_ENCODERS, value)
     return make(value)
 
@@ -117,7 +117,7 @@ def _short_signed_or(small: int, pack: Callable[[Any], bytes]) -> Callable[[int]
 
 
 def _sized(small: int, data: bytes) -> bytes:
-    """Bytes with their length: the wider constructor is always 16 more."""
+    """Encode length-prefixed bytes. The wide constructor is always the small one plus 16."""
     size = len(data)
     if size < 256:
         return bytes((small, size)) + data
@@ -137,7 +137,7 @@ def _plain_int(value: int) -> bytes:
 
 
 def _many(small: int, count: int, items: bytes) -> bytes:
-    """A list or a map: its size covers its count."""
+    """Encode a list or map from its encoded items. The size field includes the count field."""
     if len(items) < 255 and count < 256:
         return bytes((small, len(items) + 1, count)) + items
     return struct.pack(">BII", small + 0x10, len(items) + 4, count) + items
@@ -153,7 +153,7 @@ def _map(value: Mapping[Any, Any]) -> bytes:
 
 
 def _array(value: Array) -> bytes:
-    """Items without their constructors, behind the widest one of their type."""
+    """Encode an array: the widest constructor for the item type, then the bare items."""
     constructor, items = b"", list(value)
     if value and isinstance(value[0], Described):
         constructor, items = b"\x00" + encode(value[0].descriptor), [each.value for each in value]
@@ -193,7 +193,7 @@ _ENCODERS: dict[type, Callable[[Any], bytes]] = {
     Array: _array,
     Described: lambda value: b"\x00" + encode(value.descriptor) + encode(value.value),
 }
-"""By type how a value is written. Three kinds of numbers have shorter forms when they are small."""
+"""Encoders by type. Small integers use the compact encodings."""
 _ITEMS: dict[type, tuple[int, Callable[[Any], bytes]]] = {
     type(None): (0x40, lambda _: b""),
     Symbol: (0xB3, lambda value: _wide(value.encode("ascii"))),
@@ -206,14 +206,17 @@ _ITEMS: dict[type, tuple[int, Callable[[Any], bytes]]] = {
     dict: (0xD1, lambda value: _wide_list([each for pair in value.items() for each in pair])),
     list: (0xD0, _wide_list),
 }
-"""By type the constructor of an array's items, and how one of them is written."""
+"""The constructor and the encoder for array items, by type."""
 
 
-# -- in
+# -- Decoding
 
 
 def decode(data: bytes, at: int = 0, depth: int = 0) -> tuple[Value, int]:
-    """The value at an offset, and the offset behind it. Raises SyntaxInvalid."""
+    """Decode the value at offset `at`; return it and the offset after it.
+
+    Raises `SyntaxInvalid`.
+    """
     try:
         code = data[at]
         if not code:
@@ -278,7 +281,7 @@ def _read_list(wide: bool, data: bytes, at: int, depth: int) -> tuple[list[Any],
     items = []
     for _ in range(count):
         code = data[at]
-        if code:  # as `decode`, without a call for each item
+        if code:  # `decode`, inlined to save a call per item
             item, at = _DECODERS[code](data, at + 1, depth + 1)
         else:
             item, at = decode(data, at, depth + 1)
@@ -353,4 +356,4 @@ _DECODERS: dict[int, _Reader] = {
     0xE0: partial(_read_array, False),
     0xF0: partial(_read_array, True),
 }
-"""By constructor what is read behind it."""
+"""Decoders by constructor."""
