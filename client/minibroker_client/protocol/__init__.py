@@ -1,8 +1,9 @@
-"""What a client says over a socket, without one: bytes in, bytes out, answers that are waited for.
+"""The client side of AMQP 0-9-1 and of the native protocol, without I/O.
 
-`core` holds what both protocols share, `amqp_client` and `native_client` what they are as
-bytes. Whoever owns the socket is a `Shell`: it says how to wait. A method that needs an answer
-returns what the shell makes of waiting: the answer itself, or something to be awaited.
+`core` holds the logic that both protocols share. `amqp_client` and `native_client` add the
+encoding. The socket is owned by a `Shell`, which also defines how to wait. A method that needs a
+reply returns the result of `Shell.perform`: the reply itself in a blocking shell, or an awaitable
+in an asyncio shell.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""AMQP 0-9-1 as a client speaks it: the handshake, publishes and acks as frames, and what comes.
+"""The client side of AMQP 0-9-1: the handshake, encoding publishes and acks, and parsing input.
 
-Deliveries that have come whole are read in one go.
-
-Source: AMQP 0-9-1 section 2.2.4 and section 4.2; RabbitMQ documentation, "Client properties".
+A fast path reads each delivery that has arrived completely in one step. Source: AMQP 0-9-1 sections
+2.2.4 and 4.2; RabbitMQ documentation, "Client properties".
 """
 
 from __future__ import annotations
@@ -38,13 +37,13 @@ from .method_fields import check_names, content, is_finite
 from .shell import Shell
 
 FRAME_MAX = 131_072
-"""Bytes of a frame that are agreed to."""
+"""The largest frame size in bytes that the client negotiates."""
 OVERHEAD = 60
-"""Bytes of a publish that are not counted otherwise, about."""
+"""Approximate size in bytes of a publish, excluding its body and properties."""
 SHORT = 128
-"""Bytes of encoded properties up to which they are worth remembering."""
+"""Maximum size in bytes of encoded properties that are cached."""
 ACK = 60 << 16 | 80
-"""Class and method of basic.ack, whose frame is always as long."""
+"""The class and method IDs of `basic.ack`, whose frame has a fixed size."""
 DELIVER = 60 << 16 | 60
 _pack_header = struct.Struct(">IHHQ").pack
 _pack_kind = struct.Struct(">BH").pack
@@ -65,20 +64,21 @@ class AMQPChannel(ProtocolChannel):
     def __init__(self, connection: AMQPConnection, number: int, listener: Listener) -> None:
         super().__init__(connection, number, listener)
         self.by_key: dict[bytes, Subscription] = {}
-        """The consumers by their tags as bytes."""
+        """Consumers by their encoded consumer tag."""
         self._begun: dict[tuple[str, str, bool], bytes] = {}
 
     def encode(self, properties: Properties) -> bytes:
-        """The properties as a content header has them; they keep these bytes.
+        """Encode properties for a content header, and cache the result on the instance.
 
-        `ValueError` for what the broker would close the connection for: they fit no frame, or
-        RabbitMQ is to read NaN or infinity, which Erlang does not have.
+        Raises `ValueError` for properties that would make the broker close the connection: they
+        exceed one frame, or the broker is RabbitMQ and a header contains NaN or infinity, which
+        Erlang cannot represent.
         """
         data = properties.encoded or encode_properties(properties)
         most = self.connection.most - 12
         if len(data) > most:
             raise ValueError(f"properties and headers have {len(data)} bytes, and {most} fit")
-        if self.connection.is_erlang and (0x7F in data or 0xFF in data):  # so these floats begin
+        if self.connection.is_erlang and (0x7F in data or 0xFF in data):  # first byte of NaN or inf
             for name, value in (properties.headers or {}).items():
                 if not is_finite(value):
                     raise ValueError(f"header {name!r}: RabbitMQ takes no NaN and no infinity")
@@ -94,7 +94,10 @@ class AMQPChannel(ProtocolChannel):
         mandatory: bool = False,
         timeout: float | None = None,
     ) -> int:
-        """basic.publish. `ValueError` for a name over 255 bytes."""
+        """Send `basic.publish`, and return the publish sequence number (0 outside confirm mode).
+
+        Raises `ValueError` if the exchange or routing key exceeds 255 bytes.
+        """
         connection = self.connection
         if type(body) is not bytes:
             body = content(body)
@@ -127,7 +130,7 @@ class AMQPChannel(ProtocolChannel):
         with connection.guard:
             if self.closed:
                 raise self._why_closed()
-            # No call between these lines: see `ProtocolConnection`.
+            # No calls between these lines, for signal safety: see `ProtocolConnection`.
             if confirming:
                 confirms = self.confirms
                 number = confirms.last = confirms.last + 1
@@ -142,7 +145,7 @@ class AMQPChannel(ProtocolChannel):
         return number
 
     def _begin(self, exchange: str, routing_key: str, mandatory: bool) -> bytes:
-        """The method's frame, and the beginning of the header's, which is always the same."""
+        """Encode and cache the method frame and the constant start of the header frame."""
         check_names(exchange, routing_key)
         method = spec.BasicPublish(exchange, routing_key, mandatory)
         begun = method_frame(self.number, method) + _pack_kind(HEADER, self.number)
@@ -150,7 +153,7 @@ class AMQPChannel(ProtocolChannel):
         return begun
 
     def ack(self, tag: int, multiple: bool = False) -> None:
-        """basic.ack. An error comes later: `drain` raises it, or what is called next."""
+        """Send `basic.ack`. If the broker rejects it, `drain` or the next call raises the error."""
         if self.base:
             self.ensure_open()
             tag = self.own(tag)
@@ -167,34 +170,40 @@ class AMQPChannel(ProtocolChannel):
         if not done:
             connection.shell.written()
 
-    # -- consumers
+    # -- Consumers
 
     def subscribed(self, consumer: Subscription) -> None:
-        """A consumer has started: its deliveries are found by the bytes of its tag."""
+        """Register a consumer, also under its encoded tag for the fast path."""
         super().subscribed(consumer)
         self.by_key[consumer.tag.encode()] = consumer
 
     def unsubscribed(self, tag: str) -> None:
-        """A consumer has ended."""
+        """Unregister a consumer."""
         super().unsubscribed(tag)
         self.by_key.pop(tag.encode(), None)
 
 
 def decoded(payload: bytes) -> Properties:
-    """The properties of a content header."""
+    """Decode the properties of a content header."""
     return decode_properties(payload)[0] if payload else PLAIN
 
 
 class _Kind:
-    """Deliveries that differ in their tags and bodies alone: the rest is compared, not read."""
+    """The constant bytes of deliveries that differ only in their delivery tags and bodies.
+
+    A matching delivery is recognized by comparing bytes, without decoding it.
+    """
 
     __slots__ = ("begin", "consumer", "last", "middle", "read", "route", "size")
 
     def __init__(
         self, consumer: Subscription, route: Route, begin: bytes, middle: bytes, last: bytes
     ) -> None:
-        """`begin` is what comes before the delivery tag, `middle` what comes between that and the
-        size in the header, `last` what comes between it and the size of the frame with the body.
+        """Build the template.
+
+        `begin` is the bytes before the delivery tag. `middle` is the bytes between the
+        `redelivered` flag and the body size in the content header. `last` is the bytes between that
+        size and the size of the body frame.
         """
         self.consumer = consumer
         self.route = route
@@ -207,31 +216,31 @@ class _Kind:
 
 
 class AMQPConnection(ProtocolConnection):
-    """One connection that speaks AMQP."""
+    """The client side of an AMQP 0-9-1 connection."""
 
     encode = staticmethod(method_frame)
     heartbeat_frame = HEARTBEAT_FRAME
     channel_type = AMQPChannel
     is_erlang = False
-    """Whether the broker is a RabbitMQ itself: a MiniBroker gives that name, too."""
+    """Whether the broker is a real RabbitMQ. MiniBroker reports the same product name."""
 
     def __init__(self, address: Address, shell: Shell) -> None:
         super().__init__(address, shell)
         self._login = sasl_response(address)
         self.most = FRAME_MAX - FRAME_OVERHEAD
-        """Bytes of a body that fit one frame."""
+        """Maximum number of body bytes in one frame."""
         self.frame_max = FRAME_MAX
         self._frames = FrameReader(self._take, self._often, FRAME_MAX)
         self._contents = Contents()
         self._routes: dict[tuple[bytes, bytes], Route] = {}
         self._last: tuple[Subscription, Route] | None = None
-        """To whom the last delivery went, and how it was published."""
+        """The consumer and route of the previous delivery."""
         self._kind: _Kind | None = None
-        """What the last two deliveries were, if they were of a kind."""
+        """The template of the last two deliveries, if they had the same consumer and route."""
         self.put(PROTOCOL_HEADER)
 
     def receive(self, data: bytes) -> None:
-        """Handle the bytes that came from the broker."""
+        """Parse and handle bytes received from the broker."""
         if self.closed:
             return
         try:
@@ -249,7 +258,10 @@ class AMQPConnection(ProtocolConnection):
             self.end(exceptions.error_for_code(code, text))
 
     def _often(self, number: int, data: bytes, at: int) -> int:
-        """Take deliveries, or a confirm, that begin at `at`: where they end, `at` for none."""
+        """Handle the deliveries or the confirm at offset `at`, if any.
+
+        Returns the offset after the handled frames, or `at` if the fast path does not apply.
+        """
         channel: Any = self.channels.get(number)
         if channel is None or len(data) - at < 21 or number in self._contents.waiting:
             return at
@@ -268,7 +280,7 @@ class AMQPConnection(ProtocolConnection):
         return at
 
     def _alike(self, kind: _Kind, channel: AMQPChannel, data: bytes, at: int) -> int:
-        """Take deliveries as long as they are of a kind."""
+        """Read deliveries for as long as they match the template; return the offset after them."""
         read, size, route, consumer = kind.read, kind.size, kind.route, kind.consumer
         append, base, end = self.inbox.append, channel.base, len(data)
         if channel.consumers.get(consumer.tag) is not consumer:
@@ -296,7 +308,7 @@ class AMQPConnection(ProtocolConnection):
         return at
 
     def _deliver(self, channel: AMQPChannel, data: bytes, at: int, stop: int) -> int:
-        """Take a delivery whose method is at `at`: where it ends, `at` if it has not come whole."""
+        """Read the delivery at `at`; return the offset after it, or `at` if it is incomplete."""
         end = len(data)
         header = stop + 1
         if header + 22 > end or data[stop] != FRAME_END:
@@ -350,7 +362,7 @@ class AMQPConnection(ProtocolConnection):
         return route
 
     def _take(self, kind: int, number: int, payload: bytes) -> str | None:
-        """Take a frame; what is whole with it is dealt with."""
+        """Handle one frame, and dispatch the command that it completes, if any."""
         command = self._contents.take(kind, number, payload)
         if command is not None:
             if not self.opened.done:
@@ -375,7 +387,7 @@ class AMQPConnection(ProtocolConnection):
         elif channel.waiting:
             asker_of(channel.waiting, method).succeed(Fetched(came, method.message_count))
 
-    # -- the handshake
+    # -- Handshake
 
     def _handshake(self, method: MethodRecord) -> None:
         if isinstance(method, spec.ConnectionStart):

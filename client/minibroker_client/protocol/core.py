@@ -1,7 +1,7 @@
-"""A connection of either protocol and its channels: what came, what goes out, who waits for what.
+"""Connection and channel logic shared by both protocols: input, output and pending replies.
 
-Whoever reads or writes holds the shell's guard. The methods of a channel are those of
-`transport.base.TransportChannel`; what is returned is what the shell makes of an answer.
+Reading and writing require the shell's guard. Channels implement `transport.base.TransportChannel`.
+A method that waits for a reply returns the result of `Shell.perform`.
 """
 
 from __future__ import annotations
@@ -39,76 +39,85 @@ from .shell import PendingAnswer, Shell, answered
 logger = logging.getLogger(__name__)
 MOST_CHANNELS = 0xFFFF
 WITHOUT_STREAM_NACKS = "3.9.", "3.10.", "3.11.", "3.12."
-"""The versions of RabbitMQ that close a connection for a nack of what a stream has delivered."""
+"""RabbitMQ versions that close the connection when a stream delivery is nacked."""
 
 
 class ProtocolChannel(ReleasedMethods):
-    """What both protocols share of a channel.
+    """The protocol-independent part of a client channel.
 
-    Who sends looks at `closed` under the guard: another thread may read and answer the broker's
-    `channel.close` at any time, and a frame behind that answer ends the connection.
+    Code that sends must check `closed` while holding the guard. Another thread may answer the
+    broker's `channel.close` at any time, and a frame sent after that reply is a connection error.
     """
 
     encode: Callable[[Properties], bytes]
-    """The properties as this protocol carries them, made once."""
+    """Encodes properties for this protocol, and caches the result on the instance."""
     publish: Callable[..., int]
-    """See `TransportChannel`. `ValueError` for a name over 255 bytes."""
+    """Publishes a message; see `TransportChannel`. Raises `ValueError` for a name
+    over 255 bytes.
+    """
     ack: Callable[..., None]
-    """See `TransportChannel`. An error comes later: `drain` raises it, or what is called next."""
+    """Acks a delivery; see `TransportChannel`. `drain` or the next call raises a broker error."""
 
     def __init__(self, connection: ProtocolConnection, number: int, listener: Listener) -> None:
         self.connection = connection
         self.number = number
         self.listener = listener
         self.closed = False
-        """Whether it was closed, from either side."""
+        """Whether either side has closed the channel."""
         self.lost = False
-        """Whether it was open when its connection ended."""
+        """Whether the channel was still open when its connection ended."""
         self.error: Exception | None = None
-        """Why the broker closed it, until somebody was told."""
+        """The error that the broker closed the channel with, until it has been raised
+        or reported.
+        """
         self.waiting: deque[PendingAnswer] = deque()
-        """The answers that are to come, as they were asked for."""
+        """Pending replies, in request order."""
         self.consumers: dict[str, Subscription] = {}
         self.confirms = Confirms()
         self.confirming = False
         self.base = 0
-        """What is added to the delivery tags of the broker: they go on from those of the channel
-        that this one stands for after a reconnect, so that a late ack cannot mean another."""
+        """The offset added to the broker's delivery tags. After a reconnect, tags continue from the
+        previous channel's, so that a late ack cannot settle a different message.
+        """
         self.last_tag = 0
-        """The highest delivery tag so far."""
+        """The highest delivery tag received from the broker, without the offset."""
         self.settled = self._committed = 0
-        """The broker's tag up to which all are settled, by `multiple` or `recover`; and the same
-        after a rollback."""
+        """The broker tag up to which `multiple` or `recover` has settled everything. `_committed`
+        is the value that a rollback restores.
+        """
 
     @property
     def channel_id(self) -> int:
-        """Its number on its connection, from 1."""
+        """The channel number, starting at 1."""
         return self.number
 
     @property
     def unconfirmed(self) -> int:
-        """How many publishes have no answer yet."""
+        """The number of publishes that the broker has not confirmed yet."""
         return len(self.confirms)
 
     @property
     def highest_tag(self) -> int:
-        """The highest delivery tag that was handed out."""
+        """The highest delivery tag so far, as the application sees it."""
         return self.base + self.last_tag
 
     def go_on_from(self, lost: TransportChannel) -> None:
-        """See `TransportChannel`."""
+        """Continue delivery tags after those of a lost channel. See `TransportChannel`."""
         self.base = lost.highest_tag
 
-    # -- calling
+    # -- Requests
 
     def call(self, method: MethodRecord) -> Any:
-        """Send a method, and what the shell makes of its answer. Raises if it is closed."""
+        """Send a method and wait for its reply through the shell.
+
+        Raises if the channel is closed.
+        """
         return self.connection.shell.perform(self.request(method))
 
     def request(
         self, method: MethodRecord, convert: Callable[[Any], Any] | None = None
     ) -> PendingAnswer:
-        """Send a method that is answered."""
+        """Queue a method that expects a reply, and return the pending reply."""
         method = told(method)
         pending = PendingAnswer(name_of(method), convert, getattr(method, "consumer_tag", ""))
         data = self.connection.encode(self.number, method)
@@ -118,7 +127,7 @@ class ProtocolChannel(ReleasedMethods):
         return pending
 
     def ensure_open(self) -> None:
-        """Raise why it is closed: the broker's reason the first time, if there is one."""
+        """Raise if the channel is closed. The first such call raises the broker's error, if any."""
         if self.closed:
             raise self._why_closed()
 
@@ -128,18 +137,20 @@ class ProtocolChannel(ReleasedMethods):
             return self.connection.why_closed()
         return error or exceptions.RecoverableConnectionError("the channel is closed")
 
-    # -- publishing
+    # -- Publishing
 
     def properties(self, values: Mapping[str, Any]) -> Properties:
-        """The record that `publish` takes. `TypeError` for an unknown name, and, as `ValueError`,
-        for a value that AMQP cannot carry.
+        """Build and validate the `Properties` to pass to `publish`.
+
+        Raises `TypeError` for an unknown name, and `TypeError` or `ValueError` for a value that
+        AMQP cannot encode.
         """
         record = record_of(values)
         self.encode(record)
         return record
 
     def before_publish(self, timeout: float | None) -> None:
-        """Wait for a broker that takes no messages."""
+        """Wait until the broker unblocks the connection. Raises `PublisherBlocked` on timeout."""
         self.ensure_open()
         blocked = self.connection.blocked
         try:
@@ -149,31 +160,34 @@ class ProtocolChannel(ReleasedMethods):
             raise exceptions.PublisherBlocked(text) from None
 
     def confirmed(self, number: int, timeout: float | None = None) -> Any:
-        """Wait for the confirm of a publish; see `TransportChannel`."""
+        """Wait for the confirm of one publish. See `TransportChannel`."""
         when = partial(self.confirms.when_answered, number)
         return self._wait(when, partial(self.confirms.take, number), timeout)
 
     def answer(self, number: int) -> bool | None:
-        """Whether a publish was acked; see `TransportChannel`."""
+        """Return whether a publish was acked, or `None` if it is unconfirmed.
+
+        See `TransportChannel`.
+        """
         return None if self.confirms.waits(number) else self.confirms.take(number)
 
     def wait_for_answers(self, outstanding: int, timeout: float | None = None) -> Any:
-        """Wait until no more publishes than that are unconfirmed; see `TransportChannel`."""
+        """Wait until at most `outstanding` publishes are unconfirmed. See `TransportChannel`."""
         return self._wait(partial(self.confirms.when_few, outstanding), lambda: None, timeout)
 
     def wait_for_confirms(self, outstanding: int = 0, timeout: float | None = None) -> Any:
-        """As `wait_for_answers`; the numbers that were refused."""
+        """Wait until at most `outstanding` publishes are unconfirmed; return the nacked numbers."""
         when = partial(self.confirms.when_few, outstanding)
         return self._wait(when, self.confirms.take_refused, timeout)
 
     def _wait(
         self, when: Callable[[Waiter], None], result: Callable[[], Any], timeout: float | None
     ) -> Any:
-        """Wait for confirms. Who gives up takes neither a refusal nor an error that comes later."""
+        """Wait for confirms. A caller that times out does not consume a later nack or error."""
         pending = PendingAnswer("basic.publish")
 
         def waiter(is_there: bool) -> None:
-            if pending.done:  # it has timed out just now
+            if pending.done:  # the wait has just timed out
                 return
             if is_there:
                 pending.succeed(result())
@@ -191,7 +205,7 @@ class ProtocolChannel(ReleasedMethods):
                 self.confirms.forget(waiter)
             raise
 
-    # -- consuming
+    # -- Consuming
 
     def consume(
         self,
@@ -203,7 +217,7 @@ class ProtocolChannel(ReleasedMethods):
         exclusive: bool = False,
         arguments: Arguments = None,
     ) -> Any:
-        """basic.consume."""
+        """Start a consumer with `basic.consume`, and return its consumer tag."""
 
         def started(answer: spec.BasicConsumeOk) -> str:
             has_offset = STREAM_OFFSET in method.arguments
@@ -214,8 +228,10 @@ class ProtocolChannel(ReleasedMethods):
         return self._claim(self.request(method, started), self._not_wanted)
 
     def _claim(self, pending: PendingAnswer, undo: Callable[[Any], None]) -> Any:
-        """Wait for an answer that hands something over. Whoever is interrupted does not get it:
-        then `undo` does, when it comes. Sends nothing by itself.
+        """Wait for a reply that transfers a resource, such as a consumer or a message.
+
+        If the wait is interrupted, `undo` receives the reply's value when it arrives. This method
+        sends nothing itself.
         """
         try:
             return self.connection.shell.perform(pending)
@@ -232,7 +248,7 @@ class ProtocolChannel(ReleasedMethods):
             raise
 
     def _not_wanted(self, tag: str) -> None:
-        """A consumer was started for nobody."""
+        """Cancel a consumer whose `consume` call was interrupted, and requeue its deliveries."""
 
         def cancelled(_: spec.BasicCancelOk) -> None:
             self._return([each.tag for each in self._cancelled(tag)])
@@ -240,28 +256,28 @@ class ProtocolChannel(ReleasedMethods):
         self.request(spec.BasicCancel(tag), cancelled)
 
     def _return(self, tags: Sequence[int]) -> None:
-        """basic.nack of each, with what is sent next."""
+        """Queue a requeuing `basic.nack` for each tag. They are sent with the next write."""
         with self.connection.guard:
             for tag in () if self.closed else tags:
                 self.connection.send(self.number, spec.BasicNack(tag - self.base, False, True))
 
     def subscribed(self, consumer: Subscription) -> None:
-        """A consumer has started."""
+        """Register a consumer that the broker has confirmed."""
         self.consumers[consumer.tag] = consumer
 
     def unsubscribed(self, tag: str) -> None:
-        """A consumer has ended."""
+        """Unregister a consumer."""
         self.consumers.pop(tag, None)
 
     def cancel(self, tag: str) -> Any:
-        """basic.cancel."""
+        """Cancel a consumer with `basic.cancel`, and return its prefetched deliveries."""
         if self.closed:
             return self.connection.shell.perform(answered("basic.cancel", self._cancelled(tag)))
         pending = self.request(spec.BasicCancel(tag), lambda _: self._cancelled(tag))
         return self._claim(pending, self._not_taken)
 
     def _not_taken(self, came: list[SocketDelivery]) -> None:
-        """What came for a cancelled consumer has no owner: who drains gets what cannot go back."""
+        """Requeue the deliveries of an interrupted `cancel`; return auto-ack ones to the inbox."""
         self._return([each.tag for each in came if each.consumer and not each.consumer.no_ack])
         forgotten = [each for each in came if each.consumer and each.consumer.no_ack]
         self.connection.inbox.extendleft(reversed(forgotten))
@@ -272,68 +288,84 @@ class ProtocolChannel(ReleasedMethods):
         return [] if consumer is None else self.connection.take_back([consumer])
 
     def may_refuse_nack(self, delivery: SocketDelivery) -> bool:
-        """Whether the delivery looks like one of a stream, as its copies do, on such a broker."""
+        """Return whether nacking this delivery might make the broker close the connection.
+
+        This applies to stream deliveries on RabbitMQ 3.9 to 3.12. They are recognized by their
+        offset header, so copies of stream messages also match.
+        """
         version = str(self.connection.server_properties.get("version"))
         if delivery.consumer is None or not version.startswith(WITHOUT_STREAM_NACKS):
             return False
         return STREAM_OFFSET in (delivery.properties.headers or {})
 
     def has_come(self, tag: str) -> bool:
-        """Whether something came for a consumer and was not handed out."""
+        """Return whether the inbox holds a prefetched delivery for this consumer."""
         consumer, came = self.consumers.get(tag), list(self.connection.inbox)
         return any(isinstance(each, SocketDelivery) and each.consumer is consumer for each in came)
 
     def unsettled(self, tags: Sequence[int]) -> list[int]:
-        """Those that did not go with others, or a lost channel: the broker would close this one."""
+        """Return the tags not settled by `multiple`, `recover` or the loss of an earlier channel.
+
+        Settling any other tag again would make the broker close this channel.
+        """
         return [tag for tag in tags if tag > self.base + self.settled]
 
     def give_back(self, tags: Sequence[int]) -> Any:
-        """basic.nack of each, and an answer that comes behind them."""
+        """Requeue deliveries with `basic.nack`, and wait until the broker has handled that."""
         mine = self.unsettled(tags)
         if self.closed or not mine:
             return self.connection.shell.perform(answered("basic.nack"))
         self._return(mine)
-        # What nobody is called can be cancelled without harm (amqp 1.8.3.5).
+        # Cancelling an unknown consumer tag is a harmless round trip (amqp 1.8.3.5).
         return self.call(spec.BasicCancel(""))
 
     def get(self, queue: str, no_ack: bool = False) -> Any:
-        """basic.get."""
+        """Fetch one message with `basic.get`; the result is `None` if the queue is empty."""
         pending = self.request(spec.BasicGet(queue, no_ack))
 
         def not_got(fetched: Fetched | None) -> None:
-            if fetched is not None and not no_ack:  # else it is nowhere else
+            if fetched is not None and not no_ack:  # an auto-ack message cannot be requeued
                 self._return([fetched.delivery.tag])
 
         return self._claim(pending, not_got)
 
     def nack(self, tag: int, multiple: bool = False, requeue: bool = True) -> None:
-        """basic.nack. Errors as `ack`."""
+        """Send `basic.nack`.
+
+        If the broker rejects it, `drain` or the next call raises the error.
+        """
         tag = self.own(tag)
         self.tell(spec.BasicNack(tag, multiple, requeue))
         if multiple:
             self.settled = tag or self.last_tag
 
     def reject(self, tag: int, requeue: bool = True) -> None:
-        """basic.reject. Errors as `ack`."""
+        """Send `basic.reject`.
+
+        If the broker rejects it, `drain` or the next call raises the error.
+        """
         self.tell(spec.BasicReject(self.own(tag), requeue))
 
     def tell(self, method: MethodRecord) -> None:
-        """Send a method that is not answered."""
+        """Send a method that has no reply."""
         with self.connection.guard:
             self.ensure_open()
             self.connection.send(self.number, method)
         self.connection.shell.written()
 
     def own(self, tag: int) -> int:
-        """The broker's delivery tag. LeaseLost for one of a connection that was lost."""
+        """Convert an application's delivery tag to the broker's.
+
+        Raises `LeaseLost` if the tag belongs to a connection that was lost.
+        """
         if tag and tag <= self.base:
             raise exceptions.LeaseLost.of(tag)
         return tag - self.base if tag else 0
 
-    # -- what comes
+    # -- Input
 
     def receive(self, method: MethodRecord) -> None:
-        """A method came: unasked, or as an answer."""
+        """Handle a method from the broker: either a reply or an asynchronous notification."""
         connection = self.connection
         match method:
             case spec.BasicAck() | spec.BasicNack():
@@ -349,7 +381,7 @@ class ProtocolChannel(ReleasedMethods):
             case spec.ChannelClose():
                 connection.send(self.number, spec.ChannelCloseOk())
                 error = _error_of(method, exceptions.ChannelException)
-                if self.closed:  # both close: the answer to ours is still to come
+                if self.closed:  # simultaneous close: the reply to the client's is still due
                     self.error = error
                 else:
                     self._closed_by_broker(error)
@@ -359,7 +391,7 @@ class ProtocolChannel(ReleasedMethods):
                 asker_of(self.waiting, method).succeed(self._noted(method))
 
     def _noted(self, answer: MethodRecord) -> MethodRecord | None:
-        """Some answers change what comes behind them. Returns what the caller gets."""
+        """Update the channel's state for a reply, and return the value for the caller."""
         match answer:
             case spec.BasicGetEmpty():
                 return None
@@ -368,7 +400,7 @@ class ProtocolChannel(ReleasedMethods):
             case spec.BasicCancelOk():
                 self.connection.cancelled += 1
             case spec.BasicRecoverOk():
-                self._withdraw()  # it comes again, behind the answer
+                self._withdraw()  # the broker redelivers these after the reply
                 self.settled = self._committed = self.last_tag
             case spec.TxSelectOk() | spec.TxCommitOk():
                 self._committed = self.settled
@@ -377,7 +409,7 @@ class ProtocolChannel(ReleasedMethods):
         return answer
 
     def returned(self, route: Route, code: int, text: str, body: bytes) -> None:
-        """A mandatory message came back."""
+        """Report a mandatory message that the broker returned as unroutable."""
         returned = Returned(SocketDelivery(0, False, route, body), code, text)
         if self.listener.at_once:
             self.listener.returned(returned)
@@ -385,14 +417,14 @@ class ProtocolChannel(ReleasedMethods):
             self.connection.urgent.append(partial(self.listener.returned, returned))
 
     def _tell_cancelled(self, tag: str, ended: Subscription | None) -> None:
-        if self.consumers.get(tag, ended) is ended:  # else another one has the tag by now
+        if self.consumers.get(tag, ended) is ended:  # otherwise a new consumer has reused the tag
             self.unsubscribed(tag)
             self.listener.cancelled(tag)
 
-    # -- the end
+    # -- Closing
 
     def close(self) -> Any:
-        """channel.close. Closing twice does nothing."""
+        """Close the channel with `channel.close`. Idempotent."""
         if self.closed:
             self.error = None
             return self.connection.shell.perform(answered("channel.close"))
@@ -401,11 +433,11 @@ class ProtocolChannel(ReleasedMethods):
         return self.connection.shell.perform(pending)
 
     def _withdraw(self) -> None:
-        """Forget what came and has to be acked: the broker has put all that back in its queue."""
+        """Drop prefetched deliveries that require an ack, because the broker has requeued them."""
         self.connection.take_back([each for each in self.consumers.values() if not each.no_ack])
 
     def _closed_from_here(self) -> None:
-        """The broker has answered `close`, and answers nothing else that was asked."""
+        """Handle `channel.close-ok`, and fail all other pending requests, which get no reply."""
         del self.connection.channels[self.number]
         self.closed = True
         self._withdraw()
@@ -415,7 +447,7 @@ class ProtocolChannel(ReleasedMethods):
         self.fail_all(self._why_closed())
 
     def _closed_by_broker(self, error: Exception) -> None:
-        """Who waits is told, or else who comes next."""
+        """Handle the broker's `channel.close`: fail a waiting call, or else the next call."""
         del self.connection.channels[self.number]
         self.closed = True
         self._withdraw()
@@ -426,9 +458,10 @@ class ProtocolChannel(ReleasedMethods):
         self.listener.ended()
 
     def fail_all(self, error: Exception) -> bool:
-        """There will be no answers any more; whether somebody was waiting and is told why.
+        """Fail all pending requests and confirm waits, and return whether one received `error`.
 
-        That is who called what failed, or else the first; the others hear that it is closed.
+        The request for the failed method receives it, or else the oldest request. The remaining
+        ones get a generic "channel is closed" error.
         """
         waiting, self.waiting = self.waiting, deque()
         method = getattr(error, "method", "")
@@ -439,7 +472,7 @@ class ProtocolChannel(ReleasedMethods):
         for pending in waiting:
             gone = exceptions.RecoverableConnectionError("the channel is closed", pending.method)
             pending.fail(error if pending is meant else gone)
-        self.confirms.abandon()  # the first who waits for one takes the error
+        self.confirms.abandon()  # the first confirm waiter receives the error
         told = self.error is None
         self.error = None
         return told
@@ -452,17 +485,18 @@ class ProtocolChannel(ReleasedMethods):
 
 
 class ProtocolConnection:
-    """What the two protocols share.
+    """The protocol-independent part of a client connection.
 
-    It collects bytes until the shell takes them; several threads may put something there, under the
-    guard. What belongs together is put there by lines without a call between them: a signal handler
-    that sends something, too, then finds all of it or nothing. See `socket_connection.Sender`.
+    Output is buffered until the shell takes it. Several threads may add to the buffer while holding
+    the guard. Related updates are made by consecutive statements with no call between them, so that
+    a signal handler that also sends sees either all of them or none. See
+    `socket_connection.Sender`.
     """
 
     encode: Callable[[int, MethodRecord], bytes]
-    """The frame of a method. Raises ValueError or TypeError for what cannot be carried."""
+    """Encodes a method frame. Raises `ValueError` or `TypeError` for an invalid field."""
     receive: Callable[[bytes], None]
-    """Bytes came. Raises nothing: what is wrong ends the connection."""
+    """Handles bytes from the broker. It never raises: invalid input closes the connection."""
     heartbeat_frame: bytes
     channel_type: Callable[[Any, int, Listener], ProtocolChannel]
 
@@ -470,45 +504,47 @@ class ProtocolConnection:
         self.shell = shell
         self.guard = shell.guard
         self.out: list[bytes | memoryview] = []
-        """What is to be sent."""
+        """Pending output."""
         self.batch: list[Any] = []
-        """Publishes that are held back to be sent together, where a protocol does that."""
+        """Publishes held back to be sent in one frame, if the protocol supports batches."""
         self.size = 0
-        """Bytes of both, about; not 0 while there is anything."""
+        """The approximate size of `out` and `batch` in bytes; non-zero whenever either has data."""
         self.address = address
         self.channels: dict[int, ProtocolChannel] = {}
         self.inbox = Inbox()
         self.urgent: deque[Callable[[], None]] = deque()
-        """Events that do not wait for the deliveries before them: returns, blocking."""
+        """Events that are dispatched ahead of earlier deliveries: returns and blocked
+        notifications.
+        """
         self.opened = PendingAnswer("connection.open")
-        """Done when the handshake is."""
+        """Completes when the handshake has finished."""
         self.waiting: deque[PendingAnswer] = deque()
-        """Answers for the connection itself."""
+        """Pending replies on channel 0."""
         self.closed = False
         self.error: Exception | None = None
-        """Why it was closed from the other side, until somebody was told."""
+        """The error that ended the connection, until it has been raised to a caller."""
         self.reason: Exception | None = None
-        """The same for good."""
+        """The error that ended the connection. Unlike `error`, it is never cleared."""
         self.blocked: str | None = None
-        """Why the broker takes no messages at present."""
+        """The reason why the broker is blocking publishers, or `None` if it is not."""
         self.in_doubt = 0
-        """Publishes without confirms since the broker was last heard."""
+        """Number of publishes sent without confirms since data last arrived from the broker."""
         self.cancelled = 0
-        """How many consumers were ended from here."""
+        """Number of consumers that this client has cancelled."""
         self._unblocking: list[PendingAnswer] = []
         self.heartbeat = 0.0
-        """Seconds, as agreed upon; 0 for none."""
+        """The negotiated heartbeat timeout in seconds; 0 disables heartbeats."""
         self.channel_max = MOST_CHANNELS
         self.server_properties: dict[str, Any] = {}
         self._last_channel = 0
 
-    # -- out
+    # -- Output
 
     def settle(self) -> None:
-        """Put what was held back to be sent together into `out`. Under the guard."""
+        """Move any batched publishes into `out`. The caller must hold the guard."""
 
     def send(self, number: int, method: MethodRecord) -> None:
-        """Put a method that is not answered into `out`."""
+        """Add a method that has no reply to the output buffer."""
         self.put(self.encode(number, method))
 
     def put(
@@ -517,7 +553,7 @@ class ProtocolConnection:
         pending: PendingAnswer | None = None,
         waiting: deque[PendingAnswer] | None = None,
     ) -> None:
-        """Put a frame into `out`, and its answer into those that are waited for."""
+        """Add a frame to the output buffer and, atomically, its pending reply to `waiting`."""
         size = len(data)
         with self.guard:
             self.settle()
@@ -527,39 +563,42 @@ class ProtocolConnection:
             self.size += size
 
     def beat(self) -> None:
-        """Put a heartbeat into `out`."""
+        """Add a heartbeat frame to the output buffer."""
         self.put(self.heartbeat_frame)
 
     def take_pieces(self) -> list[bytes | memoryview]:
-        """All that is to be sent, in few pieces. Under the guard."""
+        """Return and clear all pending output, in few chunks. The caller must hold the guard."""
         self.settle()
         out, self.out = self.out, []
         size, self.size = self.size, 0
         return self.joined(out, size)
 
     def forget(self) -> None:
-        """Nothing of it is to be sent any more."""
+        """Discard all pending output."""
         self.out, self.size = [], 0
 
     @staticmethod
     def joined(pieces: list[bytes | memoryview], size: int) -> list[bytes | memoryview]:
-        """The same bytes in few pieces; large ones are not copied. `size` is that of all, about."""
+        """Join chunks for writing, without copying large ones.
+
+        `size` is their approximate total.
+        """
         return [b"".join(pieces)] if size < BULK else list(grouped(pieces))
 
-    # -- in; `receive` is for most of it
+    # -- Input (most of it goes through `receive`)
 
     def place(self) -> memoryview | None:
-        """Where the next bytes go, in the middle of a large body; None: they are for `receive`."""
+        """Return the buffer for the next bytes of a large body, or `None` to use `receive`."""
         return None
 
     def placed(self, size: int) -> None:
-        """So many bytes came into that place."""
+        """Account for `size` bytes that were read into the buffer from `direct_buffer`."""
 
     def method(self, number: int, method: MethodRecord) -> None:
-        """A method came."""
+        """Dispatch a received method to the connection or to its channel."""
         if number == 0:
             self._connection_method(method)
-        elif (channel := self.channels.get(number)) is not None:  # else it was closed meanwhile
+        elif (channel := self.channels.get(number)) is not None:  # ignore a closed channel
             channel.receive(method)
 
     def _connection_method(self, method: MethodRecord) -> None:
@@ -588,9 +627,9 @@ class ProtocolConnection:
             self.urgent.append(on_unblocked)
 
     def unblocking(self) -> PendingAnswer:
-        """What is done when the broker takes messages again."""
+        """Return a pending result that completes when the broker unblocks the connection."""
         pending = PendingAnswer("basic.publish")
-        with self.guard:  # or the thread that reads lets all go before this one is among them
+        with self.guard:  # otherwise the reading thread could unblock before this is registered
             if self.blocked is None:
                 pending.succeed(None)
             else:
@@ -598,7 +637,10 @@ class ProtocolConnection:
         return pending
 
     def wait_until_unblocked(self, timeout: float | None) -> None:
-        """Wait for that, in a shell that blocks. Who gives up is not kept, nor is its message."""
+        """Block until the broker unblocks the connection. Only for blocking shells.
+
+        The waiter is removed on timeout, so that neither it nor its message stays in memory.
+        """
         pending = self.unblocking()
         try:
             self.shell.perform(pending, timeout)
@@ -607,23 +649,26 @@ class ProtocolConnection:
                 self._unblocking.remove(pending)
 
     def handed_out(self, size: int) -> None:
-        """The application has taken so many bytes of deliveries."""
+        """Account for `size` bytes of deliveries that were passed to the application."""
 
     def passed_over(self, size: int) -> None:
-        """So many bytes of deliveries are not for the application any more. Sends nothing yet."""
+        """Account for `size` bytes of deliveries that were discarded.
+
+        Does not write to the socket.
+        """
 
     def take_back(self, consumers: Collection[Subscription]) -> list[SocketDelivery]:
-        """What came for some consumers and was not handed out, in order: the caller has it now."""
+        """Remove and return the prefetched deliveries of the given consumers, in order."""
         taken = self.inbox.take(consumers)
         self.passed_over(sum(len(each.body) for each in taken))
         return taken
 
-    # -- channels
+    # -- Channels
 
     def channel(self, listener: Listener) -> Any:
-        """channel.open: the channel, as the shell gives answers.
+        """Open a channel with `channel.open`, and return it through the shell.
 
-        `ChannelLimitExceeded` when no number is left.
+        Raises `ChannelLimitExceeded` if all channel numbers are in use.
         """
         self.ensure_open()
         channel = self.channel_type(self, self._free_number(), listener)
@@ -640,19 +685,25 @@ class ProtocolConnection:
         )
 
     def ensure_open(self) -> None:
-        """Raise why it is closed: the broker's reason the first time, if there is one."""
+        """Raise if the connection is closed.
+
+        The first such call raises the original error, if any.
+        """
         if self.closed:
             raise self.why_closed()
 
     def why_closed(self) -> Exception:
-        """What `ensure_open` raises."""
+        """Return the error for a closed connection: the original once, then a generic one."""
         error, self.error = self.error, None
         return error or exceptions.RecoverableConnectionError("the connection is closed")
 
-    # -- the end
+    # -- Closing
 
     def close(self) -> PendingAnswer:
-        """connection.close; what is done when it is answered. Who is blocked hears it at once."""
+        """Queue `connection.close` and return its pending reply.
+
+        Blocked publishers fail immediately.
+        """
         unblocking, self._unblocking = self._unblocking, []
         for each in unblocking:
             each.fail(
@@ -664,9 +715,10 @@ class ProtocolConnection:
         return pending
 
     def end(self, error: Exception | None, arrived: bool = False) -> None:
-        """It is closed, because of an error or by this side: whoever waits is told.
+        """Mark the connection closed, with or without an error, and fail all pending requests.
 
-        Unless the broker has read everything (`arrived`), a warning says what is in doubt.
+        Unless the broker is known to have read everything (`arrived`), log a warning about
+        publishes that may have been lost.
         """
         if self.closed:
             return
@@ -702,14 +754,14 @@ class ProtocolConnection:
 
 
 def asker_of(waiting: deque[PendingAnswer], answer: MethodRecord) -> PendingAnswer:
-    """Take out who waits for the answer that came. Raises UnexpectedFrame.
+    """Remove and return the pending request that a reply belongs to. Raises `UnexpectedFrame`.
 
-    RabbitMQ answers some methods later than those behind them: consume, cancel and commit.
+    RabbitMQ may answer consume, cancel and commit after methods that were sent later.
     """
     if len(waiting) == 1:
         return waiting.popleft()
     asked, tag = name_of(answer).rpartition("-")[0], getattr(answer, "consumer_tag", "")
-    for place in range(len(waiting)):  # a signal handler may add to them
+    for place in range(len(waiting)):  # a signal handler may append during the loop
         pending = waiting[place]
         if pending.method == asked and pending.tag in {tag, ""}:
             del waiting[place]
@@ -720,6 +772,6 @@ def asker_of(waiting: deque[PendingAnswer], answer: MethodRecord) -> PendingAnsw
 def _error_of(
     close: spec.ChannelClose | spec.ConnectionClose, other: type[exceptions.AMQPError]
 ) -> Exception:
-    """Why the broker closes something; `other` is for a reply code that is not known."""
+    """Convert a close method to an exception. `other` is the class for unknown reply codes."""
     name = spec.method_name(close.class_id, close.method_id) if close.class_id else ""
     return exceptions.error_for_code(close.reply_code, close.reply_text, name, other)

@@ -1,7 +1,7 @@
-"""Messages as they come over a socket. One record per delivery: it is its own message, too.
+"""Deliveries received over a socket. To save allocations, each is also its own message object.
 
-What messages have in common, where they were published and their properties, is one `Route` for
-many of them, decoded when somebody looks.
+Messages with the same exchange, routing key and properties share one `Route`, which decodes the
+properties on first access.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from ..exceptions import SyntaxInvalid
 K = TypeVar("K")
 V = TypeVar("V")
 REMEMBERED = 1000
-"""Routes of deliveries, or beginnings of publishes, that are remembered at one time."""
+"""Maximum number of entries in a cache of delivery routes or publish prefixes."""
 
 
 def remember(known: dict[K, V], key: K, value: V) -> None:
-    """Keep what will probably be needed again; begin anew when there is too much of it."""
+    """Add an entry to a bounded cache, clearing the cache first if it is full."""
     if len(known) >= REMEMBERED:
         known.clear()
     known[key] = value
@@ -32,7 +32,7 @@ def remember(known: dict[K, V], key: K, value: V) -> None:
 
 @dataclass(slots=True, eq=False, repr=False)
 class Route:
-    """Where messages were published, and their properties as they were encoded."""
+    """The exchange, routing key and encoded properties shared by one or more messages."""
 
     exchange: str
     routing_key: str
@@ -42,7 +42,7 @@ class Route:
 
     @property
     def properties(self) -> Properties:
-        """The properties. Raises SyntaxInvalid."""
+        """The properties, decoded on first access. Raises `SyntaxInvalid` if they are malformed."""
         if self._properties is None:
             try:
                 self._properties = self._decode(self._encoded)
@@ -53,18 +53,18 @@ class Route:
 
 @dataclass(slots=True, eq=False)
 class Subscription:
-    """A consumer of this client."""
+    """A consumer started by this client."""
 
     tag: str
     callback: Callable[[SocketDelivery], None]
     no_ack: bool = False
     has_offset: bool = False
-    """Whether it said where in a stream it begins."""
+    """Whether the consumer was started with an explicit stream offset."""
 
 
 @dataclass(slots=True, eq=False, repr=False)
 class SocketDelivery:
-    """A delivery, see `transport.base.Delivery`; and its own `Carried`."""
+    """A delivery that is also its own `PublishedMessage`. See `transport.base.Delivery`."""
 
     tag: int
     redelivered: bool
@@ -74,32 +74,32 @@ class SocketDelivery:
 
     @property
     def message(self) -> SocketDelivery:
-        """What was published: itself."""
+        """The published message, which is this same object."""
         return self
 
     @property
     def exchange(self) -> str:
-        """Where it was published."""
+        """The exchange that the message was published to."""
         return self.route.exchange
 
     @property
     def routing_key(self) -> str:
-        """With which key."""
+        """The routing key that the message was published with."""
         return self.route.routing_key
 
     @property
     def properties(self) -> Properties:
-        """Its properties."""
+        """The message properties."""
         return self.route.properties
 
 
 class Inbox(deque["SocketDelivery | Callable[[], None]"]):
-    """What came and was not dealt with: deliveries, and events as something to call, in order."""
+    """Deliveries and events (as callables) that await dispatch, in arrival order."""
 
     __slots__ = ()
 
     def take(self, consumers: Collection[Subscription]) -> list[SocketDelivery]:
-        """Take the deliveries of some consumers out, in order."""
+        """Remove and return the deliveries of the given consumers, in order."""
         if not consumers:
             return []
         taken: list[SocketDelivery] = []
@@ -113,14 +113,17 @@ class Inbox(deque["SocketDelivery | Callable[[], None]"]):
         return taken
 
     def _emptied(self) -> list[SocketDelivery | Callable[[], None]]:
-        """All there is. Taken from the end: a thread that drains meanwhile keeps the order."""
+        """Remove and return all items.
+
+        Popping from the end keeps the order for a concurrent drain.
+        """
         items: list[SocketDelivery | Callable[[], None]] = []
         with suppress(IndexError):
             items.extend(iter(self.pop, None))
         return items[::-1]
 
     def end(self) -> None:
-        """The connection is closed: keep only what the broker has forgotten, as it was `no_ack`."""
+        """Drop all but auto-ack deliveries on close: the broker will not resend auto-ack ones."""
         kept = [
             item
             for item in self._emptied()

@@ -1,4 +1,4 @@
-"""What a client says of itself, and how it logs in: the same in both protocols.
+"""Client properties and SASL responses, shared by both protocols.
 
 Source: RabbitMQ documentation, "Client properties".
 """
@@ -26,7 +26,7 @@ CAPABILITIES = (
 
 
 def client_properties(address: Address) -> dict[str, Any]:
-    """What the client says of itself; `client_properties` of the options are added."""
+    """Return the client properties for the handshake, including the `client_properties` option."""
     name = address.options.get("connection_name")
     return {
         "product": "MiniBroker client",
@@ -39,7 +39,7 @@ def client_properties(address: Address) -> dict[str, Any]:
 
 
 def sasl_response(address: Address) -> tuple[str, bytes]:
-    """The mechanism and what it says. `ValueError` for an unknown `login_method`."""
+    """Return the SASL mechanism and response. Raises `ValueError` for an unknown `login_method`."""
     method = address.options.get("login_method", "PLAIN")
     user = "guest" if address.userid is None else address.userid
     password = "guest" if address.password is None else address.password
@@ -53,7 +53,7 @@ def sasl_response(address: Address) -> tuple[str, bytes]:
 
 
 def check_offered(mechanism: str, offered: Sequence[str]) -> None:
-    """`AccessRefused` unless the broker offers the mechanism."""
+    """Raise `AccessRefused` unless the broker offers the SASL mechanism."""
     if mechanism not in offered:
         raise AccessRefused(
             f"the broker does not take login method {mechanism}, but {', '.join(offered)}"

@@ -1,4 +1,4 @@
-"""What an application gives for the fields of a method, as the wire has it."""
+"""Validates and normalizes the values that an application supplies for method fields."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ SIZES = {"octet": 1 << 8, "short": 1 << 16, "long": 1 << 32, "longlong": 1 << 64
 
 
 def told(method: MethodRecord) -> MethodRecord:
-    """The method, with truth values for whatever says yes or no.
+    """Return a copy of the method with validated fields, and with flags converted to `bool`.
 
-    `TypeError` or `ValueError` names a field that cannot be sent: a broker would close the
-    connection for it, and so stop everybody else there.
+    Raises `TypeError` or `ValueError`, naming the field. If it were sent, the broker would close
+    the connection, which would affect all of its other users.
     """
     class_id, method_id, layout = LAYOUTS[type(method)]
     record: Any = method
@@ -31,21 +31,21 @@ def told(method: MethodRecord) -> MethodRecord:
 
 
 def content(body: object) -> bytes:
-    """The body of a message as bytes that nobody changes; `TypeError` for what is none."""
+    """Return a message body as immutable bytes. Raises `TypeError` if it is not bytes-like."""
     if isinstance(body, (bytes, bytearray, memoryview)):
         return bytes(body)
     raise TypeError(f"the body is of type {type(body).__name__}, not bytes")
 
 
 def check_names(exchange: str, routing_key: str) -> None:
-    """`TypeError` for what a message is published with and is no text."""
+    """Raise `TypeError` unless the exchange and the routing key are strings."""
     for name, value in (("exchange", exchange), ("routing key", routing_key)):
         if not isinstance(value, str):
             raise TypeError(f"basic.publish: {name} is {value!r}, not a str")
 
 
 def is_finite(value: Any) -> bool:
-    """Whether there is no NaN and no infinity in a value of a field table, at any depth."""
+    """Return whether a field value contains no NaN or infinity at any depth."""
     if isinstance(value, dict | list | tuple):
         return all(map(is_finite, value.values() if isinstance(value, dict) else value))
     return not isinstance(value, float) or math.isfinite(value)

@@ -1,6 +1,7 @@
-"""The native protocol as a client speaks it: batches of publishes, acks, credit, and what comes.
+"""The client side of the native protocol: batched publishes, acks, credit and input parsing.
 
-What is published on one channel and may wait becomes one frame. Source: docs/native-protocol.md.
+Consecutive publishes on a channel in confirm mode are combined into one frame. Source:
+docs/native-protocol.md.
 """
 
 from __future__ import annotations
@@ -51,26 +52,26 @@ from .method_fields import check_names, content
 from .shell import Shell
 
 Place: TypeAlias = "tuple[str, str, Properties | None, bool, list[Any], bytes]"
-"""Exchange, key, properties and `mandatory` of a publish; the same as it is sent; and the payload
-of a single message with them, up to its body.
+"""A cached publish route: exchange, routing key, properties, `mandatory`, the route as it is sent,
+and the encoded payload of a single publish up to its body.
 """
 LONG = 1 << 63
-"""A number that takes as many bytes as there are."""
+"""An integer that msgpack encodes at its full 64-bit width."""
 MAX_SHORT = 255
-"""Bytes of a name."""
+"""Maximum size of an exchange name or routing key, in bytes."""
 SLACK = 1024
-"""Bytes of a frame for what is neither body nor properties."""
+"""Bytes per frame reserved for everything other than bodies and properties."""
 BATCH = 64 << 10
-"""Bytes of one batch of publishes; a single message may be larger."""
+"""Maximum size of a batch of publishes, in bytes. A single message may be larger."""
 OVERHEAD = 5
 CREDIT_SIZE = 16 << 20
-"""Bytes of deliveries that the broker sends before more are granted: what lies in the inbox."""
+"""The default credit in bytes, which bounds the size of the deliveries in the inbox."""
 SHORT = 256
-"""Bytes of packed properties up to which they are worth remembering."""
+"""Maximum size in bytes of encoded properties that are cached."""
 MISSHAPEN = AttributeError, LookupError, MemoryError, OverflowError, TypeError, ValueError
-"""What is raised where values of a frame are not what they have to be."""
+"""The exceptions that a frame with unexpected values can cause while it is handled."""
 DIRECT = 64 << 10
-"""Bytes of a part from which on they are read into the place where they stay."""
+"""A PART with at least this many bytes outstanding is read directly into the body's buffer."""
 _pack_tags = struct.Struct(">BQBQ").pack
 _pack_size = struct.Struct(">I").pack
 _pack_short = struct.Struct(">BB").pack
@@ -85,19 +86,19 @@ class NativeChannel(ProtocolChannel):
     def __init__(self, connection: NativeConnection, number: int, listener: Listener) -> None:
         super().__init__(connection, number, listener)
         self.large: tuple[LongBody, Callable[[bytes], None]] | None = None
-        """A body that comes in parts, and who gets it when it is whole."""
+        """The multi-part body being received, and the callback for its completion."""
         self._place: Place = ("", "", None, False, [], b"")
-        """That of the last publish, of whichever thread: it is read and replaced as a whole."""
+        """The route of the last publish by any thread. One tuple, so that access is atomic."""
         self._ack = frame([ACK, number, [LONG, LONG]])[:-18]
-        """An ack up to its two tags."""
+        """The encoded ACK frame, up to its two tags."""
 
     def encode(self, properties: Properties) -> bytes:
-        """The properties in msgpack."""
+        """Encode properties as msgpack, and cache the result on the instance."""
         return pack_properties(properties)
 
-    # -- publishing
+    # -- Publishing
 
-    def publish(  # noqa: C901 -- the way of each message, where a call costs
+    def publish(  # noqa: C901 -- hot path, where extra calls are expensive
         self,
         exchange: str,
         routing_key: str,
@@ -106,7 +107,10 @@ class NativeChannel(ProtocolChannel):
         mandatory: bool = False,
         timeout: float | None = None,
     ) -> int:
-        """basic.publish. `ValueError` for a name over 255 bytes."""
+        """Publish a message, and return its publish sequence number (0 outside confirm mode).
+
+        Raises `ValueError` if the exchange or routing key exceeds 255 bytes.
+        """
         connection = self.connection
         if type(body) is not bytes:
             body = content(body)
@@ -124,10 +128,10 @@ class NativeChannel(ProtocolChannel):
             route = self._begin(exchange, routing_key, properties, mandatory)
         size, confirming, number = len(body), self.confirming, 0
         pieces: tuple[bytes | memoryview, ...] = ()
-        if size >= BATCH:  # in frames of its own, which nobody has to copy
+        if size >= BATCH:  # send it in PART frames, without copying
             parts = part_frames(self.number, body, connection.frame_max - SLACK)
             pieces = frame([PUBLISH, self.number, [route[4], size]]), *parts
-        elif not confirming:  # it leaves at once
+        elif not confirming:  # without confirms, it is sent immediately
             head = _pack_short(0xC4, size) if size < 256 else _pack_long(0xC5, size)
             size += len(route[5]) + len(head)
             pieces = (b"".join((_pack_size(size), route[5], head, body)),)
@@ -139,7 +143,7 @@ class NativeChannel(ProtocolChannel):
             else:
                 if connection.batch:
                     connection.settle()
-                # No call between these lines: see `ProtocolConnection`.
+                # No calls between these lines, for signal safety: see `ProtocolConnection`.
                 if confirming:
                     number = self.confirms.last = self.confirms.last + 1
                     self.confirms.outstanding[number] = None
@@ -155,7 +159,7 @@ class NativeChannel(ProtocolChannel):
     def _begin(
         self, exchange: str, routing_key: str, properties: Properties, mandatory: bool
     ) -> Place:
-        """A new route."""
+        """Validate, encode and cache a new publish route."""
         check_names(exchange, routing_key)
         for name in (exchange, routing_key):
             if len(name.encode()) > MAX_SHORT:
@@ -167,14 +171,14 @@ class NativeChannel(ProtocolChannel):
         return route
 
     def _add_to_batch(self, item: list[Any], body: bytes) -> int:
-        """Hold a publish in confirm mode back, with its route unless the one before has it."""
+        """Add a confirm-mode publish to the batch, repeating the route only if it changed."""
         connection, confirms = self.connection, self.confirms
         size, more = len(body) + OVERHEAD, len(item[2]) + len(item[0]) + len(item[1])
         if connection.batch and (
             connection.batch_channel != self.number or connection.batch_size + size + more >= BATCH
         ):
             connection.settle()
-        # No call between these lines: see `ProtocolConnection`.
+        # No calls between these lines, for signal safety: see `ProtocolConnection`.
         number = confirms.last = confirms.last + 1
         confirms.outstanding[number] = None
         if connection.batch and connection.batch_item is item:
@@ -188,7 +192,10 @@ class NativeChannel(ProtocolChannel):
         return number
 
     def ack(self, tag: int, multiple: bool = False) -> None:
-        """basic.ack. An error comes later: `drain` raises it, or what is called next."""
+        """Ack a delivery.
+
+        If the broker rejects the ack, `drain` or the next call raises the error.
+        """
         if self.base:
             self.ensure_open()
             tag = self.own(tag)
@@ -210,10 +217,10 @@ class NativeChannel(ProtocolChannel):
         if not done:
             connection.shell.written()
 
-    # -- frames that come
+    # -- Incoming frames
 
     def on_deliver(self, payload: list[Any]) -> None:
-        """Messages for one consumer; a route stands before those that have it."""
+        """Handle a DELIVER frame: one consumer's bodies, each using the preceding route."""
         connection = self.connection
         consumer = self.consumers.get(payload[2])
         tag: int = payload[3] + self.base
@@ -235,11 +242,11 @@ class NativeChannel(ProtocolChannel):
         self.last_tag = tag - 1 - self.base
 
     def _pass_over(self, delivery: SocketDelivery) -> None:
-        """Its consumer has ended here, before the broker knew."""
+        """Discard a delivery for a consumer that is no longer registered, and return its credit."""
         self.connection.passed_over(len(delivery.body))
 
     def on_got(self, payload: list[Any]) -> None:
-        """The answer to `get`."""
+        """Handle a GOT frame, the reply to `get`."""
         _, _, tag, left, item, body = payload
         self.last_tag = tag
         route = self.connection.route_of(item)
@@ -251,19 +258,19 @@ class NativeChannel(ProtocolChannel):
         self._expect(body, complete)
 
     def on_return(self, payload: list[Any]) -> None:
-        """A mandatory message that no queue took."""
+        """Handle a RETURN frame, which carries an unroutable mandatory message."""
         _, _, code, text, item, body = payload
         self._expect(body, partial(self.returned, self.connection.route_of(item), code, text))
 
     def _expect(self, body: bytes | int, complete: Callable[[bytes], None]) -> None:
-        """Call back with a body: at once, or when so many bytes have come in parts."""
+        """Call `complete` with a body: now, or after its parts arrive if `body` is a size."""
         if isinstance(body, bytes):
             complete(body)
         else:
             self.large = LongBody(body), complete
 
     def on_part(self, payload: list[Any]) -> None:
-        """The next bytes of a large body."""
+        """Handle a PART frame with the next bytes of a large body."""
         if self.large is None:
             raise exceptions.UnexpectedFrame("a part of a body that was not announced")
         part, (body, _) = payload[2], self.large
@@ -273,7 +280,7 @@ class NativeChannel(ProtocolChannel):
         self.placed(len(part))
 
     def placed(self, size: int) -> None:
-        """So many bytes more of the large body lie in their place."""
+        """Account for `size` more bytes of the large body, and complete it if none are missing."""
         assert self.large is not None
         body, complete = self.large
         body.waiting -= size
@@ -295,11 +302,11 @@ _OF_CHANNELS = {
     PART: NativeChannel.on_part,
     RETURN: NativeChannel.on_return,
 }
-"""The kinds of frames that carry messages."""
+"""Handlers for the frame kinds that carry messages."""
 
 
 class NativeConnection(ProtocolConnection):
-    """One connection that speaks the native protocol."""
+    """The client side of a native protocol connection."""
 
     encode = staticmethod(method_frame)
     heartbeat_frame = HEARTBEAT_FRAME
@@ -318,35 +325,35 @@ class NativeConnection(ProtocolConnection):
         self.batch_size = 0
         self._credit: int = address.options.get("credit", CREDIT_SIZE)
         self._taken = 0
-        """Bytes of deliveries that were handed to the application since the last grant."""
+        """Bytes of deliveries consumed or discarded since credit was last granted."""
         self.put(MAGIC)
 
-    # -- out
+    # -- Output
 
     def settle(self) -> None:
-        """Frame the publishes that were held back."""
+        """Encode the batched publishes as one frame in `out`."""
         while self.batch:
             batch, size = self.batch, self.batch_size
             data = frame([PUBLISH, self.batch_channel, batch])
-            if self.batch is batch and self.batch_size == size:  # no signal handler was here
+            if self.batch is batch and self.batch_size == size:  # no signal handler interfered
                 self.out += (data,)
                 self.batch, self.batch_size = [], 0
 
     def forget(self) -> None:
-        """Drop what it keeps, also the publishes that were not sent."""
+        """Discard all pending output, including batched publishes."""
         super().forget()
         self.batch, self.batch_size = [], 0
 
     def handed_out(self, size: int) -> None:
-        """The application has taken so many bytes of deliveries: grant as many in time."""
+        """Count consumed bytes, and send a credit grant once half of the credit is used."""
         self._taken += size
         if self._taken * 2 >= self._credit:
             self._grant()
-            with suppress(exceptions.AMQPError, OSError):  # a loss is found by who reads next
+            with suppress(exceptions.AMQPError, OSError):  # the next read detects a lost socket
                 self.shell.written()
 
     def passed_over(self, size: int) -> None:
-        """So many bytes of deliveries are dealt with: at half of the credit, grant it again."""
+        """Count discarded bytes, and queue a credit grant once half of the credit is used."""
         self._taken += size
         if self._taken * 2 >= self._credit:
             self._grant()
@@ -355,10 +362,10 @@ class NativeConnection(ProtocolConnection):
         taken, self._taken = self._taken, 0
         self.put(frame([CREDIT, 0, taken]))
 
-    # -- in
+    # -- Input
 
     def receive(self, data: bytes) -> None:
-        """Handle the bytes that came from the broker."""
+        """Parse and handle bytes received from the broker."""
         if self.closed:
             return
         try:
@@ -381,7 +388,7 @@ class NativeConnection(ProtocolConnection):
         kind = payload[0]
         if kind in _OF_CHANNELS:
             channel: Any = self.channels.get(payload[1])
-            if channel is not None:  # else it was closed meanwhile
+            if channel is not None:  # ignore a closed channel
                 _OF_CHANNELS[kind](channel, payload)
         elif kind == METHOD:
             self.method(payload[1], method_of(payload[2], payload[3:]))
@@ -393,7 +400,7 @@ class NativeConnection(ProtocolConnection):
             raise exceptions.FrameInvalid(f"frame of unknown kind {kind!r}")
 
     def route_of(self, item: list[Any]) -> Route:
-        """The route of its first three fields: one object for those that repeat."""
+        """Return the `Route` for a received route item, reusing cached instances."""
         key = item[0], item[1], item[2]
         route = self._routes.get(key)
         if route is None:
@@ -403,7 +410,7 @@ class NativeConnection(ProtocolConnection):
         return route
 
     def place(self) -> memoryview | None:
-        """Where the next bytes go, in the middle of a large body; None: they are for `receive`."""
+        """Return the buffer for the next bytes of a large body, or `None` to use `receive`."""
         number, left = self._reader.part
         if left < DIRECT or self.closed:
             return None
@@ -414,14 +421,14 @@ class NativeConnection(ProtocolConnection):
         return body.room(left) if left <= body.waiting else None
 
     def placed(self, size: int) -> None:
-        """So many bytes came into that place."""
+        """Account for `size` bytes that were read into the buffer from `direct_buffer`."""
         number, _ = self._reader.part
         self._reader.passed(size)
         channel: Any = self.channels[number]
         channel.placed(size)
 
     def _greet(self, data: bytes) -> bytes:
-        """The first eight bytes of the broker; what comes behind them."""
+        """Validate the broker's protocol header, and return the data that follows it."""
         whole = self._greeting + data
         self._greeting, rest = whole[: len(MAGIC)], whole[len(MAGIC) :]
         if not MAGIC.startswith(self._greeting):
@@ -433,7 +440,7 @@ class NativeConnection(ProtocolConnection):
         return rest
 
     def _hello(self, said: dict[str, Any]) -> None:
-        """The broker has said what it is: log in."""
+        """Handle HELLO: record the server's properties and send LOGIN."""
         self.server_properties = said
         mechanism, response = self._login
         check_offered(mechanism, said["mechanisms"])
@@ -452,7 +459,7 @@ class NativeConnection(ProtocolConnection):
         self.put(frame([LOGIN, 0, fields]))
 
     def _open(self, said: dict[str, Any]) -> None:
-        """The virtual host is open."""
+        """Handle OPEN: apply the negotiated limits and complete the handshake."""
         self.frame_max = said["frame_max"]
         self.heartbeat = said["heartbeat"]
         self._reader.limit = max(2 * self.frame_max, self.frame_max + SLACK)

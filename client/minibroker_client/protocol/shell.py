@@ -1,4 +1,4 @@
-"""Answers that are still to come, and who waits for them: the owner of a protocol's socket."""
+"""Pending replies, and the `Shell` interface that the owner of a protocol's socket implements."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any, Protocol
 
 
 class PendingAnswer:
-    """One answer: `done` once there is a value or an error."""
+    """A minimal future for one broker reply. `done` is set once it has a value or an error."""
 
     __slots__ = ("callback", "convert", "done", "error", "method", "tag", "value")
 
@@ -16,25 +16,26 @@ class PendingAnswer:
         self, method: str, convert: Callable[[Any], Any] | None = None, tag: str = ""
     ) -> None:
         self.method = method
-        """What is answered, by its name in AMQP."""
+        """The AMQP name of the request method."""
         self.tag = tag
-        """The consumer that it names, if any."""
+        """The consumer tag in the request, if any."""
         self.convert = convert
-        """Makes the value of the answer, as soon as that is read: what comes behind it in the same
-        bytes may depend on it."""
+        """Converts the reply to `value` as soon as it is parsed, because later frames in the same
+        read may depend on the conversion's side effects.
+        """
         self.done = False
         self.value: Any = None
         self.error: Exception | None = None
         self.callback: Callable[[], None] | None = None
-        """Called once when it is done."""
+        """Called once, on completion."""
 
     def succeed(self, answer: Any) -> None:
-        """The answer is there."""
+        """Complete with the broker's reply."""
         self.value = answer if self.convert is None else self.convert(answer)
         self._finish()
 
     def fail(self, error: Exception) -> None:
-        """There will be none, because of an error."""
+        """Complete with an error, unless already done."""
         if not self.done:
             self.error = error
             self._finish()
@@ -45,52 +46,53 @@ class PendingAnswer:
             self.callback()
 
     def result(self) -> Any:
-        """The value, once it is done. Raises the error."""
+        """Return the value or raise the error. Call this only once `done` is set."""
         if self.error is not None:
             raise self.error
         return self.value
 
 
 def answered(method: str, value: object = None) -> PendingAnswer:
-    """What stands for an answer where nothing has to be asked."""
+    """Return an already completed `PendingAnswer`, for a call that needs no round trip."""
     pending = PendingAnswer(method)
     pending.succeed(value)
     return pending
 
 
 class Shell(Protocol):
-    """What a protocol asks of the owner of its socket."""
+    """The I/O operations that a protocol requires from the owner of its socket."""
 
     @property
     def guard(self) -> AbstractContextManager[Any]:
-        """A lock around what is written and read, if several threads may do that.
+        """The lock that protects input and output if several threads use the connection.
 
-        A thread that holds it may take it again: a signal handler may send.
+        It must be reentrant, because a signal handler may send.
         """
         ...
 
     def perform(self, pending: PendingAnswer, timeout: float | None = None) -> Any:
-        """Wait for an answer: it, or what gives it when it is awaited. `timeout` is in seconds.
+        """Wait for a reply; return its value, or an awaitable for it in an asyncio shell.
 
-        Raises the error of the answer, and TimeoutError.
+        `timeout` is in seconds. Raises the reply's error, or `TimeoutError`.
         """
 
     def look(self) -> None:
-        """Read what has come, without waiting: before a publish, which must not go to a broker that
-        has left.
+        """Read any available input without blocking.
+
+        Called before each publish, so that nothing is sent to a broker that has disconnected.
         """
 
     def push(self, confirmed: bool = False) -> bool:
-        """There is something to send: give it to the system, as far as that goes without waiting.
+        """Write as much pending output as possible without blocking. The caller holds the guard.
 
-        Under the guard. When it returns False, `written` has to follow, without the guard. With
-        `confirmed` the application is told whether it arrived: then it may go a moment later,
-        together with what follows.
+        If this returns `False`, the caller must release the guard and call `wait_until_sent`.
+        `confirmed` means that the application will receive a confirm for this data, so it may be
+        delayed briefly and sent together with later output.
         """
         ...
 
     def written(self) -> None:
-        """The system has all that is to be sent when this returns.
+        """Return once all pending output has been passed to the operating system.
 
-        Raises what ended the connection.
+        Raises the error that ended the connection, if any.
         """
