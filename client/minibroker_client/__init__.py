@@ -1,7 +1,8 @@
-"""The MiniBroker client: Kombu's names and calls, for brokers in this process and elsewhere.
+"""The MiniBroker client: a Kombu-compatible API for in-process and remote brokers.
 
-The names here are the usual ones; the modules are called as in Kombu (`minibroker_client.pools`,
-`minibroker_client.mixins` …). docs/kombu-names.md has all of Kombu's names.
+This package exports the most commonly used names. Its modules are named as in Kombu
+(`minibroker_client.pools`, `minibroker_client.mixins` and so on). docs/kombu-names.md maps every
+Kombu name to its equivalent.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What exchanges and queues share: they can be bound to a channel."""
+"""Base classes for exchanges and queues, which can be bound to a channel."""
 
 from __future__ import annotations
 
@@ -16,10 +16,11 @@ __all__ = ["Entity", "MaybeChannelBound", "Object"]
 
 
 class Object:
-    """A record whose attributes are its keyword arguments: for subclasses of programs.
+    """A base class for application records whose attributes are set from keyword arguments.
 
-    `attrs` has `(name, type)` of each. What is not given is the class's, or None; a type, if there
-    is one, is called with what is given. It can be copied and pickled.
+    Subclasses list `(name, type)` pairs in `attrs`. An omitted argument defaults to the class
+    attribute, or to `None`. If `type` is not `None`, it is called to convert the argument.
+    Instances can be copied and pickled.
     """
 
     attrs: ClassVar[tuple[tuple[str, Callable[[Any], Any] | None], ...]] = ()
@@ -34,7 +35,7 @@ class Object:
             setattr(self, name, value)
 
     def as_dict(self, recurse: bool = False) -> dict[str, Any]:
-        """Its attributes by name; with `recurse` those of the objects in it, too."""
+        """Return the attributes as a dict. With `recurse`, convert nested objects as well."""
         return {name: _plain(getattr(self, name), recurse) for name, _ in self.attrs}
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -49,60 +50,89 @@ def _unpickled(cls: type[Object], values: dict[str, Any]) -> Object:
 
 
 class Entity:
-    """A declaration. Unbound it is a plain value; a bound copy of it can be declared and used.
+    """The base class of `Exchange` and `Queue`: a declaration that can be bound to a channel.
 
-    `attrs` names what makes it up, in the order of `as_dict`. Equality is by value, the hash by
-    name only, because the rest may change. Pickling keeps all but the channel.
+    An unbound entity is a plain value. `bind` returns a copy that is attached to a channel and can
+    be declared and used. This is unrelated to AMQP bindings, which route messages.
+
+    `attrs` lists the attributes that `as_dict` returns, in order. Entities compare by value but
+    hash by name only, because the other attributes may change. Pickling preserves everything except
+    the channel.
     """
 
     attrs: ClassVar[tuple[str, ...]] = ()
     can_cache_declaration: bool = False
-    """Whether declaring it once per connection is enough."""
+    """Whether it is enough to declare the entity once per connection."""
 
     name: str = ""
     _channel: Channel | Connection | None = None
 
     def __call__(self, channel: Channel | Connection) -> Self:
-        """The same as `bind`."""
+        """Return a copy of the entity that is bound to `channel`. Shorthand for `bind`."""
         return self.bind(channel)
 
     def bind(self, channel: Channel | Connection) -> Self:
-        """A copy bound to a channel (of a connection: its default channel, when it is needed)."""
+        """Create a copy of the entity that is bound to a channel.
+
+        Args:
+            channel: A channel, or a connection whose default channel is opened on first use.
+
+        Returns:
+            The bound copy. The original is unchanged.
+        """
         bound = copy(self)
         bound._channel = None
         return bound.maybe_bind(channel)
 
     def maybe_bind(self, channel: Channel | Connection | None) -> Self:
-        """Bind this one itself, unless it is bound or there is no channel. Returns itself."""
+        """Bind the entity in place, unless it is already bound.
+
+        Args:
+            channel: A channel or connection. `None` leaves the entity unchanged.
+
+        Returns:
+            The entity itself.
+        """
         if self._channel is None and channel is not None:
             self._channel = channel
             self.when_bound()
         return self
 
     def revive(self, channel: Channel | Connection) -> None:
-        """Move to a new channel if it is bound: the connection was re-established."""
+        """Move a bound entity to a new channel after a reconnect. An unbound entity stays unbound.
+
+        Args:
+            channel: The new channel or connection.
+        """
         if self._channel is not None:
             self._channel = channel
             self.when_bound()
 
     def when_bound(self) -> None:
-        """Called when it has got a channel: for subclasses."""
+        """Run after the entity has been bound to a channel. Subclasses may override this hook."""
 
     @property
     def is_bound(self) -> bool:
-        """Whether it has a channel."""
+        """Whether the entity is bound to a channel."""
         return self._channel is not None
 
     @property
     def channel(self) -> Channel:
-        """Its channel; `NotBoundError` without one."""
+        """The channel that the entity is bound to. Raises `NotBoundError` if it is unbound."""
         channel = self._channel
         if channel is None:
             raise NotBoundError(f"{self!r} is not bound to a channel")
         return maybe_channel(channel)
 
     def as_dict(self, recurse: bool = False) -> dict[str, Any]:
-        """Its attributes by name; with `recurse` those of exchanges and bindings inside, too."""
+        """Convert the entity to a dict.
+
+        Args:
+            recurse: Also convert nested exchanges and bindings.
+
+        Returns:
+            The attributes listed in `attrs`, by name.
+        """
         return {name: _plain(getattr(self, name), recurse) for name in self.attrs}
 
     def __getstate__(self) -> dict[str, Any]:

@@ -1,9 +1,12 @@
-"""A channel as the client's user holds it.
+"""The channel of the blocking client.
 
-Its methods are AMQP's without the class (`ack`, `declare_queue`, `qos`), and once more by the names
-and in the order of arguments of Kombu and py-amqp (`basic_ack`); errors are those of the broker, by
-reply code. What is called per message belongs to the transport's channel and is bound here once, so
-that calling it costs nothing; what outlives a lost connection is remembered.
+Each AMQP method is available under two names: a short one (`ack`, `declare_queue`, `qos`), and the
+one that Kombu and py-amqp use, with their argument order (`basic_ack`). Broker errors are raised as
+one exception class per reply code.
+
+Per-message methods are the transport channel's own bound methods, stored as attributes so that
+calling them adds no overhead. The channel records the state that it needs to restore after a
+reconnect.
 """
 
 from __future__ import annotations
@@ -44,12 +47,23 @@ _BOUND = ("ack", "nack", "reject")
 
 
 class Channel(ChannelState):
-    """One channel of a connection. Several threads may use it, but one for each is faster.
+    """An AMQP channel. Open one with `Connection.channel`.
 
-    As in AMQP an error closes the channel that caused it: `closed` is true, and what was unacked is
-    back in its queue. The next call, or the next `drain_events`, opens it again with its consumers,
-    prefetch and modes. So it is when the connection is lost and made again: see `recovery`. `with`
-    closes it for good.
+    As in AMQP, an error closes the channel that caused it: `closed` becomes true and unacked
+    messages are requeued. The next call, or the next `drain_events`, reopens the channel and
+    restores its consumers, prefetch limit and confirm or transaction mode. The same state is
+    restored after a reconnect. Leaving a `with` block closes the channel permanently, or returns it
+    to its pool.
+
+    A channel is thread-safe, but one channel per thread is faster.
+
+    The `nowait` argument of the Kombu-style methods is ignored. They always wait for the broker's
+    reply, so that an error is raised by the call that caused it.
+
+    Args:
+        connection: The client connection that owns the channel.
+        transport: The transport connection to open the channel on.
+        confirm: Enable publisher confirms.
     """
 
     __slots__ = (
@@ -67,13 +81,14 @@ class Channel(ChannelState):
     def __init__(
         self, connection: Connection, transport: TransportConnection, confirm: bool = False
     ) -> None:
-        """Open a channel of a transport's connection; with `confirm` in confirm mode."""
         super().__init__(connection.topology)
         self.connection = connection
         self.pool: ChannelPool | None = None
         """The pool that it goes back to."""
         self.events: dict[str, set[Callable[..., object]]] = {"basic_return": set()}
-        """Callbacks `(exception, exchange, routing_key, message)` for messages that come back."""
+        """Event callbacks. Each function in `events["basic_return"]` is called with `(exception,
+        exchange, routing_key, message)` when the broker returns a message.
+        """
         self.returned: list[MessageReturned] = []
         self.returning: AbstractContextManager[object] = threading.RLock()
         """Held by the one thread that waits for the confirm of a mandatory message, where nobody
@@ -125,12 +140,14 @@ class Channel(ChannelState):
 
     @property
     def channel_id(self) -> int:
-        """Its number on its connection, from 1."""
+        """The channel number on its connection, starting at 1."""
         return self.current.channel_id
 
     @property
     def closed(self) -> bool:
-        """Whether it was closed, from here or by an error that nothing was called after."""
+        """Whether the channel was closed by the application, or by an error and not
+        yet reopened.
+        """
         return self.current.closed
 
     @property
@@ -173,11 +190,28 @@ class Channel(ChannelState):
             self._tell_missed()
 
     def Producer(self, *args: Any, **kwargs: Any) -> Producer:  # noqa: N802 -- Kombu's name
-        """A `Producer` on this channel; arguments as there."""
+        """Create a producer on this channel.
+
+        Args:
+            *args: Positional arguments for `Producer`, after `channel`.
+            **kwargs: Keyword arguments for `Producer`.
+
+        Returns:
+            The new producer.
+        """
         return self.connection.Producer(self, *args, **kwargs)
 
     def Consumer(self, queues: Any = None, *args: Any, **kwargs: Any) -> Consumer:  # noqa: N802 -- Kombu's name
-        """A `Consumer` on this channel; arguments as there."""
+        """Create a consumer on this channel.
+
+        Args:
+            queues: The queue or queues to consume from.
+            *args: Positional arguments for `Consumer`, after `queues`.
+            **kwargs: Keyword arguments for `Consumer`.
+
+        Returns:
+            The new consumer, not yet started.
+        """
         return self.connection.Consumer(queues, self, *args, **kwargs)
 
     # -- declaring
@@ -201,26 +235,65 @@ class Channel(ChannelState):
         internal: bool = False,
         arguments: Arguments = None,
     ) -> None:
-        """Create an exchange, or check that it is there and the same (`exchange.declare`)."""
+        """Create an exchange, or check that an equivalent one exists (`exchange.declare`).
+
+        Args:
+            name: The exchange name.
+            type: The exchange type, such as `direct`, `topic`, `fanout` or `headers`.
+            passive: Only check that the exchange exists.
+            durable: Make the exchange survive a broker restart.
+            auto_delete: Delete the exchange when its last binding is removed.
+            internal: Accept messages only from other exchanges, not from publishers.
+            arguments: Optional arguments, such as `alternate-exchange`.
+
+        Raises:
+            NotFound: `passive` is set and the exchange does not exist.
+            PreconditionFailed: The exchange exists with different properties.
+        """
         self._declare(spec.ExchangeDeclare(
             name, type, passive, durable, auto_delete, internal, arguments=table_of(arguments)
         ))  # fmt: skip
 
     def delete_exchange(self, name: str, if_unused: bool = False) -> None:
-        """Delete an exchange (`exchange.delete`); with `if_unused` not when it has bindings."""
+        """Delete an exchange (`exchange.delete`).
+
+        Args:
+            name: The exchange name.
+            if_unused: Delete the exchange only if it has no bindings.
+
+        Raises:
+            PreconditionFailed: `if_unused` is set and the exchange has bindings.
+        """
         self._declare(spec.ExchangeDelete(name, if_unused))
 
     def bind_exchange(
         self, destination: str, source: str, routing_key: str = "", arguments: Arguments = None
     ) -> None:
-        """Route from exchange `source` to exchange `destination` (`exchange.bind`)."""
+        """Bind one exchange to another (`exchange.bind`).
+
+        Args:
+            destination: The exchange that receives the messages.
+            source: The exchange that the messages are routed from.
+            routing_key: The binding key.
+            arguments: Binding arguments, for example for a headers exchange.
+
+        Raises:
+            NotFound: One of the exchanges does not exist.
+        """
         table = table_of(arguments)
         self._declare(spec.ExchangeBind(destination, source, routing_key, arguments=table))
 
     def unbind_exchange(
         self, destination: str, source: str, routing_key: str = "", arguments: Arguments = None
     ) -> None:
-        """Undo `bind_exchange` (`exchange.unbind`)."""
+        """Remove a binding between two exchanges (`exchange.unbind`).
+
+        Args:
+            destination: The exchange that receives the messages.
+            source: The exchange that the messages are routed from.
+            routing_key: The key that the binding was created with.
+            arguments: The arguments that the binding was created with.
+        """
         table = table_of(arguments)
         self._declare(spec.ExchangeUnbind(destination, source, routing_key, arguments=table))
 
@@ -234,9 +307,24 @@ class Channel(ChannelState):
         auto_delete: bool = False,
         arguments: Arguments = None,
     ) -> Declared:
-        """Create a queue, or check that it is there and the same (`queue.declare`).
+        """Create a queue, or check that an equivalent one exists (`queue.declare`).
 
-        An empty name lets the broker make one, which the answer has.
+        Args:
+            name: The queue name. If it is empty, the broker generates one.
+            passive: Only check that the queue exists.
+            durable: Make the queue survive a broker restart.
+            exclusive: Restrict the queue to this connection, and delete it when the connection
+                closes.
+            auto_delete: Delete the queue when its last consumer is cancelled.
+            arguments: Optional arguments, such as `x-message-ttl`.
+
+        Returns:
+            The named tuple `(queue, message_count, consumer_count)`.
+
+        Raises:
+            NotFound: `passive` is set and the queue does not exist.
+            PreconditionFailed: The queue exists with different properties.
+            ResourceLocked: The queue is exclusive to another connection.
         """
         declared: Declared = self._declare(spec.QueueDeclare(
             name, passive, durable, exclusive, auto_delete, arguments=table_of(arguments)
@@ -246,33 +334,75 @@ class Channel(ChannelState):
     def bind_queue(
         self, queue: str, exchange: str, routing_key: str = "", arguments: Arguments = None
     ) -> None:
-        """Route from an exchange to a queue (`queue.bind`)."""
+        """Bind a queue to an exchange (`queue.bind`).
+
+        Args:
+            queue: The queue name.
+            exchange: The exchange name.
+            routing_key: The binding key.
+            arguments: Binding arguments, for example for a headers exchange.
+
+        Raises:
+            NotFound: The queue or the exchange does not exist.
+        """
         table = table_of(arguments)
         self._declare(spec.QueueBind(queue, exchange, routing_key, arguments=table))
 
     def unbind_queue(
         self, queue: str, exchange: str, routing_key: str = "", arguments: Arguments = None
     ) -> None:
-        """Undo `bind_queue` (`queue.unbind`)."""
+        """Remove a binding between a queue and an exchange (`queue.unbind`).
+
+        Args:
+            queue: The queue name.
+            exchange: The exchange name.
+            routing_key: The key that the binding was created with.
+            arguments: The arguments that the binding was created with.
+        """
         self._declare(spec.QueueUnbind(queue, exchange, routing_key, table_of(arguments)))
 
     def purge_queue(self, name: str) -> int:
-        """Remove all ready messages of a queue; returns how many (`queue.purge`)."""
+        """Remove all ready messages from a queue (`queue.purge`).
+
+        Args:
+            name: The queue name.
+
+        Returns:
+            The number of messages removed.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
         purged: spec.QueuePurgeOk = self.raw.call(spec.QueuePurge(name))
         return purged.message_count
 
     def delete_queue(self, name: str, if_unused: bool = False, if_empty: bool = False) -> int:
-        """Delete a queue and return how many messages it held (`queue.delete`)."""
+        """Delete a queue (`queue.delete`).
+
+        Args:
+            name: The queue name.
+            if_unused: Delete the queue only if it has no consumers.
+            if_empty: Delete the queue only if it has no messages.
+
+        Returns:
+            The number of messages deleted with the queue.
+
+        Raises:
+            PreconditionFailed: The `if_unused` or `if_empty` condition is not met.
+        """
         deleted: spec.QueueDeleteOk = self._declare(spec.QueueDelete(name, if_unused, if_empty))
         return deleted.message_count
 
     # -- publishing
 
     def confirm_select(self, nowait: bool = False) -> None:
-        """Put the channel in confirm mode: from now on `publish` waits for the broker's answer.
+        """Enable publisher confirms, so that `publish` waits for the broker's confirm.
 
-        With the transport option `confirm_window` it does so only when more than that many
-        publishes have no answer; see `wait_for_confirms`. `nowait` changes nothing.
+        With the transport option `confirm_window`, `publish` waits only when that many messages are
+        unconfirmed. Call `wait_for_confirms` to wait for the rest.
+
+        Args:
+            nowait: Ignored.
         """
         self.raw.call(spec.ConfirmSelect())
         self.confirming = True
@@ -326,12 +456,23 @@ class Channel(ChannelState):
         timeout: float | None = None,
         confirm_timeout: float | None = None,
     ) -> None:
-        """Publish bytes as they are. `properties` has AMQP's names, `headers` among them.
+        """Publish a message without serializing its body.
 
-        Seconds: `timeout` bounds the wait while the broker takes no messages (`PublisherBlocked`),
-        `confirm_timeout` that for the confirm (`TimeoutError`). In confirm mode `MessageNacked`
-        says that the broker refused the message, and `MessageReturned` that a mandatory one came
-        back, unless a callback in `events["basic_return"]` was told.
+        Args:
+            exchange: The exchange name. An empty string is the default exchange.
+            routing_key: The routing key.
+            body: The message body.
+            properties: Message properties by their AMQP names, including `headers`.
+            mandatory: Ask the broker to return the message if it is unroutable.
+            timeout: Maximum time to wait while the broker blocks publishers, in seconds.
+            confirm_timeout: Maximum time to wait for the publisher confirm, in seconds.
+
+        Raises:
+            PublisherBlocked: The broker was still blocking publishers after `timeout`.
+            TimeoutError: The confirm did not arrive within `confirm_timeout`.
+            MessageNacked: In confirm mode, the broker rejected the message.
+            MessageReturned: In confirm mode, a mandatory message was unroutable and
+                `events["basic_return"]` has no callback.
         """
         record = self.raw.properties(properties or {})
         self.publish_record(
@@ -410,11 +551,17 @@ class Channel(ChannelState):
             self.wait_for_confirms(self._window // 2)
 
     def wait_for_confirms(self, outstanding: int = 0, timeout: float | None = None) -> None:
-        """Wait until at most so many publishes of this channel have no answer.
+        """Block until the broker has confirmed the messages published on this channel.
 
-        `TimeoutError` after `timeout` seconds; `MessageNacked` when the broker refused one since
-        the last time, `MessageReturned` when a mandatory one came back and nobody was told.
-        `RecoverableConnectionError` when an error closed the channel before there was an answer.
+        Args:
+            outstanding: Return as soon as at most this many messages are unconfirmed.
+            timeout: Maximum time to wait, in seconds. `None` waits indefinitely.
+
+        Raises:
+            MessageNacked: The broker has rejected a message since the last wait.
+            MessageReturned: A mandatory message was unroutable and no callback handled it.
+            RecoverableConnectionError: An error closed the channel before all confirms arrived.
+            TimeoutError: The timeout expired first.
         """
         if self.connection.buffer is not None:
             self.connection.buffer.flush(timeout)
@@ -463,26 +610,39 @@ class Channel(ChannelState):
         self.send = self._sender()
 
     def tx_commit(self) -> None:
-        """Publish and settle what was held since the last commit (`tx.commit`).
+        """Commit the publishes and acknowledgements of the current transaction (`tx.commit`).
 
-        It rolls back and raises `ConnectionLost` if publishes of the transaction went with a
-        connection that was made anew without an error: by `recover`, a retry or the outbox. It
-        rolls back and raises `PreconditionFailed` if an error has closed their channel.
+        Raises:
+            ConnectionLost: Some publishes were lost in a reconnect that raised no error (through
+                `recover`, a retry or the outbox). The transaction is rolled back.
+            PreconditionFailed: An error closed the channel after some of the publishes. The
+                transaction is rolled back.
         """
         run(self._end_transaction(lambda call: call(self.raw), commit=True))
 
     def tx_rollback(self) -> None:
-        """Forget what was held since the last commit (`tx.rollback`)."""
+        """Discard the publishes and acknowledgements of the current transaction (`tx.rollback`)."""
         run(self._end_transaction(lambda call: call(self.raw), commit=False))
 
     def qos(self, prefetch_count: int, global_: bool = False, prefetch_size: int = 0) -> None:
-        """Limit unacked deliveries, per consumer started later or for the channel; 0: no limit."""
+        """Set the prefetch limit (`basic.qos`).
+
+        Args:
+            prefetch_count: The maximum number of unacked deliveries. 0 means no limit.
+            global_: Apply the limit to the channel as a whole. By default it applies separately to
+                each consumer that is started afterwards.
+            prefetch_size: Must be 0.
+        """
         qos = spec.BasicQos(prefetch_size, prefetch_count, global_)
         self.raw.call(qos)
         self._note_qos(qos)
 
     def recover(self, requeue: bool = True) -> None:
-        """Put all unacked deliveries of the channel back in their places (`basic.recover`)."""
+        """Requeue the channel's unacked messages at their original positions (`basic.recover`).
+
+        Args:
+            requeue: Must be true. RabbitMQ closes the connection otherwise.
+        """
         self.raw.call(spec.BasicRecover(requeue))
 
     def consume(  # noqa: PLR0913 -- the fields of basic.consume
@@ -496,9 +656,22 @@ class Channel(ChannelState):
         arguments: Arguments = None,
         on_cancel: Callable[[str], object] | None = None,
     ) -> str:
-        """Start a consumer and return its tag; `callback` gets the deliveries as they come.
+        """Start a consumer that receives raw deliveries (`basic.consume`).
 
-        `on_cancel` is called with the tag when the broker cancels the consumer.
+        Args:
+            queue: The queue name.
+            callback: Called from `drain_events` with each `Delivery`.
+            tag: The consumer tag. If it is empty, one is generated.
+            no_ack: Use auto-ack mode: the broker treats messages as acked once it delivers them.
+            exclusive: Require this to be the queue's only consumer.
+            arguments: Consumer arguments, such as `x-priority` or `x-stream-offset`.
+            on_cancel: Called with the consumer tag if the broker cancels the consumer.
+
+        Returns:
+            The consumer tag.
+
+        Raises:
+            NotFound: The queue does not exist.
         """
         started = StartedConsumer(queue, callback, no_ack, exclusive, arguments, self.prefetch)
         started.follow(self.topology)
@@ -509,10 +682,14 @@ class Channel(ChannelState):
         return given
 
     def cancel(self, tag: str) -> None:
-        """Stop a consumer. What it has not settled yet stays unacked; unknown tags are fine.
+        """Cancel a consumer. Its unacked messages stay unacked.
 
-        As with Kombu, its callback gets what came before the broker answered. If it raises, or one
-        of the channel's callbacks is at work, the rest is back in its queue when this returns.
+        As in Kombu, messages that arrived before the broker confirmed the cancel are still passed
+        to the callback. If the callback raises, or if a callback of this channel is running, the
+        remaining messages are requeued before this method returns.
+
+        Args:
+            tag: The consumer tag. An unknown tag is ignored.
         """
         self.leave(tag, hand_over=not self.busy)
 
@@ -544,7 +721,18 @@ class Channel(ChannelState):
             self.leave(tag)
 
     def get(self, queue: str, no_ack: bool = False) -> Message | None:
-        """Fetch the first ready message of a queue, None when there is none."""
+        """Fetch one message from a queue without waiting for one to arrive (`basic.get`).
+
+        Args:
+            queue: The queue name.
+            no_ack: Use auto-ack mode, so that the message needs no ack.
+
+        Returns:
+            The first ready message, or `None` if the queue is empty.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
         fetched = self.raw.get(queue, no_ack)
         if fetched is None:
             return None
@@ -574,7 +762,9 @@ class Channel(ChannelState):
 
     @property
     def is_open(self) -> bool:
-        """Whether it can be used."""
+        """Whether the channel is usable. Also true if an error closed it and it will
+        be reopened.
+        """
         return self.ended or not self.current.closed
 
     def exchange_declare(  # noqa: PLR0913 -- its fields in AMQP
@@ -582,28 +772,60 @@ class Channel(ChannelState):
         durable: bool = False, auto_delete: bool = True, nowait: bool = False,
         arguments: Arguments = None,
     ) -> None:  # fmt: skip
-        """`declare_exchange`."""
+        """Declare an exchange. This is `declare_exchange` with py-amqp's signature and defaults.
+
+        Args:
+            exchange: The exchange name.
+            type: The exchange type.
+            passive: Only check that the exchange exists.
+            durable: Make the exchange survive a broker restart.
+            auto_delete: Delete the exchange when its last binding is removed. On by default.
+            nowait: Ignored.
+            arguments: Optional exchange arguments.
+        """
         self.declare_exchange(
             exchange, type, passive=passive, durable=durable, auto_delete=auto_delete,
             arguments=arguments,
         )  # fmt: skip
 
     def exchange_delete(self, exchange: str, if_unused: bool = False, nowait: bool = False) -> None:
-        """`delete_exchange`."""
+        """Delete an exchange. This is `delete_exchange` with py-amqp's signature.
+
+        Args:
+            exchange: The exchange name.
+            if_unused: Delete the exchange only if it has no bindings.
+            nowait: Ignored.
+        """
         self.delete_exchange(exchange, if_unused)
 
     def exchange_bind(
         self, destination: str, source: str = "", routing_key: str = "", nowait: bool = False,
         arguments: Arguments = None,
     ) -> None:  # fmt: skip
-        """`bind_exchange`."""
+        """Bind one exchange to another. This is `bind_exchange` with py-amqp's signature.
+
+        Args:
+            destination: The exchange that receives the messages.
+            source: The exchange that the messages are routed from.
+            routing_key: The binding key.
+            nowait: Ignored.
+            arguments: Binding arguments.
+        """
         self.bind_exchange(destination, source, routing_key, arguments)
 
     def exchange_unbind(
         self, destination: str, source: str = "", routing_key: str = "", nowait: bool = False,
         arguments: Arguments = None,
     ) -> None:  # fmt: skip
-        """`unbind_exchange`."""
+        """Remove an exchange binding. This is `unbind_exchange` with py-amqp's signature.
+
+        Args:
+            destination: The exchange that receives the messages.
+            source: The exchange that the messages are routed from.
+            routing_key: The key that the binding was created with.
+            nowait: Ignored.
+            arguments: The arguments that the binding was created with.
+        """
         self.unbind_exchange(destination, source, routing_key, arguments)
 
     def queue_declare(  # noqa: PLR0913 -- its fields in AMQP
@@ -611,7 +833,20 @@ class Channel(ChannelState):
         exclusive: bool = False, auto_delete: bool = True, nowait: bool = False,
         arguments: Arguments = None,
     ) -> Declared:  # fmt: skip
-        """`declare_queue`: `(queue, message_count, consumer_count)`."""
+        """Declare a queue. This is `declare_queue` with py-amqp's signature and defaults.
+
+        Args:
+            queue: The queue name. If it is empty, the broker generates one.
+            passive: Only check that the queue exists.
+            durable: Make the queue survive a broker restart.
+            exclusive: Restrict the queue to this connection.
+            auto_delete: Delete the queue when its last consumer is cancelled. On by default.
+            nowait: Ignored.
+            arguments: Optional queue arguments.
+
+        Returns:
+            The named tuple `(queue, message_count, consumer_count)`.
+        """
         return self.declare_queue(
             queue, passive=passive, durable=durable, exclusive=exclusive, auto_delete=auto_delete,
             arguments=arguments,
@@ -621,30 +856,76 @@ class Channel(ChannelState):
         self, queue: str, exchange: str = "", routing_key: str = "", nowait: bool = False,
         arguments: Arguments = None,
     ) -> None:  # fmt: skip
-        """`bind_queue`."""
+        """Bind a queue to an exchange. This is `bind_queue` with py-amqp's signature.
+
+        Args:
+            queue: The queue name.
+            exchange: The exchange name.
+            routing_key: The binding key.
+            nowait: Ignored.
+            arguments: Binding arguments.
+        """
         self.bind_queue(queue, exchange, routing_key, arguments)
 
     def queue_unbind(
         self, queue: str, exchange: str, routing_key: str = "", nowait: bool = False,
         arguments: Arguments = None,
     ) -> None:  # fmt: skip
-        """`unbind_queue`."""
+        """Remove a queue binding. This is `unbind_queue` with py-amqp's signature.
+
+        Args:
+            queue: The queue name.
+            exchange: The exchange name.
+            routing_key: The key that the binding was created with.
+            nowait: Ignored.
+            arguments: The arguments that the binding was created with.
+        """
         self.unbind_queue(queue, exchange, routing_key, arguments)
 
     def queue_purge(self, queue: str = "", nowait: bool = False) -> int:
-        """`purge_queue`: how many messages it held."""
+        """Remove all ready messages from a queue. This is `purge_queue` with py-amqp's signature.
+
+        Args:
+            queue: The queue name.
+            nowait: Ignored.
+
+        Returns:
+            The number of messages removed.
+        """
         return self.purge_queue(queue)
 
     def queue_delete(
         self, queue: str = "", if_unused: bool = False, if_empty: bool = False, nowait: bool = False
     ) -> int:
-        """`delete_queue`: how many messages it held."""
+        """Delete a queue. This is `delete_queue` with py-amqp's signature.
+
+        Args:
+            queue: The queue name.
+            if_unused: Delete the queue only if it has no consumers.
+            if_empty: Delete the queue only if it has no messages.
+            nowait: Ignored.
+
+        Returns:
+            The number of messages deleted with the queue.
+        """
         return self.delete_queue(queue, if_unused, if_empty)
 
     def prepare_queue_arguments(
         self, arguments: Mapping[str, Any] | None, **options: float | None
     ) -> dict[str, Any]:
-        """Arguments of a queue, with options such as `message_ttl` (seconds) among them."""
+        """Convert Kombu-style queue options to `x-` arguments.
+
+        Args:
+            arguments: Raw queue arguments to start from.
+            **options: `expires` and `message_ttl` (in seconds), `max_length`, `max_length_bytes`
+                and `max_priority`. `None` values are skipped.
+
+        Returns:
+            A new dict with the raw arguments and the converted options.
+
+        Raises:
+            TypeError: An option is unknown.
+        """
         return to_rabbitmq_queue_arguments(arguments, **options)
 
     def prepare_message(
@@ -652,7 +933,19 @@ class Channel(ChannelState):
         content_encoding: str | None = None, headers: dict[str, Any] | None = None,
         properties: Mapping[str, Any] | None = None,
     ) -> Message:  # fmt: skip
-        """A message for `basic_publish`. `body` is text or bytes."""
+        """Build a message for `basic_publish`.
+
+        Args:
+            body: The body as `str` or `bytes`. It is not serialized.
+            priority: The message priority.
+            content_type: The MIME type of the body.
+            content_encoding: The character encoding of the body.
+            headers: Application headers.
+            properties: Other AMQP properties, by name.
+
+        Returns:
+            The new message.
+        """
         said = dict(properties or {})
         if priority is not None:
             said["priority"] = priority
@@ -662,7 +955,14 @@ class Channel(ChannelState):
         )  # fmt: skip
 
     def message_to_python(self, raw_message: Message) -> Message:
-        """The message itself: it is what `basic_get` and `basic_consume` give."""
+        """Return the message unchanged. This method exists for Kombu compatibility.
+
+        Args:
+            raw_message: A message from `basic_get` or `basic_consume`, which needs no conversion.
+
+        Returns:
+            `raw_message`.
+        """
         return raw_message
 
     def basic_publish(  # noqa: PLR0913 -- its fields in AMQP
@@ -670,9 +970,19 @@ class Channel(ChannelState):
         immediate: bool = False, timeout: float | None = None,
         confirm_timeout: float | None = None,
     ) -> None:  # fmt: skip
-        """`publish` a message of `prepare_message`, or one of py-amqp's.
+        """Publish a message object. This is `publish` with py-amqp's signature.
 
-        `immediate` raises `NotImplementedError`: RabbitMQ does not have it.
+        Args:
+            msg: A message from `prepare_message`, or a py-amqp message.
+            exchange: The exchange name.
+            routing_key: The routing key.
+            mandatory: Ask the broker to return the message if it is unroutable.
+            immediate: Must be false.
+            timeout: Maximum time to wait while the broker blocks publishers, in seconds.
+            confirm_timeout: Maximum time to wait for the publisher confirm, in seconds.
+
+        Raises:
+            NotImplementedError: `immediate` is true. RabbitMQ does not support it either.
         """
         if immediate:
             raise NotImplementedError("immediate=True: RabbitMQ does not have it, nor does this")
@@ -680,7 +990,15 @@ class Channel(ChannelState):
         self.publish(exchange, routing_key, body, properties, mandatory, timeout, confirm_timeout)
 
     def basic_get(self, queue: str = "", no_ack: bool = False) -> Message | None:
-        """The first ready message of a queue, None when there is none."""
+        """Fetch one message from a queue. This is py-amqp's name for `get`.
+
+        Args:
+            queue: The queue name.
+            no_ack: Use auto-ack mode, so that the message needs no ack.
+
+        Returns:
+            The first ready message, or `None` if the queue is empty.
+        """
         return self.get(queue, no_ack)
 
     def basic_consume(  # noqa: PLR0913 -- its fields in AMQP
@@ -689,9 +1007,24 @@ class Channel(ChannelState):
         callback: Callable[[Message], object] | None = None, arguments: Arguments = None,
         on_cancel: Callable[[str], object] | None = None,
     ) -> str:  # fmt: skip
-        """`consume`: `callback` gets each message. Returns the consumer tag.
+        """Start a consumer that receives `Message` objects, with py-amqp's signature.
 
-        `no_local` raises `NotImplementedError`: RabbitMQ ignores it.
+        Args:
+            queue: The queue name.
+            consumer_tag: The consumer tag. If it is empty, one is generated.
+            no_local: Must be false.
+            no_ack: Use auto-ack mode.
+            exclusive: Require this to be the queue's only consumer.
+            nowait: Ignored.
+            callback: Called from `drain_events` with each message.
+            arguments: Consumer arguments.
+            on_cancel: Called with the consumer tag if the broker cancels the consumer.
+
+        Returns:
+            The consumer tag.
+
+        Raises:
+            NotImplementedError: `no_local` is true. RabbitMQ would ignore it.
         """
         if no_local:
             raise NotImplementedError("no_local=True: RabbitMQ does not have it, nor does this")
@@ -707,19 +1040,38 @@ class Channel(ChannelState):
         )  # fmt: skip
 
     def basic_cancel(self, consumer_tag: str, nowait: bool = False) -> None:
-        """`cancel`."""
+        """Cancel a consumer. This is `cancel` with py-amqp's signature.
+
+        Args:
+            consumer_tag: The consumer tag.
+            nowait: Ignored.
+        """
         self.cancel(consumer_tag)
 
     def basic_ack(self, delivery_tag: int, multiple: bool = False) -> None:
-        """`ack`."""
+        """Acknowledge a delivery. This is py-amqp's name for `ack`.
+
+        Args:
+            delivery_tag: The tag of the delivery.
+            multiple: Also acknowledge all earlier deliveries on this channel.
+        """
         self.ack(delivery_tag, multiple)
 
     def basic_reject(self, delivery_tag: int, requeue: bool = False) -> None:
-        """`reject`."""
+        """Reject a delivery. This is py-amqp's name for `reject`.
+
+        Args:
+            delivery_tag: The tag of the delivery.
+            requeue: Requeue the message instead of dead-lettering or dropping it.
+        """
         self.reject(delivery_tag, requeue)
 
     def basic_recover(self, requeue: bool = True) -> None:
-        """`recover`. RabbitMQ refuses `requeue=False`, and closes the connection."""
+        """Requeue the channel's unacked messages. This is py-amqp's name for `recover`.
+
+        Args:
+            requeue: Must be true. RabbitMQ closes the connection otherwise.
+        """
         self.recover(requeue)
 
     basic_recover_async = basic_recover
@@ -727,13 +1079,23 @@ class Channel(ChannelState):
     def basic_qos(
         self, prefetch_size: int = 0, prefetch_count: int = 0, a_global: bool = False
     ) -> None:
-        """`qos`."""
+        """Set the prefetch limit. This is `qos` with py-amqp's signature.
+
+        Args:
+            prefetch_size: Must be 0.
+            prefetch_count: The maximum number of unacked deliveries. 0 means no limit.
+            a_global: Apply the limit to the channel as a whole instead of to each consumer.
+        """
         self.qos(prefetch_count, a_global, prefetch_size)
 
     def flow(self, active: bool) -> None:
-        """`channel.flow`: there is only `True`, which changes nothing.
+        """Accept `channel.flow` for compatibility. Use `qos` to limit deliveries.
 
-        Raises `NotImplementedByBroker` for False, which RabbitMQ refuses; use `qos` instead.
+        Args:
+            active: Must be true, which has no effect.
+
+        Raises:
+            NotImplementedByBroker: `active` is false. RabbitMQ cannot pause a channel.
         """
         if not active:
             raise NotImplementedByBroker("active=false", "channel.flow")
@@ -741,14 +1103,14 @@ class Channel(ChannelState):
     # -- the end
 
     def release(self) -> None:
-        """Close it, or give it back to its pool."""
+        """Return the channel to its pool, or close it if it has no pool."""
         if self.pool is None:
             self.close()
         else:
             self.pool.release(self)
 
     def close(self) -> None:
-        """Close the channel; its unacked messages go back to their queues. Twice does nothing."""
+        """Close the channel and requeue its unacked messages. Closing it again has no effect."""
         self.connection.channels.discard(self)
         raw = self.current
         if self.ended:  # it is not opened again: what is called now hears that it is closed
@@ -760,7 +1122,7 @@ class Channel(ChannelState):
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Close it, or give it back to its pool."""
+        """Return the channel to its pool, or close it if it has no pool."""
         self.release()
 
     def __repr__(self) -> str:

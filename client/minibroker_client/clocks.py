@@ -1,7 +1,8 @@
-"""The order of events in programs whose clocks differ: Lamport's logical clock.
+"""Lamport logical clocks, which order events across processes whose system clocks differ.
 
-Each program counts its events, sends the count along, and goes on from the highest that it has
-seen. What has the lower count cannot have come of what has the higher one.
+Each process counts its events, sends the counter with its messages, and continues from the highest
+value that it has seen. An event with a lower value cannot have been caused by an event with a
+higher one.
 """
 
 from __future__ import annotations
@@ -23,9 +24,10 @@ class _Event(NamedTuple):
 
 
 class timetuple(_Event):  # noqa: N801 -- Kombu's name
-    """When an event was: by its count, those with the same one by the `id` of the program.
+    """A sortable event time, for use in a heap.
 
-    The time since 1970 counts where a count is missing. For a heap.
+    Events are ordered by logical clock value, then by process `id`. If either clock value is
+    missing, they are ordered by Unix timestamp.
     """
 
     __slots__ = ()
@@ -46,7 +48,7 @@ class timetuple(_Event):  # noqa: N801 -- Kombu's name
 
 
 class LamportClock:
-    """A count of events: `forward` before one is sent, `adjust` when one has come. Thread-safe."""
+    """A thread-safe Lamport clock. Call `forward` before sending and `adjust` after receiving."""
 
     def __init__(
         self,
@@ -57,17 +59,19 @@ class LamportClock:
         self.mutex = Lock()
 
     def forward(self) -> int:
-        """Count an event of this program. Returns the new value."""
+        """Advance the clock for a local event and return the new value."""
         return self.adjust(0)
 
     def adjust(self, other: int) -> int:
-        """Count an event that came with another program's value. Returns the new one."""
+        """Advance the clock past a value received from another process and return the new value."""
         with self.mutex:
             self.value = max(self.value, other) + 1
             return self.value
 
     def sort_heap(self, h: Sequence[tuple[Any, ...]]) -> tuple[Any, ...]:
-        """The first event of a sorted list of `(count, id, …)`: of equal counts the lowest id."""
+        """Return the earliest event in a sorted list of `(clock, id, …)`; the lowest
+        id wins ties.
+        """
         return min(takewhile(lambda event: event[0] == h[0][0], h), key=lambda event: event[1])
 
     def __str__(self) -> str:

@@ -1,4 +1,4 @@
-"""What applications share: declaring once, draining in loops, replies."""
+"""Helpers for declaring entities once, draining events in a loop, and request/reply."""
 
 from __future__ import annotations
 
@@ -49,27 +49,54 @@ PREFETCH_COUNT_MAX = 0xFFFF
 
 @cache
 def get_node_id() -> int:
-    """A number that this process was given by chance."""
+    """Return a random integer that identifies this node. It is generated once per process."""
     return uuid4().int
 
 
 def generate_oid(node_id: int, process_id: int, thread_id: int, instance: object) -> str:
-    """An id like that of `uuid`, always the same for the same four."""
+    """Derive a stable UUID from a node, process, thread and object.
+
+    Args:
+        node_id: The result of `get_node_id`.
+        process_id: The process ID.
+        thread_id: The thread identifier.
+        instance: The object to identify. Only its `id()` is used.
+
+    Returns:
+        A UUID string that is always the same for the same arguments.
+    """
     who = f"{node_id:x}-{process_id:x}-{thread_id:x}-{id(instance):x}"
     return str(uuid5(NAMESPACE_OID, who))
 
 
 def oid_from(instance: object, threads: bool = True) -> str:
-    """The id of an object in this process, and in this thread unless told otherwise."""
+    """Derive a stable UUID for an object in the current process.
+
+    Args:
+        instance: The object to identify.
+        threads: Return a different ID in each thread.
+
+    Returns:
+        A UUID string.
+    """
     thread = threading.get_ident() if threads else 0
     return generate_oid(get_node_id(), os.getpid(), thread, instance)
 
 
 class Broadcast(Queue):
-    """A queue of its own for each consumer, bound to a fanout exchange: all of them get all.
+    """A queue bound to a fanout exchange, so that every consumer receives every message.
 
-    `name` names the exchange. The queue has a unique name unless `queue` gives one (`unique` makes
-    that one unique, too), and is deleted with its last consumer.
+    By default each instance has a unique queue name, and the queue is deleted when its last
+    consumer is cancelled.
+
+    Args:
+        name: The name of the fanout exchange.
+        queue: The queue name. By default it is `bcast.` followed by a UUID.
+        unique: Append a UUID to `queue`.
+        auto_delete: Delete the queue when its last consumer is cancelled.
+        exchange: An exchange to use instead of creating one from `name`.
+        alias: A name for the application's own use. Defaults to `name`.
+        **kwargs: Further arguments for `Queue`.
     """
 
     def __init__(
@@ -82,7 +109,6 @@ class Broadcast(Queue):
         alias: str | None = None,
         **kwargs: Any,
     ) -> None:
-        """Further keyword arguments are those of `Queue`."""
         if unique or not queue:
             queue = f"{queue or 'bcast'}.{uuid()}"
         super().__init__(
@@ -95,7 +121,15 @@ class Broadcast(Queue):
 
 
 def declaration_cached(entity: Exchange | Queue, channel: Channel) -> bool:
-    """Whether `maybe_declare` has declared it on the channel's connection."""
+    """Check whether `maybe_declare` has cached a declaration.
+
+    Args:
+        entity: The exchange or queue.
+        channel: A channel of the connection whose cache is checked.
+
+    Returns:
+        `True` if the entity is cached as declared on that connection.
+    """
     return hash(entity) in channel.connection.declared_entities
 
 
@@ -105,14 +139,26 @@ def maybe_declare(
     retry: bool = False,
     **retry_policy: Any,
 ) -> bool:
-    """Declare an exchange or queue unless this connection has done so; True if it did now.
+    """Declare an exchange or queue unless it has already been declared on this connection.
 
-    Once means by name, as in Kombu. What may go by itself (auto-delete, expiring) and what has no
-    name yet is declared each time, and all once more when the connection knows that something was
-    deleted. With `retry`, `retry_policy` is that of `Connection.ensure`.
+    As in Kombu, declarations are cached by name. Auto-delete, expiring and unnamed entities are
+    declared every time. The cache is cleared when the connection detects that a queue or exchange
+    was deleted.
+
+    Args:
+        entity: The exchange or queue.
+        channel: The channel or connection to use. Defaults to the entity's own channel.
+        retry: Reconnect and retry if the declaration fails with a recoverable error.
+        **retry_policy: Arguments for `Connection.ensure`, used with `retry`.
+
+    Returns:
+        `True` if the entity was declared now, `False` if it was cached.
+
+    Raises:
+        NotBoundError: No channel was given and the entity is unbound.
     """
     if isinstance(channel, Channel) and _is_declared(entity, channel):
-        return False  # without the copy that binding makes
+        return False  # Checked first to avoid the copy that `bind` makes.
     bound = entity.bind(entity.channel if channel is None else channel)
     once = _declare_once
     if retry:
@@ -128,7 +174,8 @@ def _declare_once(entity: Exchange | Queue) -> bool:
         return False
     entity.declare(channel=channel)
     if entity.can_cache_declaration:
-        channel.connection.declared_entities.add(hash(entity))  # of the name that it has now
+        # Hash again: the broker may have just generated the name.
+        channel.connection.declared_entities.add(hash(entity))
     return True
 
 
@@ -143,10 +190,19 @@ def eventloop(
     timeout: float | None = None,
     ignore_timeouts: bool = False,
 ) -> Iterator[None]:
-    """Drain events for ever, or `limit` times, yielding after each one.
+    """Call `drain_events` in a loop.
 
-    `timeout` is for each event, in seconds; `TimeoutError` ends the loop unless ignored (a timeout
-    counts as one of the `limit`).
+    Args:
+        conn: The connection to drain.
+        limit: The maximum number of iterations, including timeouts. `None` means no limit.
+        timeout: Maximum time to wait for each event, in seconds.
+        ignore_timeouts: Continue after a timeout instead of raising.
+
+    Yields:
+        `None`, after each event.
+
+    Raises:
+        TimeoutError: No event arrived within `timeout` and `ignore_timeouts` is false.
     """
     for _ in range(limit) if limit else count():
         try:
@@ -164,10 +220,20 @@ def drain_consumer(
     timeout: float | None = None,
     callbacks: Iterable[Callable[[Any, Message], object]] | None = None,
 ) -> Iterator[tuple[Any, Message]]:
-    """Consume up to `limit` events and yield `(body, message)` of each message among them.
+    """Start a consumer and iterate over its messages.
 
-    `callbacks` are called as well, after the consumer's own were replaced. A timeout is skipped.
-    When this ends, or a loop over it does, what was not yielded is back in the queue.
+    When the iteration ends, including by `break`, the consumer is cancelled and prefetched messages
+    that were not yielded are requeued.
+
+    Args:
+        consumer: The consumer. Its own callbacks are replaced.
+        limit: The maximum number of events to wait for. `None` means no limit.
+        timeout: Maximum time to wait for each event, in seconds. A timeout counts toward `limit`
+            and raises no error.
+        callbacks: Functions called with `(body, message)` before each message is yielded.
+
+    Yields:
+        `(body, message)` for each message.
     """
     received: deque[tuple[Any, ReceivedMessage]] = deque()
     called = list(callbacks or ())
@@ -205,7 +271,20 @@ def itermessages(
     callbacks: Iterable[Callable[[Any, Message], object]] | None = None,
     **kwargs: Any,
 ) -> Iterator[tuple[Any, Message]]:
-    """`drain_consumer` with a new consumer of a queue; `kwargs` are the consumer's."""
+    """Create a consumer for a queue and iterate over its messages, using `drain_consumer`.
+
+    Args:
+        conn: The connection.
+        channel: The channel to consume on. `None` uses the default channel.
+        queue: The queue to consume from.
+        limit: The maximum number of events to wait for. `None` means no limit.
+        timeout: Maximum time to wait for each event, in seconds.
+        callbacks: Functions called with `(body, message)` before each message is yielded.
+        **kwargs: Further arguments for `Consumer`.
+
+    Returns:
+        An iterator of `(body, message)` pairs.
+    """
     consumer = conn.Consumer(queues=[queue], channel=channel, **kwargs)
     return drain_consumer(consumer, limit=limit, timeout=timeout, callbacks=callbacks)
 
@@ -219,9 +298,19 @@ def send_reply(
     retry_policy: dict[str, Any] | None = None,
     **props: Any,
 ) -> None:
-    """Answer a request where its `reply_to` says, with its correlation id and serializer.
+    """Publish a reply to a request, with the request's correlation ID and serializer.
 
-    `KeyError` when it has no `reply_to`. `props` are further arguments of `publish`.
+    Args:
+        exchange: The exchange to publish the reply to.
+        req: The request. Its `reply_to` property becomes the routing key.
+        msg: The body of the reply.
+        producer: The producer to publish with.
+        retry: Reconnect and retry if publishing fails with a recoverable error.
+        retry_policy: Arguments for `Connection.ensure`, used with `retry`.
+        **props: Further arguments for `Producer.publish`.
+
+    Raises:
+        KeyError: The request has no `reply_to` property.
     """
     answer: dict[str, Any] = {
         "routing_key": req.properties["reply_to"],
@@ -235,7 +324,19 @@ def send_reply(
 def collect_replies(
     conn: Connection, channel: Channel | None, queue: Queue, *args: Any, **kwargs: Any
 ) -> Iterator[Any]:
-    """The bodies that come to a reply queue; arguments as for `itermessages`. Without acks."""
+    """Iterate over the replies that arrive in a queue.
+
+    Args:
+        conn: The connection.
+        channel: The channel to consume on. `None` uses the default channel.
+        queue: The reply queue.
+        *args: Further positional arguments for `itermessages`.
+        **kwargs: Further keyword arguments for `itermessages`. `no_ack` defaults to true; if it is
+            false, each reply is acked before it is yielded.
+
+    Yields:
+        The decoded body of each reply.
+    """
     no_ack = kwargs.setdefault("no_ack", True)
     for body, message in itermessages(conn, channel, queue, *args, **kwargs):
         if not no_ack:
@@ -246,10 +347,17 @@ def collect_replies(
 def ignore_errors(
     conn: Any, fun: Callable[..., Any] | None = None, *args: Any, **kwargs: Any
 ) -> AbstractContextManager[None] | Any:
-    """Ignore connection and channel errors, for cleaning up.
+    """Suppress connection and channel errors, typically during cleanup.
 
-    With `fun` it is called with the arguments, and its result (None after an error) returned;
-    without, this is a context manager. `conn` has `connection_errors` and `channel_errors`.
+    Args:
+        conn: Any object with `connection_errors` and `channel_errors` attributes.
+        fun: The function to call. Omit it to get a context manager.
+        *args: Positional arguments for `fun`.
+        **kwargs: Keyword arguments for `fun`.
+
+    Returns:
+        The result of `fun`, or `None` if an error was suppressed. Without `fun`, a context manager
+        that suppresses the errors.
     """
     ignoring = suppress(*conn.connection_errors, *conn.channel_errors)
     if fun is None:
@@ -264,7 +372,13 @@ def revive_connection(
     channel: Channel,
     on_revive: Callable[[Channel], object] | None = None,
 ) -> None:
-    """Tell a function, if there is one, of the channel that a connection came back with."""
+    """Pass the new channel to an `on_revive` callback after a reconnect.
+
+    Args:
+        connection: Unused.
+        channel: The new channel.
+        on_revive: The callback. If it is `None`, nothing happens.
+    """
     if on_revive is not None:
         on_revive(channel)
 
@@ -278,7 +392,20 @@ def insured(
     on_revive: Callable[[Channel], object] | None = None,
     **opts: Any,
 ) -> Any:
-    """Call `fun(*args, connection=…, channel=…, **kwargs)` on a pooled connection, with retries."""
+    """Call a function with a pooled connection, retrying after connection and channel errors.
+
+    Args:
+        pool: The pool to acquire the connection from.
+        fun: Called as `fun(*args, connection=…, channel=…, **kwargs)`.
+        args: Positional arguments for `fun`.
+        kwargs: Keyword arguments for `fun`.
+        errback: Called with `(error, seconds)` after each failure.
+        on_revive: Called with the new channel before each retry.
+        **opts: Further arguments for `Connection.ensure`.
+
+    Returns:
+        The result of `fun`.
+    """
     with pool.acquire(block=True) as conn:
         conn.ensure_connection(errback=errback)
         ensured = conn.autoretry(
@@ -289,9 +416,13 @@ def insured(
 
 
 class QoS:
-    """A prefetch count that any thread may change and one thread tells the broker.
+    """A thread-safe prefetch count: any thread can change it, and one sends it to the broker.
 
-    `callback(prefetch_count=…)` sets it: `Consumer.qos`, for example. 0 means no limit.
+    Args:
+        callback: Called as `callback(prefetch_count=…)` to apply the value, for example
+            `Consumer.qos`.
+        initial_value: The initial prefetch count. 0 means no limit.
+        max_prefetch: The upper bound for `increment_eventually`. `None` means no bound.
     """
 
     def __init__(
@@ -300,7 +431,6 @@ class QoS:
         initial_value: int,
         max_prefetch: int | None = None,
     ) -> None:
-        """`max_prefetch` bounds `increment_eventually`; None: no bound."""
         self.callback = callback
         self.value = initial_value or 0
         self.prev: int | None = None
@@ -308,7 +438,14 @@ class QoS:
         self._mutex = threading.RLock()
 
     def increment_eventually(self, n: int = 1) -> int:
-        """Raise the value, to take effect with `update`. No limit stays no limit."""
+        """Increase the prefetch count at the next `update`. A count of 0 (no limit) is unchanged.
+
+        Args:
+            n: The amount to add.
+
+        Returns:
+            The new count.
+        """
         with self._mutex:
             if self.value:
                 raised = self.value + max(n, 0)
@@ -316,20 +453,34 @@ class QoS:
             return self.value
 
     def decrement_eventually(self, n: int = 1) -> int:
-        """Lower the value, but not below 1, to take effect with `update`."""
+        """Decrease the prefetch count at the next `update`. A count of 0 (no limit) is unchanged.
+
+        Args:
+            n: The amount to subtract. The count does not drop below 1.
+
+        Returns:
+            The new count.
+        """
         with self._mutex:
             if self.value:
                 self.value = max(self.value - n, 1)
             return self.value
 
     def set(self, pcount: int) -> int:
-        """Tell the broker, if it is another value than last time. Above 65,535 means no limit."""
+        """Send a prefetch count to the broker, unless it equals the last one sent.
+
+        Args:
+            pcount: The count. A value above 65,535 is sent as 0 (no limit).
+
+        Returns:
+            `pcount`.
+        """
         if pcount != self.prev:
             self.callback(prefetch_count=pcount if pcount <= PREFETCH_COUNT_MAX else 0)
             self.prev = pcount
         return pcount
 
     def update(self) -> int:
-        """Tell the broker the current value."""
+        """Send the current prefetch count to the broker if it has changed, and return it."""
         with self._mutex:
             return self.set(self.value)

@@ -1,6 +1,6 @@
-"""Producers and consumers by Carrot's names, for programs that are older than Kombu.
+"""Producers and consumers with the API of Carrot, the library that preceded Kombu.
 
-What they have as attributes of the class can be given as arguments, too.
+Settings can be given either as class attributes or as constructor arguments.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ entry_to_queue = Queue.from_dict
 
 
 class Publisher(Producer):
-    """A `Producer` that is given the name of its exchange, and what kind it is."""
+    """A `Producer` that builds its exchange from a name, a type and durability flags."""
 
     exchange: Any = ""
     exchange_type: str = "direct"
@@ -41,7 +41,7 @@ class Publisher(Producer):
         channel: Channel | None = None,
         **kwargs: Any,
     ) -> None:
-        """`kwargs` are those of `Producer`."""
+        """Create the publisher. `kwargs` are passed to `Producer`."""
         _set_given(self, exchange_type=exchange_type, durable=durable, auto_delete=auto_delete)
         made = exchange or type(self).exchange
         if not isinstance(made, Exchange):
@@ -52,35 +52,35 @@ class Publisher(Producer):
         self.exchange = self._exchange
 
     def send(self, *args: Any, **kwargs: Any) -> None:
-        """The same as `publish`."""
+        """Publish a message. This is Carrot's name for `publish`."""
         self.publish(*args, **kwargs)
 
     @property
     def backend(self) -> Channel:
-        """Its channel."""
+        """The publisher's channel."""
         return self.channel
 
 
 class _CarrotConsumer(consumers.Consumer):
-    """What the two kinds of consumers share: a channel of their own, and ways to wait."""
+    """The base class of `Consumer` and `ConsumerSet`: channel ownership and blocking iteration."""
 
     backend: Channel
     _own = True
-    """Whether the channel was opened for it."""
+    """Whether the consumer opened the channel itself and must close it."""
 
     def iterconsume(self, limit: int | None = None, no_ack: bool | None = None) -> Iterator[None]:
-        """Consume, and yield after each event, `limit` times or for ever."""
+        """Start consuming and yield after each event, at most `limit` times if a limit is given."""
         self.consume(no_ack)
         for _ in range(limit) if limit else count():
             self.backend.connection.drain_events()
             yield
 
     def discard_all(self) -> int:
-        """The same as `purge`."""
+        """Purge the consumer's queues and return the number of messages removed."""
         return self.purge()
 
     def close(self) -> None:
-        """Stop consuming, and close the channel if it is its own."""
+        """Cancel the consumer, and close the channel if the consumer opened it."""
         self.cancel()
         if self._own:
             self.backend.close()
@@ -93,7 +93,7 @@ class _CarrotConsumer(consumers.Consumer):
 
 
 class Consumer(_CarrotConsumer):
-    """A consumer of one queue, which it is given the name of, with its binding."""
+    """A consumer that builds its queue, exchange and binding from their names."""
 
     queue: str = ""
     exchange: str = ""
@@ -115,7 +115,7 @@ class Consumer(_CarrotConsumer):
         auto_delete: bool | None = None,
         **kwargs: Any,
     ) -> None:
-        """`kwargs` are those of Kombu's `Consumer`."""
+        """Open a channel and create the consumer. `kwargs` go to `minibroker_client.Consumer`."""
         _set_given(
             self, queue=queue or None, exchange=exchange or None, routing_key=routing_key or None,
             exchange_type=exchange_type, durable=durable, exclusive=exclusive,
@@ -132,7 +132,7 @@ class Consumer(_CarrotConsumer):
         super().__init__(self.backend, [declared], **kwargs)
 
     def fetch(self, no_ack: bool | None = None, enable_callbacks: bool = False) -> Message | None:
-        """The first ready message, or None; the callbacks get it if they are enabled."""
+        """Fetch one message, or `None`. With `enable_callbacks`, also pass it to the callbacks."""
         message = self.queues[0].get(self.no_ack if no_ack is None else no_ack)
         if message is not None and enable_callbacks:
             self.receive(message.payload, message)
@@ -141,7 +141,10 @@ class Consumer(_CarrotConsumer):
     def iterqueue(
         self, limit: int | None = None, infinite: bool = False
     ) -> Iterator[Message | None]:
-        """The ready messages, `limit` at most; with `infinite` None where there is none yet."""
+        """Yield at most `limit` ready messages.
+
+        Iteration stops when the queue is empty. With `infinite`, it yields `None` and continues.
+        """
         for _ in range(limit) if limit else count():
             message = self.fetch()
             if message is None and not infinite:
@@ -152,12 +155,12 @@ class Consumer(_CarrotConsumer):
         return self.iterqueue(infinite=True)
 
     def wait(self, limit: int | None = None) -> list[None]:
-        """Consume until `limit` events have come."""
+        """Consume until `limit` events have been handled."""
         return list(self.iterconsume(limit))
 
 
 class ConsumerSet(_CarrotConsumer):
-    """A consumer of several queues: those of other consumers, or described in dicts."""
+    """A consumer of several queues, which are taken from other consumers or described by dicts."""
 
     def __init__(
         self,
@@ -167,7 +170,10 @@ class ConsumerSet(_CarrotConsumer):
         channel: Channel | None = None,
         **kwargs: Any,
     ) -> None:
-        """A channel that is given stays open. `kwargs` are those of Kombu's `Consumer`."""
+        """Create the consumer. `kwargs` are passed to `minibroker_client.Consumer`.
+
+        If `channel` is given, `close` leaves it open.
+        """
         self._own = channel is None
         self.backend = channel or connection.channel()
         queues = [queue for each in consumers or () for queue in each.queues]
@@ -175,17 +181,17 @@ class ConsumerSet(_CarrotConsumer):
         super().__init__(self.backend, queues, **kwargs)
 
     def add_consumer(self, consumer: consumers.Consumer) -> None:
-        """Consume from the queues of another one, too."""
+        """Add the queues of another consumer."""
         for queue in consumer.queues:
             self.add_queue(queue)
 
     def add_consumer_from_dict(self, queue: str, **options: Any) -> Queue:
-        """Consume from another queue, too; `options` are those of `Queue.from_dict`."""
+        """Add a queue built by `Queue.from_dict(queue, **options)` and return it."""
         return self.add_queue(Queue.from_dict(queue, **options))
 
 
 def _set_given(target: object, **given: Any) -> None:
-    """Set what was given; the rest is the class's."""
+    """Set each attribute whose value is not `None`, leaving class defaults for the rest."""
     for name, value in given.items():
         if value is not None:
             setattr(target, name, value)

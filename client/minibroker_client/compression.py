@@ -1,14 +1,14 @@
-"""Compressed bodies: the registry of compressions, and decompression within a limit.
+"""Compression of message bodies: the codec registry and size-limited decompression.
 
-Names, signatures and content types are Kombu's (lz4 is an addition). A body is one compressed
-stream: a cut one and one with bytes after its end are refused.
+Names, signatures and content types match Kombu's; lz4 is an addition. A body must be exactly one
+compressed stream. A truncated stream or trailing data is rejected.
 
-A few kilobytes can be made to decompress into gigabytes. Every built-in decoder therefore stops
-when its output passes a limit: `max_size` of the call, or `registry.max_size` for the process.
+A few kilobytes can be crafted to decompress into gigabytes. Every built-in decoder therefore stops
+when its output exceeds a limit: the call's `max_size`, or the process-wide `registry.max_size`.
 
-Registering changes a table of the process; do it at start-up. The rest is thread-safe. Installed
-packages add theirs by entry points of the group `minibroker.compressions`, which lead to what
-`register` takes.
+Registering a codec changes process-wide state, so do it at startup. Everything else is thread-safe.
+Installed packages can add codecs through the entry point group `minibroker.compressions`. Each
+entry point refers to a tuple of arguments for `register`.
 """
 
 from __future__ import annotations
@@ -49,18 +49,20 @@ __all__ = [
 
 GROUP = "minibroker.compressions"
 DEFAULT_MAX_SIZE = 128 * 1024 * 1024
-"""Bytes that a compressed body may grow to, unless somebody says otherwise."""
+"""The default limit on the size of a decompressed body, in bytes."""
 
 
 class CompressionRegistry:
-    """Compressions by content type and by alias.
+    """A registry of compression codecs, looked up by content type or alias.
 
-    `max_size` is the limit in bytes for what a body decompresses to, where a call gives none; set
-    it at start-up.
+    The attribute `max_size` is the default limit on the size of a decompressed body, in bytes. Set
+    it at startup.
+
+    Args:
+        group: The entry point group in which installed packages provide more codecs.
     """
 
     def __init__(self, group: str | None = None) -> None:
-        """`group` names the entry points of what installed packages offer."""
         self.max_size = DEFAULT_MAX_SIZE
         self._group = group
         self._aliases: dict[str, str] = {}
@@ -74,10 +76,16 @@ class CompressionRegistry:
         content_type: str,
         aliases: Iterable[str] | None = None,
     ) -> None:
-        """Add a compression, or replace the one of that content type.
+        """Register a codec, replacing any codec with the same content type.
 
-        `decoder` takes the body and no limit: its result is measured when it is there. Use
-        `register_bounded` for one that can stop early.
+        The size limit is checked only after `decoder` has returned. Use `register_bounded` for a
+        decoder that can stop early.
+
+        Args:
+            encoder: A function that compresses bytes.
+            decoder: A function that decompresses bytes.
+            content_type: The value of the `compression` header for this codec.
+            aliases: Short names for the codec, such as `zlib`.
         """
         self.register_bounded(
             encoder, partial(_decode_then_measure, decoder), content_type, aliases or ()
@@ -90,9 +98,14 @@ class CompressionRegistry:
         content_type: str,
         aliases: Iterable[str] = (),
     ) -> None:
-        """Add a compression whose `decoder(body, max_size)` stops by itself.
+        """Register a codec whose decoder enforces the size limit itself.
 
-        It raises `DecompressedTooLarge` when its output passes `max_size` bytes.
+        Args:
+            encoder: A function that compresses bytes.
+            decoder: Called as `decoder(body, max_size)`. It must raise `DecompressedTooLarge` when
+                its output exceeds `max_size` bytes.
+            content_type: The value of the `compression` header for this codec.
+            aliases: Short names for the codec.
         """
         self._codecs[content_type] = encoder, decoder
         self._aliases.update(dict.fromkeys(aliases, content_type))
@@ -103,23 +116,27 @@ class CompressionRegistry:
         content_type: str,
         aliases: Iterable[str],
     ) -> None:
-        """Add a compression whose package is imported when it is first used.
+        """Register a codec whose package is imported on first use.
 
-        `loader` returns what `register_bounded` takes, or raises `CompressionNotInstalled`.
+        Args:
+            loader: Returns `(encoder, decoder)` as for `register_bounded`, or raises
+                `CompressionNotInstalled`.
+            content_type: The value of the `compression` header for this codec.
+            aliases: Short names for the codec.
         """
         self._loaders[content_type] = loader
         self._aliases.update(dict.fromkeys(aliases, content_type))
 
     def discover(self) -> None:
-        """Add what installed packages offer, but for content types that are taken."""
+        """Register the codecs from entry points, skipping content types that are already in use."""
         if self._group is not None:
             for encoder, decoder, content_type, *aliases in offered(self._group).values():
                 if content_type not in self._codecs and content_type not in self._loaders:
                     self.register(encoder, decoder, content_type, *aliases)
-            self._group = None  # last: another thread may ask meanwhile
+            self._group = None  # Cleared last: another thread may look up a codec meanwhile.
 
     def encoders(self) -> list[str]:
-        """The content types that can be used here, those with a missing package left out."""
+        """Return the content types of all usable codecs, omitting any whose package is missing."""
         self.discover()
         for content_type in self._loaders:
             with suppress(CompressionNotInstalled):
@@ -127,24 +144,48 @@ class CompressionRegistry:
         return list(self._codecs)
 
     def get_encoder(self, t: str) -> tuple[Encoder, str]:
-        """The encoder and content type for an alias or content type.
+        """Look up a compression function.
 
-        Raises `CompressionNotInstalled` when it is unknown, or its package is missing.
+        Args:
+            t: An alias or content type.
+
+        Returns:
+            `(encoder, content_type)`.
+
+        Raises:
+            CompressionNotInstalled: The codec is unknown or its package is missing.
         """
         content_type = self._load(t)
         return self._codecs[content_type][0], content_type
 
     def get_decoder(self, t: str) -> Decoder:
-        """A function that undoes a compression, within the process's limit.
+        """Look up a decompression function.
 
-        Raises `CompressionNotInstalled` as `get_encoder` does.
+        Args:
+            t: An alias or content type.
+
+        Returns:
+            A function that decompresses a body, subject to the registry's `max_size`.
+
+        Raises:
+            CompressionNotInstalled: The codec is unknown or its package is missing.
         """
         return partial(self.decompress, content_type=self._load(t))
 
     def compress(self, body: bytes | str, content_type: str) -> tuple[bytes, str]:
-        """Compress a body (`str` as UTF-8): `(bytes, content type for the compression header)`.
+        """Compress a message body.
 
-        Raises `CompressionNotInstalled`, or `EncodeError` for what is not bytes or text.
+        Args:
+            body: The body. A `str` is encoded as UTF-8 first.
+            content_type: The codec's alias or content type.
+
+        Returns:
+            The compressed bytes and the content type for the `compression` header.
+
+        Raises:
+            CompressionNotInstalled: The codec is unknown or its package is missing.
+            EncodeError: The body cannot be compressed, for example because it is not bytes or a
+                string.
         """
         encoder, full_type = self.get_encoder(content_type)
         try:
@@ -153,10 +194,22 @@ class CompressionRegistry:
             raise EncodeError(f"cannot compress as {full_type}: {exc}") from exc
 
     def decompress(self, body: bytes, content_type: str, *, max_size: int | None = None) -> bytes:
-        """Undo a compression, named by alias or content type, up to `max_size` bytes of result.
+        """Decompress a message body.
 
-        `max_size=None` means the process's limit. Raises `DecompressedTooLarge` beyond it,
-        `DecodeError` for what is damaged, cut or followed by more, `CompressionNotInstalled`.
+        Args:
+            body: The compressed bytes.
+            content_type: The codec's alias or content type.
+            max_size: The maximum size of the result, in bytes. `None` uses the registry's
+                `max_size`.
+
+        Returns:
+            The decompressed bytes.
+
+        Raises:
+            CompressionNotInstalled: The codec is unknown or its package is missing.
+            DecompressedTooLarge: The result would exceed the limit.
+            DecodeError: The body is corrupt, is truncated or has trailing data.
+            ValueError: The limit is negative or too large.
         """
         full_type = self._load(content_type)
         limit = self.max_size if max_size is None else max_size
@@ -172,7 +225,9 @@ class CompressionRegistry:
             raise DecodeError(f"cannot decompress {full_type} content: {exc}") from exc
 
     def _load(self, t: str) -> str:
-        """The content type for an alias or content type, which can be used from now on."""
+        """Resolve an alias or content type, load its codec if needed, and return the
+        content type.
+        """
         content_type = self._aliases.get(t, t)
         if content_type not in self._codecs and content_type not in self._loaders:
             self.discover()
@@ -187,11 +242,11 @@ class CompressionRegistry:
         return content_type
 
 
-# --- decoding within a limit ---------------------------------------------------------------------
+# --- Size-limited decoding -----------------------------------------------------------------------
 
 
 class _Decompressor(Protocol):
-    """What bz2, lzma, zlib, lz4 and zstd have in common."""
+    """The interface shared by the bz2, lzma, zlib, lz4 and zstd decompressors."""
 
     @property
     def eof(self) -> bool: ...
@@ -221,7 +276,7 @@ def _decode_then_measure(decoder: Decoder, body: Any, max_size: int) -> bytes:
 
 
 def _decode_once(decompressor: _Decompressor, body: Any, max_size: int) -> bytes:
-    """For a decompressor that lets its buffer grow with the output."""
+    """Decompress in one call, for decompressors that grow their output buffer on demand."""
     found = decompressor.decompress(body, max_size + 1)
     _check_size(len(found), max_size)
     _check_end(decompressor.eof, decompressor.unused_data)
@@ -229,7 +284,7 @@ def _decode_once(decompressor: _Decompressor, body: Any, max_size: int) -> bytes
 
 
 def _zlib_decode(body: Any, max_size: int) -> bytes:
-    # Kombu's "gzip" is the zlib format; 32 + 15 takes that and real gzip from others.
+    # Kombu's "gzip" is really the zlib format. wbits=32+15 accepts both zlib and real gzip.
     return _decode_once(zlib.decompressobj(wbits=47), body, max_size)
 
 
@@ -237,7 +292,8 @@ def _zlib_decode(body: Any, max_size: int) -> bytes:
 
 
 def _lz4_decode(new: Callable[[], _Decompressor], body: Any, max_size: int) -> bytes:
-    # lz4 allocates all it is allowed to write before it writes: 128 MiB for a body of 30 bytes.
+    # lz4 allocates its whole output limit up front (128 MiB for a 30-byte body), so decompress in
+    # steps.
     step = min(max_size + 1, max(65_536, 4 * len(body)))
     decompressor = new()
     parts = [decompressor.decompress(body, step)]
@@ -252,14 +308,14 @@ def _lz4_decode(new: Callable[[], _Decompressor], body: Any, max_size: int) -> b
 
 # --- zstd ----------------------------------------------------------------------------------------
 
-# RFC 8878, 3.1.1.1.2: decoders should take windows of up to 8 MiB.
+# RFC 8878, 3.1.1.1.2: decoders should support windows of up to 8 MiB.
 _MIN_ZSTD_WINDOW_LOG = 23
 # A block is at most 128 KiB of output (RFC 8878, 3.1.1.2.3) from at least 4 bytes of input.
 _ZSTD_MAX_RATIO = 128 * 1024 // 4
 
 
 def _window_log(max_size: int) -> int:
-    """How large a window, as a power of 2, a sender may ask us to allocate."""
+    """Return the base-2 logarithm of the largest zstd window that a sender may request."""
     return min(max(max_size.bit_length(), _MIN_ZSTD_WINDOW_LOG), 27)
 
 
@@ -270,7 +326,7 @@ def _stdlib_zstd_decode(module: Any, body: Any, max_size: int) -> bytes:
 
 
 def _zstandard_decode(module: Any, body: Any, max_size: int) -> bytes:
-    """For the package `zstandard`, which cannot limit its output, but can be fed in pieces."""
+    """Decompress with the `zstandard` package, in small pieces since it has no output limit."""
     _check_size(module.frame_content_size(body), max_size)
     context = module.ZstdDecompressor(max_window_size=1 << _window_log(max_size))
     decompressor = context.decompressobj()
@@ -278,7 +334,7 @@ def _zstandard_decode(module: Any, body: Any, max_size: int) -> bytes:
     size = at = 0
     view = memoryview(body)
     while at < len(view) and not decompressor.eof:
-        # A piece that cannot grow over what is left, if that is not too small to get on with.
+        # Feed only as much as cannot expand past the limit, but at least 64 bytes to make progress.
         piece = max((max_size - size) // _ZSTD_MAX_RATIO, 64)
         parts.append(decompressor.decompress(view[at : at + piece]))
         size += len(parts[-1])
@@ -295,11 +351,11 @@ def _brotli_decode(new: Callable[[], Any], body: Any, max_size: int) -> bytes:
     decompressor = new()
     found: bytes = decompressor.process(body, output_buffer_limit=max_size + 1)
     _check_size(len(found), max_size)
-    _check_end(decompressor.is_finished(), b"")  # brotli itself refuses what follows the end
+    _check_end(decompressor.is_finished(), b"")  # brotli rejects trailing data itself.
     return found
 
 
-# --- packages, imported when first used ----------------------------------------------------------
+# --- Codec packages, imported on first use -------------------------------------------------------
 
 
 def _first_of(names: tuple[str, ...], extra: str) -> Any:
@@ -319,7 +375,7 @@ def _load_lzma() -> Codec:
     lzma = _first_of(("lzma",), "")
 
     def decode(body: Any, max_size: int) -> bytes:
-        # The dictionary is allocated before the first byte comes out; the header may ask for 4 GiB.
+        # lzma allocates its dictionary before producing output, and a header may request 4 GiB.
         memory = max(max_size, DEFAULT_MAX_SIZE)
         return _decode_once(lzma.LZMADecompressor(memlimit=memory), body, max_size)
 
@@ -332,7 +388,7 @@ def _load_lz4() -> Codec:
 
 
 def _load_zstd() -> Codec:
-    # The standard library's (3.14), its backport, which Kombu uses, or the older package.
+    # Try the standard library (3.14), then its backport, which Kombu uses, then `zstandard`.
     module = _first_of(("compression.zstd", "backports.zstd", "zstandard"), "zstd")
     decode = _stdlib_zstd_decode if hasattr(module, "get_frame_info") else _zstandard_decode
     return module.compress, partial(decode, module)
@@ -348,7 +404,7 @@ def _load_brotli() -> Codec:
 
 
 registry = CompressionRegistry(GROUP)
-"""The compressions of this process."""
+"""The process-wide compression registry."""
 
 register = registry.register
 encoders = registry.encoders

@@ -1,7 +1,8 @@
-"""A connection to a broker as an application holds it, with Kombu's names.
+"""The Kombu-compatible `Connection` of the blocking client.
 
-It opens a transport's connection when that is needed, and again after a loss, at the same URL or
-another one. `resilience` restores its channels there, and keeps what is published meanwhile.
+A `Connection` opens a transport connection on first use, and again after a connection loss, at the
+same URL or an alternate. The `resilience` package restores its channels and buffers messages that
+are published in the meantime.
 """
 
 from __future__ import annotations
@@ -77,18 +78,46 @@ class _RetryScope(threading.local):
 
 
 class Connection:
-    """A connection to a broker, opened when it is first needed; `with` closes it.
+    """A connection to a broker. It connects on first use and is thread-safe.
 
-    `hostname` is a URL such as `memory://name`, or several of them (a list, or separated by `;`)
-    to fail over between, or a broker object of this process, which is used and left open. What a
-    URL says wins over the other arguments. `failover_strategy` is "round-robin", "shuffle" or a
-    function that makes an endless iterator of the URLs. `password` may be a function.
-    `connect_timeout` and `heartbeat` are seconds. `login_method` is PLAIN, AMQPLAIN or EXTERNAL.
-    All transports know these options: `confirm_publish` puts the channels in confirm mode;
-    `max_retries`, `interval_start`, `interval_step`, `interval_max`, `connect_retries_timeout`,
-    `errback` and `callback` are for connecting.
+    Use it as a context manager to close it. Values in the URL take precedence over the other
+    arguments.
 
-    `ValueError` for a URL scheme that there is no transport for. Several threads may use it.
+    Args:
+        hostname: A broker URL such as `memory://name` or `amqp://localhost`; several URLs for
+            failover (a list, or a string separated by `;`); or an in-process `Broker`, which stays
+            open when the connection closes.
+        userid: The user name.
+        password: The password, or a function that returns it on each connection attempt.
+        virtual_host: The virtual host. Defaults to `/`.
+        port: The port. Defaults to the transport's standard port.
+        ssl: `True` to use TLS, or a dict of TLS settings such as `ca_certs`.
+        transport: The URL scheme to use if `hostname` has none. Defaults to `amqp`.
+        connect_timeout: The timeout for one connection attempt, in seconds.
+        transport_options: See docs/transport-options.md. On every transport, `confirm_publish`
+            enables publisher confirms, and `max_retries`, `interval_start`, `interval_step`,
+            `interval_max`, `connect_retries_timeout`, `errback` and `callback` control connection
+            retries.
+        heartbeat: The heartbeat interval, in seconds. `None` accepts the broker's proposal and 0
+            disables heartbeats.
+        failover_strategy: `"round-robin"`, `"shuffle"`, or a function that takes the list of URLs
+            and returns an infinite iterator over them.
+        alternates: More URLs to fail over to.
+        login_method: The SASL mechanism: `PLAIN`, `AMQPLAIN` or `EXTERNAL`.
+
+    Raises:
+        ValueError: A URL is invalid, or no transport supports its scheme.
+
+    Example:
+        ```python
+        from minibroker_client import Connection
+
+        with Connection("memory://") as connection:
+            channel = connection.channel()
+            channel.declare_queue("jobs", durable=True)
+            channel.publish("", "jobs", b"hello")
+            assert channel.get("jobs", no_ack=True).body == b"hello"
+        ```
     """
 
     pool: ConnectionPool | None = None
@@ -96,10 +125,10 @@ class Connection:
     failover_strategies = FAILOVER_STRATEGIES
 
     buffer: Buffer | None = None
-    """The publishes that were not confirmed, if they are kept."""
+    """The buffer of unconfirmed messages, or `None` without the `buffer` transport option."""
 
     is_closed = False
-    """Whether it was closed from here, and not opened since."""
+    """Whether the application has closed the connection and not reopened it since."""
     closings = 0
     """How often the application has closed it: a thread that drains must not reconnect then."""
     _link: TransportConnection | None = None
@@ -116,13 +145,13 @@ class Connection:
     recoverable_channel_errors = KombuTransport.recoverable_channel_errors
 
     login_method: str | None = None
-    """How to log in to AMQP, unless the transport options say it."""
+    """The SASL mechanism for AMQP. The transport option of the same name takes precedence."""
 
     sleep: Callable[[float], object] = staticmethod(time.sleep)
-    """How to wait between attempts, in seconds: for tests."""
+    """The function that sleeps between attempts, given seconds. Tests can replace it."""
 
     monotonic: Callable[[], float] = staticmethod(monotonic)
-    """What time it is, in seconds: for tests."""
+    """The function that returns the monotonic time in seconds. Tests can replace it."""
 
     transport_of: Callable[[str], Transport] = staticmethod(get_transport)
     """Which transport speaks a URL scheme."""
@@ -215,13 +244,17 @@ class Connection:
 
     @property
     def connected(self) -> bool:
-        """Whether there is an open connection."""
+        """Whether the connection is currently open."""
         return self._link is not None and not self._link.closed
 
     def connect(self) -> Self:
-        """Connect now, unless it is connected: one attempt, for each alternate if there are any.
+        """Connect if not already connected, trying each URL once.
 
-        Raises the transport's own error.
+        If every attempt fails, the transport's own error is raised. Use `ensure_connection` to
+        retry.
+
+        Returns:
+            The connection itself.
         """
         return self.ensure_connection(max_retries=0, reraise_as_library_errors=False)
 
@@ -236,15 +269,29 @@ class Connection:
         reraise_as_library_errors: bool = True,
         timeout: float | None = None,
     ) -> Self:
-        """Connect unless connected, trying again and the alternates in turn.
+        """Connect if not already connected, retrying and failing over as needed.
 
-        A connection that the other side has closed counts as none.
+        A connection that the broker has closed counts as not connected. Each URL is tried at least
+        once, and each attempt takes at most `connect_timeout`. The client waits only after a full
+        round of URLs has failed.
 
-        After each failure `errback(error, seconds)` is called, and after each round of all
-        alternates it waits: `interval_start` seconds, then `interval_step` more each time up to
-        `interval_max`; `callback` is called every second. `max_retries` (None: no limit) and
-        `timeout` seconds in all end it with `OperationalError`, or the transport's own error, but
-        not before each alternate had its turn. One attempt takes `connect_timeout` at most.
+        Args:
+            errback: Called with `(error, seconds)` after each failure that will be retried.
+                `seconds` is the delay before the next attempt.
+            max_retries: The maximum number of retries. `None` means no limit.
+            interval_start: The first delay, in seconds.
+            interval_step: The amount added to each further delay, in seconds.
+            interval_max: The maximum delay, in seconds.
+            callback: Called about once per second while waiting.
+            reraise_as_library_errors: Wrap the final error in `OperationalError`. If false, the
+                transport's own error is raised.
+            timeout: The time limit for all attempts together, in seconds.
+
+        Returns:
+            The connection itself.
+
+        Raises:
+            OperationalError: `max_retries` or `timeout` was reached.
         """
         self.notice_loss()
         if self.connected and not self._restoring:  # else it waits for the thread that does that
@@ -383,11 +430,17 @@ class Connection:
         return {**options, "timeout": timeout}
 
     def drain_events(self, timeout: float | None = None) -> None:
-        """Wait for one event, up to `timeout` seconds (None: for ever), and deal with it.
+        """Wait for one event and handle it. A delivery is passed to its consumer's callbacks.
 
-        A delivery goes to its consumer's callbacks. `TimeoutError` (Python's `socket.timeout` is
-        the same) when nothing came. A lost connection is raised, or with the transport option
-        `recover` made again, within the timeout, as the options for connecting say.
+        If the connection is lost, the transport's error is raised. With the transport option
+        `recover`, the client instead reconnects within the timeout, using the retry settings in the
+        transport options.
+
+        Args:
+            timeout: Maximum time to wait, in seconds. `None` waits indefinitely.
+
+        Raises:
+            TimeoutError: No event arrived in time. `socket.timeout` is the same class.
         """
         if not self.recovers:
             self._drain(timeout)
@@ -452,7 +505,7 @@ class Connection:
     # -- channels
 
     def channel(self) -> Channel:
-        """Open a new channel, connecting if need be."""
+        """Open and return a new channel, connecting first if necessary."""
         self.connect()
         return self._new_channel()
 
@@ -463,12 +516,13 @@ class Connection:
 
     @property
     def default_channel(self) -> Channel:
-        """The channel that stands for the connection where one is needed.
+        """The channel that is used when the connection is passed in place of a channel.
 
-        Opened on first use, and anew when it or the connection was closed. Connecting is retried as
-        `transport_options` say (Kombu's names: `max_retries`, `interval_start` …), or as the call
-        says that needs it (see `ensure`), for at most `connect_retries_timeout` seconds. Without
-        that and `max_retries` it ends after `connect_timeout`.
+        It is opened on first use, and again after the channel or the connection was closed.
+        Connection attempts follow the retry settings in `transport_options` (`max_retries`,
+        `interval_start` and so on), or the retry policy of the current call (see `ensure`), for at
+        most `connect_retries_timeout` seconds. If neither that option nor `max_retries` is set,
+        they stop after `connect_timeout`.
         """
         channel = self._default_channel
         if channel is not None and (channel.ended or not channel.closed) and self.connected:
@@ -519,11 +573,21 @@ class Connection:
         self._drain(timeout)
 
     def wait_for_confirms(self, timeout: float | None = None) -> None:
-        """Wait until all that was published is confirmed: see `confirm_window` and `buffer`.
+        """Block until the broker has confirmed every message published on this connection.
 
-        With a buffer it connects anew as often as it takes. `TimeoutError` after `timeout` seconds,
-        `MessageNacked` when the broker refused a message, `RecoverableConnectionError` when a
-        channel or the connection was closed before there was an answer.
+        Use this with the transport option `confirm_window` or `buffer`. With a buffer, the client
+        reconnects as often as necessary.
+
+        Args:
+            timeout: Maximum time to wait, in seconds. Without a buffer it applies to each channel.
+                `None` waits indefinitely.
+
+        Raises:
+            MessageNacked: The broker rejected a message.
+            MessageReturned: A mandatory message was unroutable and no callback handled it.
+            RecoverableConnectionError: A channel or the connection closed before all confirms
+                arrived.
+            TimeoutError: The timeout expired first.
         """
         if self.buffer is not None:
             self.buffer.flush(timeout)
@@ -533,7 +597,14 @@ class Connection:
                 channel.wait_for_confirms(0, timeout)
 
     def heartbeat_check(self, rate: int = 2) -> None:
-        """Send and check heartbeats; call it about every second if `heartbeat` is set."""
+        """Check the connection's heartbeats, and raise a connection error if it has been lost.
+
+        Kombu programs call this about once per second. The client also sends heartbeats from a
+        background thread.
+
+        Args:
+            rate: Ignored.
+        """
         if self._link is not None:
             self._link.heartbeat_check()
 
@@ -544,12 +615,21 @@ class Connection:
                 self._link.heartbeat_check()
 
     def maybe_switch_next(self) -> None:
-        """Turn to the next alternate, if there are any. Does not connect."""
+        """Switch to the next failover URL, if there is one, without connecting."""
         if self.cycle is not None:
             self.switch(next(self.cycle))
 
     def switch(self, conn_str: str) -> None:
-        """Turn to another URL or host name. Does not connect; the channels go on there."""
+        """Drop the current connection and use another URL from now on, without connecting.
+
+        Open channels are restored on the new broker at the next connect.
+
+        Args:
+            conn_str: A URL or a bare host name.
+
+        Raises:
+            ValueError: The URL is invalid, or no transport supports its scheme.
+        """
         known = self.base if is_url(conn_str) else self._first  # completes a bare host name
         parameters = known.with_url(conn_str)
         transport = self.transport_of(parameters.transport)  # an error changes nothing
@@ -559,13 +639,22 @@ class Connection:
 
     @property
     def client(self) -> Self:
-        """Itself: Kombu's `channel.connection.client`."""
+        """The connection itself, for Kombu code that uses `channel.connection.client`."""
         return self
 
     # -- what it makes
 
     def Producer(self, channel: Channel | None = None, *args: Any, **kwargs: Any) -> Producer:  # noqa: N802 -- Kombu's name
-        """A `Producer` on a channel, or else on this connection; arguments as there."""
+        """Create a producer.
+
+        Args:
+            channel: The channel to publish on. Defaults to this connection's default channel.
+            *args: Positional arguments for `Producer`, after `channel`.
+            **kwargs: Keyword arguments for `Producer`.
+
+        Returns:
+            The new producer.
+        """
         return Producer(channel or self, *args, **kwargs)
 
     def Consumer(  # noqa: N802 -- Kombu's name
@@ -575,7 +664,17 @@ class Connection:
         *args: Any,
         **kwargs: Any,
     ) -> Consumer:
-        """A `Consumer` on a channel, or else on this connection; arguments as there."""
+        """Create a consumer.
+
+        Args:
+            queues: The queue or queues to consume from.
+            channel: The channel to consume on. Defaults to this connection's default channel.
+            *args: Positional arguments for `Consumer`, after `queues`.
+            **kwargs: Keyword arguments for `Consumer`.
+
+        Returns:
+            The new consumer, not yet started.
+        """
         return Consumer(channel or self, queues, *args, **kwargs)
 
     def SimpleQueue(  # noqa: N802 -- Kombu's name and signature
@@ -588,7 +687,20 @@ class Connection:
         channel: Channel | None = None,
         **kwargs: Any,
     ) -> SimpleQueue:
-        """A `SimpleQueue` on a channel, or else on this connection; arguments as there."""
+        """Declare a durable queue with a `put`/`get` interface.
+
+        Args:
+            name: The name of the queue and its exchange, or a `Queue` to use.
+            no_ack: Return messages that need no ack. Defaults to false.
+            queue_opts: Keyword arguments for `Queue`.
+            queue_args: Raw queue arguments, such as `x-max-length`.
+            exchange_opts: Keyword arguments for `Exchange`.
+            channel: The channel to use. Defaults to this connection's default channel.
+            **kwargs: Further arguments for `SimpleQueue`.
+
+        Returns:
+            The new `SimpleQueue`.
+        """
         return SimpleQueue(
             channel or self, name, no_ack, queue_opts, queue_args, exchange_opts,
             **kwargs,
@@ -604,25 +716,52 @@ class Connection:
         channel: Channel | None = None,
         **kwargs: Any,
     ) -> SimpleBuffer:
-        """A `SimpleBuffer` on a channel, or else on this connection; arguments as there."""
+        """Declare a transient, exclusive queue with a `put`/`get` interface.
+
+        Args:
+            name: The name of the queue and its exchange, or a `Queue` to use.
+            no_ack: Return messages that need no ack. Defaults to true.
+            queue_opts: Keyword arguments for `Queue`.
+            queue_args: Raw queue arguments, such as `x-max-length`.
+            exchange_opts: Keyword arguments for `Exchange`.
+            channel: The channel to use. Defaults to this connection's default channel.
+            **kwargs: Further arguments for `SimpleBuffer`.
+
+        Returns:
+            The new `SimpleBuffer`.
+        """
         return SimpleBuffer(
             channel or self, name, no_ack, queue_opts, queue_args, exchange_opts,
             **kwargs,
         )  # fmt: skip
 
     def Pool(self, limit: int | None = None) -> ConnectionPool:  # noqa: N802 -- Kombu's name
-        """A pool of connections like this one. None: any number."""
+        """Create a pool of connections with the same settings as this one.
+
+        Args:
+            limit: The maximum number of connections. `None` means no limit.
+
+        Returns:
+            The new pool.
+        """
         return ConnectionPool(self, limit)
 
     def ChannelPool(self, limit: int | None = None) -> ChannelPool:  # noqa: N802 -- Kombu's name
-        """A pool of channels of this connection. None: any number."""
+        """Create a pool of channels on this connection.
+
+        Args:
+            limit: The maximum number of channels. `None` means no limit.
+
+        Returns:
+            The new pool.
+        """
         return ChannelPool(self, limit)
 
     # -- what it says of itself
 
     @property
     def ssl(self) -> bool | Mapping[str, Any]:
-        """Whether it speaks TLS, or how."""
+        """Whether the connection uses TLS, or its TLS settings."""
         return self.parameters.ssl or self.parameters.transport in {"amqps", "minibrokers"}
 
     @ssl.setter
@@ -631,36 +770,43 @@ class Connection:
 
     @property
     def host(self) -> str:
-        """Host and port, with a colon between them."""
+        """The host and port as `host:port`."""
         return f"{self.hostname or ''}:{self.port or ''}".removesuffix(":")
 
     @property
     def transport_cls(self) -> str:
-        """The scheme of its URL, as that is written: `pyamqp` is `amqp`."""
+        """The URL scheme as it was written, for example `pyamqp` rather than `amqp`."""
         return self.scheme or self.parameters.transport
 
     def get_transport_cls(self) -> type[KombuTransport]:
-        """The class of `transport`."""
+        """Return the class of the `transport` attribute."""
         return class_of(
             self.parameters.transport, self._transport.capabilities, self._transport.default_port
         )
 
     @property
     def capabilities(self) -> Capabilities:
-        """What the transport can do."""
+        """The features that the transport supports."""
         return self._transport.capabilities
 
     @property
     def supports_heartbeats(self) -> bool:
-        """Whether the other side hears that this one is there."""
+        """Whether the transport supports heartbeats."""
         return self.capabilities.heartbeats
 
     def completes_cycle(self, retries: int) -> bool:
-        """Whether each of its URLs had its turn after so many retries."""
+        """Check whether a retry completes a round of the failover URLs.
+
+        Args:
+            retries: The number of retries so far.
+
+        Returns:
+            `True` if every URL has been tried in this round, or if there are no alternates.
+        """
         return not self.alt or not (retries + 1) % len(self.alt)
 
     def settings(self) -> dict[str, Any]:
-        """The arguments that were given for it."""
+        """Return the connection's constructor arguments as a dict, without transport defaults."""
         parameters = self.parameters
         return {
             "hostname": parameters.broker or parameters.hostname,
@@ -679,21 +825,36 @@ class Connection:
         }
 
     def info(self) -> dict[str, Any]:
-        """The arguments that make a connection like this one, with what counts by default."""
+        """Return the constructor arguments as a dict, with the default user, password and port."""
         shown = {name: getattr(self, name) for name in ("userid", "password", "port")}
         return {**self.settings(), **shown}
 
     def as_uri(self, include_password: bool = False, mask: str = MASK) -> str:
-        """The URL; the password is masked unless asked for."""
+        """Format the connection's URL.
+
+        Args:
+            include_password: Include the real password.
+            mask: The string to show in place of the password.
+
+        Returns:
+            The URL currently in use.
+        """
         return self.parameters.as_uri(include_password, mask)
 
     def identity(self) -> tuple[object, ...]:
-        """Equal for connections to the same place, as the same user, with the same options."""
+        """Return a key that is equal for connections with the same broker, user and options."""
         options = repr(self.parameters.ssl), repr(self.transport_options)
         return (*self.parameters.identity(), self.login_method, *options)
 
     def supports_exchange_type(self, exchange_type: str) -> bool:
-        """Whether the transport has this type of exchange."""
+        """Check whether the transport supports an exchange type.
+
+        Args:
+            exchange_type: The type, such as `topic`.
+
+        Returns:
+            `True` if the type is supported.
+        """
         return exchange_type in self.capabilities.exchange_types
 
     def _overridden(self) -> dict[str, Any]:
@@ -704,12 +865,12 @@ class Connection:
     # -- what it says of its transport and its broker
 
     def create_transport(self) -> KombuTransport:
-        """A new `transport`."""
+        """Return a new Kombu-style transport object for this connection. See `transport`."""
         return self.get_transport_cls()(client=self)
 
     @property
     def transport(self) -> KombuTransport:
-        """What kind of connection it is, and what that can do."""
+        """A Kombu-style object that describes the transport and its features."""
         kind, described = self.get_transport_cls(), self._described
         if described is None or type(described) is not kind:
             described = self._described = kind(client=self)
@@ -717,30 +878,38 @@ class Connection:
 
     @property
     def connection(self) -> Self | None:
-        """Itself, connected; None once it was closed. Kombu has the library's own object here."""
+        """The connection itself, connected on access, or `None` after `close`.
+
+        In Kombu this attribute is the underlying library's connection object.
+        """
         return None if self.is_closed else self.connect()
 
     @property
     def is_evented(self) -> bool:
-        """Whether Kombu's event loop can drain it: no."""
+        """Whether Kombu's event loop can drive the connection. Always false."""
         return self.transport.supports_ev
 
     def get_heartbeat_interval(self) -> float:
-        """Seconds, as agreed upon with the other side; 0 for none."""
+        """Return the negotiated heartbeat interval in seconds, or 0 if there are no heartbeats.
+
+        Raises:
+            RecoverableConnectionError: The connection is not open.
+        """
         interval: float = getattr(self.link, "heartbeat", 0.0)
         return interval
 
     @property
     def server_properties(self) -> Mapping[str, Any]:
-        """What the broker says of itself, over AMQP."""
+        """The properties that an AMQP broker announced, such as `product` and `version`."""
         said: Mapping[str, Any] = getattr(self.link, "server_properties", {})
         return said
 
     @property
     def qos_semantics_matches_spec(self) -> bool:
-        """Whether `qos` needs no `global` to limit the channel.
+        """Whether `qos` limits the whole channel without the `global` flag.
 
-        RabbitMQ from 3.3 up to 4.0 limits each consumer without it.
+        False for RabbitMQ from 3.3 up to, but not including, 4.0, where the limit then applies to
+        each consumer.
         """
         said = self.server_properties
         if said.get("product") != "RabbitMQ":
@@ -752,11 +921,19 @@ class Connection:
 
     @property
     def manager(self) -> Any:
-        """`get_manager()`."""
+        """A management API client, as returned by `get_manager()`."""
         return self.get_manager()
 
     def get_manager(self, *args: Any, **kwargs: Any) -> Any:
-        """A client of RabbitMQ's management API; see `KombuTransport.get_manager`."""
+        """Create a client for RabbitMQ's management API.
+
+        Args:
+            *args: Positional arguments for `KombuTransport.get_manager`.
+            **kwargs: Keyword arguments for `KombuTransport.get_manager`.
+
+        Returns:
+            The management client.
+        """
         return self.transport.get_manager(*args, **kwargs)
 
     # -- calls that are tried again
@@ -775,18 +952,35 @@ class Connection:
         jitter: float = 0,
         timeout: float | None = None,
     ) -> Callable[..., Any]:
-        """A function that calls `fun` and tries again when the connection or channel fails.
+        """Wrap a function so that it is retried after recoverable connection and channel errors.
 
-        After a lost connection or closed channel `obj.revive(channel)` and `on_revive(channel)` get
-        the new one: the default channel, or `obj`'s own if that has confirms or transactions.
-        Errors in `retry_errors` are retried, too. `errback(error, seconds)` is told of each.
-        `max_retries` is how often it tries again (None: for ever), the intervals are seconds as for
-        `ensure_connection`, `jitter` is the random part of each wait, 0 to 1, and `timeout` ends it
-        all. What remains is raised as `OperationalError` if it was a recoverable error, or else as
-        it is.
+        When the retries are exhausted, the wrapper raises `OperationalError`, or the original error
+        if it is in `retry_errors`. Other errors are raised immediately.
 
-        All this counts for a connection that `fun` is the first to need, too; but without
-        `max_retries` and `timeout` that one is tried for `connect_timeout` seconds only.
+        The policy also applies if `fun` opens the connection for the first time. Without
+        `max_retries` and `timeout`, that first connection is attempted for only `connect_timeout`
+        seconds.
+
+        Args:
+            obj: An object whose `revive(channel)` method is called before each retry, such as a
+                `Producer`. It receives the default channel, or its own channel if that is in
+                confirm or transaction mode.
+            fun: The function to call.
+            errback: Called with `(error, seconds)` after each failure that will be retried.
+            max_retries: The maximum number of retries. `None` means no limit.
+            interval_start: The first delay, in seconds.
+            interval_step: The amount added to each further delay, in seconds.
+            interval_max: The maximum delay, in seconds.
+            on_revive: Called with the same channel as `obj.revive`.
+            retry_errors: Additional exception classes to retry.
+            jitter: The fraction of each delay that is randomized, from 0 to 1.
+            timeout: The time limit for all attempts together, in seconds.
+
+        Returns:
+            A function that takes the same arguments as `fun` and returns its result.
+
+        Raises:
+            ValueError: A limit or interval is negative or not a number.
         """
         policy = RetryPolicy(
             max_retries, interval_start, interval_step, interval_max, timeout, errback, on_revive,
@@ -807,9 +1001,15 @@ class Connection:
     def autoretry(
         self, fun: Callable[..., Any], channel: Channel | None = None, **ensure_options: Any
     ) -> Callable[..., tuple[Any, Channel]]:
-        """A function that calls `fun(*args, channel=…)` with the retries of `ensure`.
+        """Wrap a function that takes a `channel` argument so that it is retried, as by `ensure`.
 
-        It returns the result and the channel in use at the end.
+        Args:
+            fun: Called as `fun(*args, channel=…, **kwargs)`.
+            channel: The channel for the first attempt. Defaults to the default channel.
+            **ensure_options: Retry settings for `ensure`.
+
+        Returns:
+            A function that returns `(result, channel)`, with the channel of the successful attempt.
         """
 
         def revive(new: Channel) -> None:
@@ -825,22 +1025,34 @@ class Connection:
         return self.ensure(SimpleNamespace(revive=revive), call, **ensure_options)
 
     def revive(self, new_channel: Channel) -> None:
-        """Take a channel for the default one; the old one is closed."""
+        """Replace the default channel and close the previous one.
+
+        Args:
+            new_channel: The new default channel.
+        """
         old, self._default_channel = self._default_channel, new_channel
         if old is not None and old is not new_channel:
             self.maybe_close_channel(old)
 
     def maybe_close_channel(self, channel: Channel) -> None:
-        """Close a channel, ignoring connection and channel errors."""
+        """Close a channel, ignoring connection and channel errors.
+
+        Args:
+            channel: The channel to close.
+        """
         with suppress(*self.connection_errors, *self.channel_errors):
             channel.close()
 
     # -- the end
 
     def collect(self, socket_timeout: float | None = None) -> None:
-        """Drop the connection without asking the other side: it is lost, or that of a parent.
+        """Drop the transport connection, ignoring errors, but keep the state needed to recover.
 
-        When it is made again, its channels come back.
+        Use this for a connection that was lost or inherited from a parent process. Unlike after
+        `close`, channels are restored at the next connect.
+
+        Args:
+            socket_timeout: Ignored.
         """
         self.declared_entities.clear()
         self._drain = self._connect_and_drain
@@ -883,7 +1095,14 @@ class Connection:
         buffer.close()
 
     def clone(self, **kwargs: Any) -> Connection:
-        """Another connection with the same settings, not connected; `kwargs` change some."""
+        """Create a new, unconnected connection with the same settings.
+
+        Args:
+            **kwargs: Constructor arguments to override.
+
+        Returns:
+            The new connection.
+        """
         settings = {**self.settings(), **kwargs}
         if "hostname" in kwargs:
             return Connection(**settings)
@@ -891,18 +1110,21 @@ class Connection:
         return _unpickled(settings, base, self.parameters.query)
 
     def release(self) -> None:
-        """Close it, or give it back to its pool."""
+        """Return the connection to its pool, or close it if it has no pool."""
         if self.pool is None:
             self._close()
         else:
             self.pool.release(self)
 
     def close(self) -> None:
-        """The same as `release`."""
+        """Close the connection, or return it to its pool if it has one. Equivalent to `release`."""
         self.release()
 
     def discard(self) -> None:
-        """Take it out of its pool, if it is from one, and close it: it may be defective."""
+        """Close a pooled connection and remove it from its pool, because it may be broken.
+
+        This has no effect on a connection without a pool.
+        """
         if self.pool is not None:
             self.pool.replace(self)
 
@@ -910,7 +1132,7 @@ class Connection:
         return self
 
     def __exit__(self, exc_type: type[BaseException] | None, *_: object) -> None:
-        """Release it; after an error one from a pool is not used again."""
+        """Release the connection. After an exception, a pooled connection is discarded."""
         if exc_type is not None:
             self.discard()
         self.release()

@@ -1,4 +1,4 @@
-"""Pools of connections, and of channels of one."""
+"""Connection pools and channel pools."""
 
 from __future__ import annotations
 
@@ -15,10 +15,11 @@ if TYPE_CHECKING:
 
 
 class ConnectionPool(Resource["Connection"]):
-    """Connections like one that is given. What is acquired goes back with `release()` or `with`.
+    """A pool of connections cloned from a template connection.
 
-    Consumers that are still there then are stopped; what came for them is back in its queue.
-    One that an exception went through in a `with` block is closed instead, as it may be defective.
+    Return a connection with its `release` method or by leaving its `with` block. Any remaining
+    consumers are then cancelled and their prefetched messages requeued. If the `with` block raises,
+    the connection is closed instead of reused, because it may be broken.
     """
 
     LimitExceeded = ConnectionLimitExceeded
@@ -28,38 +29,39 @@ class ConnectionPool(Resource["Connection"]):
         self.connection = connection
 
     def new(self) -> Connection:
-        """Another connection; it connects when it is first needed."""
+        """Create a connection for the pool. It connects on first use."""
         connection = self.connection.clone()
         connection.pool = self
         return connection
 
     def prepare(self, resource: Connection) -> Connection:
-        """Notice if it was lost while it was idle, so that it connects anew when it is used."""
+        """Check whether the connection was lost while idle, so that it reconnects on first use."""
         resource.notice_loss()
         return resource
 
     def release(self, resource: Connection) -> None:
-        """Stop its consumers, and give it back."""
+        """Cancel the connection's consumers and return it to the pool."""
         _stop_consumers(self, resource, resource.open_channels())
         super().release(resource)
 
     def close_resource(self, resource: Connection) -> None:
-        """Close it, with what it has kept of publishes."""
+        """Flush and close the connection's publish buffer, then drop the connection."""
         resource.close_buffer()
         resource.collect()
 
     @contextmanager
     def acquire_channel(self, block: bool = False) -> Iterator[tuple[Connection, Channel]]:
-        """A connection from the pool and its default channel, for a `with` block."""
+        """Acquire a connection and yield it with its default channel, as a context manager."""
         with self.acquire(block=block) as connection:
             yield connection, connection.default_channel
 
 
 class ChannelPool(Resource[Channel]):
-    """Channels of one connection. What is acquired goes back with `release()`.
+    """A pool of channels on one connection.
 
-    Consumers that are still there then are stopped; what came for them is back in its queue.
-    One that was closed in the meantime is replaced when it would be handed out.
+    Return a channel with its `release` method. Any remaining consumers are then cancelled and their
+    prefetched messages requeued. A channel that has been closed is replaced the next time it would
+    be acquired.
     """
 
     LimitExceeded = ChannelLimitExceeded
@@ -69,23 +71,23 @@ class ChannelPool(Resource[Channel]):
         self.connection = connection
 
     def new(self) -> Channel:
-        """A new channel."""
+        """Open a channel for the pool."""
         channel = self.connection.channel()
         channel.pool = self
         return channel
 
     def prepare(self, resource: Channel) -> Channel:
-        """The channel, or a new one if it is closed."""
+        """Return the channel, or a new one if it is closed."""
         return self.new() if resource.closed else resource
 
     def release(self, resource: Channel) -> None:
-        """Stop its consumers, and give it back."""
+        """Cancel the channel's consumers and return it to the pool."""
         _stop_consumers(self, resource, [resource])
         super().release(resource)
 
 
 def _stop_consumers(pool: Resource[T], resource: T, channels: list[Channel]) -> None:
-    """Of a resource that is in use. If that fails it is closed, and another may take its place."""
+    """Cancel the consumers of an acquired resource. On failure, close it and free its pool slot."""
     if resource in pool._used:
         try:
             for channel in channels:

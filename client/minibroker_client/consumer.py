@@ -1,4 +1,4 @@
-"""Consuming, with Kombu's signatures."""
+"""The Kombu-compatible `Consumer`."""
 
 from __future__ import annotations
 
@@ -27,14 +27,47 @@ logger = logging.getLogger(__name__)
 
 
 class Consumer:
-    """Consumes from queues of one channel (of a connection: its default channel).
+    """A consumer of one or more queues on a channel.
 
-    The queues are declared when it is made, unless `auto_declare` is off; it consumes from
-    `consume()` on, or as a context manager. For each message `drain_events` calls the `callbacks`
-    with `(body, message)`, or else `on_message(message)`, which leaves decoding to others.
-    `accept` lists the content types, or serializer names, that are decoded; others raise
-    `ContentDisallowed`. What cannot be decoded goes to `on_decode_error(message, error)` if there
-    is one, and is raised otherwise. One thread at a time.
+    Start it with `consume` or a `with` block. Messages are then passed to the callbacks while the
+    application calls `Connection.drain_events`. A consumer is not thread-safe.
+
+    Arguments that are `None` default to the class attribute of the same name.
+
+    Args:
+        channel: A channel, or a connection whose default channel is used. With `None`, call
+            `revive` before use.
+        queues: The queue or queues to consume from.
+        no_ack: Use auto-ack mode. Defaults to each queue's `no_ack` attribute.
+        auto_declare: Declare the queues, with their exchanges and bindings, immediately. Defaults
+            to true.
+        callbacks: Functions called in order with `(body, message)` for each message. `body` is the
+            decoded payload.
+        on_decode_error: Called with `(message, error)` if a message cannot be decoded. Without it,
+            `drain_events` raises the error.
+        on_message: Called with each undecoded message, instead of `callbacks`.
+        accept: The content types or serializer names to decode. Any other content causes
+            `ContentDisallowed`. By default, everything except pickle and YAML is decoded.
+        prefetch_count: The prefetch limit. By default the channel's limit is unchanged.
+        tag_prefix: A prefix for the consumer tags.
+
+    Example:
+        ```python
+        from minibroker_client import Connection, Queue
+
+        jobs = Queue("jobs")
+        received = []
+
+        def handle(body, message):
+            received.append(body)
+            message.ack()
+
+        with Connection("memory://") as connection:
+            connection.Producer().publish({"id": 1}, routing_key="jobs", declare=[jobs])
+            with connection.Consumer(jobs, callbacks=[handle], prefetch_count=10):
+                connection.drain_events(timeout=5)
+        assert received == [{"id": 1}]
+        ```
     """
 
     ContentDisallowed = ContentDisallowed
@@ -47,7 +80,7 @@ class Consumer:
     accept: set[str] | None = None
     prefetch_count: int | None = None
 
-    _tags = count(1)  # one for all: tags stay different when consumers share a channel
+    _tags = count(1)  # Shared by all instances, so that tags are unique on a shared channel.
 
     @spelled
     def __init__(  # noqa: PLR0913 -- Kombu's signature
@@ -63,15 +96,14 @@ class Consumer:
         prefetch_count: int | None = None,
         tag_prefix: str | None = None,
     ) -> None:
-        """What is None is taken from the class; `prefetch_count` None leaves the channel's."""
         self._channel: Channel | None = None
         self._active: dict[str, tuple[str, bool]] = {}
         self._unread: dict[str, list[Delivery]] = {}
-        """What could not be decoded, and nobody was given, by consumer tags."""
+        """Deliveries that failed to decode and never reached the application, by consumer tag."""
         self._ahead: set[str] = set()
-        """The tags of consumers whose messages are acked when they are asked for."""
+        """The tags of consumers that emulate auto-ack by acking each message when it is read."""
         self._failed = False
-        """Whether its block is being left by an exception."""
+        """Whether the `with` block is exiting because of an exception."""
         given = (queues,) if isinstance(queues, Queue) else queues or ()
         self._queues = _by_name(given)
         self.no_ack = self.no_ack if no_ack is None else no_ack
@@ -88,31 +120,35 @@ class Consumer:
 
     @property
     def channel(self) -> Channel:
-        """Its channel; `NotBoundError` before it was given one."""
+        """The consumer's channel. Raises `NotBoundError` if it has none."""
         if self._channel is None:
             raise NotBoundError("the consumer has no channel")
         return self._channel
 
     @property
     def connection(self) -> Connection | None:
-        """The connection of its channel, None without a channel."""
+        """The connection of the consumer's channel, or `None` if it has no channel."""
         return None if self._channel is None else self._channel.connection
 
     @property
     def queues(self) -> list[Queue]:
-        """The queues it was given, bound to its channel."""
+        """The consumer's queues, bound to its channel."""
         return list(self._queues.values())
 
     def revive(self, channel: Channel | Connection) -> None:
-        """Go on with a new channel: declare, set the prefetch, and consume what was consumed.
+        """Move the consumer to a channel, restoring its declarations, prefetch and subscriptions.
 
-        On the channel that it has, which came back after a reconnect, consuming goes on already.
+        This has no effect if the consumer is still running on that channel, as it is after an
+        automatic recovery.
+
+        Args:
+            channel: A channel, or a connection whose default channel is used.
         """
         channel = maybe_channel(channel)
         if channel is self._channel and self._goes_on():
             return
         active = dict(self._active)
-        self._leave()  # on its channel of before, which may be there, or come back
+        self._leave()  # Cancel on the old channel, which may still be open or be restored later.
         self._channel = channel
         self._queues = _by_name(queue.bind(channel) for queue in self._queues.values())
         if self.auto_declare:
@@ -126,25 +162,37 @@ class Consumer:
                 self._consume(self._queues[name], no_ack)
 
     def _goes_on(self) -> bool:
-        """Whether it consumes, and its channel has all its consumers."""
+        """Return whether the consumer was started and all its subscriptions are still active."""
         channel = self._channel
-        for tag, _ in self._active.values():  # a third of the time of all()
+        for tag, _ in self._active.values():  # An explicit loop takes a third of the time of all().
             if channel is None or tag not in channel.consumers:
                 return False
         return bool(self._active)
 
     def declare(self) -> None:
-        """Declare the queues with their exchanges and bindings."""
+        """Declare the consumer's queues with their exchanges and bindings."""
         for queue in self._queues.values():
             queue.declare()
-        self._queues = _by_name(self._queues.values())  # those without a name have one now
+        # Re-index: server-named queues now have names.
+        self._queues = _by_name(self._queues.values())
 
     def register_callback(self, callback: Callable[[Any, Message], object]) -> None:
-        """Add a callback `(body, message)`."""
+        """Add a message callback.
+
+        Args:
+            callback: Called with `(body, message)` for each message.
+        """
         self.callbacks.append(callback)
 
     def add_queue(self, queue: Queue) -> Queue:
-        """Add a queue, declared if `auto_declare`; `consume` then starts it. Returns it bound."""
+        """Add a queue, and declare it if `auto_declare` is set. Call `consume` to start on it.
+
+        Args:
+            queue: The queue to add.
+
+        Returns:
+            A copy of the queue that is bound to the consumer's channel.
+        """
         queue = queue.bind(self.channel)
         if self.auto_declare:
             queue.declare()
@@ -152,7 +200,11 @@ class Consumer:
         return queue
 
     def consume(self, no_ack: bool | None = None) -> None:
-        """Start consuming from all queues that it does not consume from yet."""
+        """Start consuming from each queue that is not already being consumed.
+
+        Args:
+            no_ack: Use auto-ack mode. Defaults to the consumer's setting, then to each queue's.
+        """
         no_ack = self.no_ack if no_ack is None else no_ack
         for queue in self._queues.values():
             if not self.consuming_from(queue):
@@ -170,10 +222,11 @@ class Consumer:
         return tag
 
     def _consume_ahead(self, no_ack: bool | None = None, most: int | None = None) -> None:
-        """As `consume`, for an application that asks for each message with `_asked_for`.
+        """Start consuming for a pull-style API, which reads each message through `_hand_out`.
 
-        It is going to ask for `most` messages (None: not known). From a queue that counts what
-        comes back no more than that come ahead, and few, unless there is a prefetch limit already.
+        `max_messages` is the number of messages that the application will read, or `None` if
+        unknown. If a queue has a delivery limit and the channel has no prefetch limit, prefetch is
+        capped at `max_messages` or `QUORUM_PREFETCH`, whichever is lower.
         """
         channel = self.channel
         self._ahead &= {tag for tag, _ in self._active.values()}
@@ -199,20 +252,21 @@ class Consumer:
                 self._consume(queue, settles)
 
     def _consume_settling(self, queue: Queue) -> None:
-        """Consume for an application without acks: each message is acked when it is asked for."""
+        """Consume with manual acks, emulating auto-ack by acking each message when it is read."""
         self._ahead.add(self._consume(queue, False, patient(queue.consumer_arguments)))
 
     def _asked_for(self, message: ReceivedMessage) -> ReceivedMessage:
-        """A message that came ahead, as the application gets it."""
+        """Prepare a prefetched message for the application, acking it if auto-ack is emulated."""
         consumer = message._delivery.consumer
         late = consumer is not None and consumer.tag in self._ahead
         return settled(message, SettledMessage) if late else message
 
     def _receiver(self, no_ack: bool) -> Callable[[Delivery], None]:
-        """What the transport calls with each delivery."""
+        """Build the callback that the transport calls with each delivery."""
         channel = self.channel
         build = SettledMessage if no_ack else ReceivedMessage
-        # The kind of message that was accepted last, by which rules, and what reads its bodies.
+        # Fast path: cache the content type and encoding of the last accepted message, the `accept`
+        # set and registry version that allowed it, and its decoder.
         content_type: str | None = None
         encoding: str | None = None
         accept: object = None
@@ -246,7 +300,7 @@ class Consumer:
                             read = registry.reader(content_type, encoding)
                     elif message._is_damaged():
                         message._reraise_error()
-                except Exception as error:  # noqa: BLE001 -- it is told, or raised
+                except Exception as error:  # noqa: BLE001 -- reported or re-raised below
                     self._undecodable(message, error)
                     return
                 if on_message is None:
@@ -268,31 +322,43 @@ class Consumer:
         raise error
 
     def receive(self, body: Any, message: Message) -> None:
-        """Call the callbacks; `NotImplementedError` when there are none."""
+        """Pass a message to each callback in order. Subclasses may override this method.
+
+        Args:
+            body: The decoded payload.
+            message: The message.
+
+        Raises:
+            NotImplementedError: The consumer has no callbacks.
+        """
         if not self.callbacks:
             raise NotImplementedError("the consumer has no callbacks")
         for callback in self.callbacks:
             callback(body, message)
 
     def cancel(self) -> None:
-        """Stop consuming. Messages that the callbacks got stay to be settled.
+        """Stop consuming. Messages that the callbacks have received still need to be settled.
 
-        As with Kombu, the callbacks get what came before the broker answered. When one of them
-        raises, or cancels the consumer that it belongs to, the rest is back in its queue, in order,
-        when this returns.
+        As in Kombu, prefetched messages are still passed to the callbacks. If a callback raises or
+        cancels its own consumer, the remaining messages are requeued in order before this method
+        returns.
         """
         self._leave(hand_over=self._is_asked())
 
     close = cancel
 
     def cancel_by_queue(self, queue: Queue | str) -> None:
-        """Stop consuming from a queue, as `cancel`, and forget it. Unknown ones are ignored."""
+        """Stop consuming from one queue, as `cancel` does, and remove it from the consumer.
+
+        Args:
+            queue: The queue or its name. An unknown queue is ignored.
+        """
         name = queue if isinstance(queue, str) else queue.name
         self._queues.pop(name, None)
         self._leave([name], hand_over=self._is_asked())
 
     def _is_asked(self) -> bool:
-        """Whether the callbacks are to get what came, when it stops."""
+        """Return whether a cancel should pass prefetched messages to the callbacks."""
         able = self.on_message or self.callbacks or type(self).receive is not Consumer.receive
         return bool(able) and not (self._failed or self._channel is None or self._channel.busy)
 
@@ -303,7 +369,10 @@ class Consumer:
         *,
         hand_over: bool = False,
     ) -> None:
-        """Stop consuming from these queues, or all; see `Channel.leave`. The first error counts."""
+        """Cancel the subscriptions to the named queues, or to all queues. See `Channel.leave`.
+
+        If several cancels fail, the first error is raised after all have been attempted.
+        """
         failed: BaseException | None = None
         for name in list(self._active if names is None else names):
             tag, no_ack = self._active.pop(name, ("", False))
@@ -315,28 +384,39 @@ class Consumer:
                 )
             except BaseException as error:  # noqa: BLE001 -- raised below
                 failed = failed or error
-                if tag in self.channel.consumers:  # it could not be cancelled now
+                if tag in self.channel.consumers:  # The cancel failed; allow another attempt.
                     self._active[name] = tag, no_ack
         if failed is not None:
             raise failed
 
     def _held(self, tag: str, held: Callable[[], Iterable[Delivery]]) -> list[Delivery]:
-        """What came to a consumer of this tag and nobody has seen, in order."""
+        """Return a consumer tag's deliveries that never reached the application, in order."""
         return sorted([*self._unread.pop(tag, ()), *held()], key=lambda each: each.tag)
 
     def consuming_from(self, queue: Queue | str) -> bool:
-        """Whether it consumes from a queue at present."""
+        """Check whether the consumer is currently consuming from a queue.
+
+        Args:
+            queue: The queue or its name.
+
+        Returns:
+            `True` if the subscription is active.
+        """
         active = self._active.get(queue if isinstance(queue, str) else queue.name)
         return active is not None and active[0] in self.channel.consumers
 
     def purge(self) -> int:
-        """Remove all ready messages from its queues; returns how many."""
+        """Remove all ready messages from the consumer's queues and return the number removed."""
         return sum(queue.purge() for queue in self._queues.values())
 
     def flow(self, active: bool) -> None:
-        """`channel.flow`: there is only `True`, which changes nothing.
+        """Accept `channel.flow` for compatibility. Use `qos` to limit deliveries.
 
-        Raises `NotImplementedByBroker` for False, which RabbitMQ refuses; use `qos` instead.
+        Args:
+            active: Must be true, which has no effect.
+
+        Raises:
+            NotImplementedByBroker: `active` is false. RabbitMQ cannot pause a channel.
         """
         if not active:
             raise NotImplementedByBroker("active=false", "channel.flow")
@@ -344,17 +424,21 @@ class Consumer:
     def qos(
         self, prefetch_size: int = 0, prefetch_count: int = 0, apply_global: bool = False
     ) -> None:
-        """How many messages may be unacked: by each consumer started after this on the channel.
+        """Set the prefetch limit on the consumer's channel.
 
-        With `apply_global` by all consumers of the channel together. 0 means no limit.
-        `prefetch_size` must be 0.
+        Args:
+            prefetch_size: Must be 0.
+            prefetch_count: The maximum number of unacked messages. 0 means no limit.
+            apply_global: Share the limit among all consumers on the channel. By default it applies
+                separately to each consumer that is started afterwards.
         """
         self.channel.qos(prefetch_count, apply_global, prefetch_size)
 
     def recover(self, requeue: bool = True) -> None:
-        """Put all unacked messages of the channel back in their places in the queues.
+        """Requeue all unacked messages of the channel at their original positions.
 
-        `requeue=False` is refused by RabbitMQ, which closes the connection.
+        Args:
+            requeue: Must be true. RabbitMQ closes the connection otherwise.
         """
         self.channel.recover(requeue)
 
@@ -362,7 +446,7 @@ class Consumer:
         try:
             self.consume()
         except BaseException as error:
-            self.__exit__(type(error), error, None)  # those that have begun
+            self.__exit__(type(error), error, None)  # Cancel the subscriptions that did start.
             raise
         return self
 
@@ -372,7 +456,7 @@ class Consumer:
         exc_val: BaseException | None,
         exc_tb: TracebackType | None,
     ) -> None:
-        """Cancel. After an exception the callbacks get no more, and all goes back to its queue."""
+        """Cancel the consumer. After an exception, requeue prefetched messages unprocessed."""
         self._failed = exc_val is not None
         try:
             self.cancel()
@@ -388,5 +472,5 @@ class Consumer:
 
 
 def _by_name(queues: Iterable[Queue]) -> dict[str | int, Queue]:
-    """One that has no name yet is there by its place."""
+    """Index queues by name. A queue that has no name yet is indexed by its position."""
     return {queue.name or place: queue for place, queue in enumerate(queues)}

@@ -1,4 +1,4 @@
-"""Exchange, Queue and binding, where Kombu has them."""
+"""`Exchange`, `Queue` and `binding`, re-exported under Kombu's module name."""
 
 from __future__ import annotations
 

@@ -1,10 +1,11 @@
-"""Every error that the client raises on purpose.
+"""The client's exceptions.
 
-Names follow Kombu where Kombu has one, and the AMQP reply codes otherwise. The class of a reply
-code carries the same name as the broker's own, so that code moved from one to the other reads the
-same; they are different classes, because a client talks to brokers of other makes, too. What
-py-amqp calls otherwise has that name as well. Source of the codes: AMQP 0-9-1 section 1.2
-(constants) and RabbitMQ's extensions.
+Exceptions have Kombu's names where Kombu has an equivalent, and are otherwise named after their
+AMQP reply code. Where py-amqp uses a different name, that name is an alias.
+
+The class for a reply code has the same name as its counterpart in `minibroker.errors`, so that code
+reads the same with either API. They are separate classes because the client also connects to other
+brokers. The codes come from AMQP 0-9-1 section 1.2 (constants) and RabbitMQ's extensions.
 """
 
 from __future__ import annotations
@@ -84,17 +85,18 @@ __all__ = [
 
 
 UsageWarning = advice.UsageWarning
-"""What a program says has no effect, or is refused by other brokers. No error, and so not listed
-above.
+"""The warning for usage that has no effect or that other brokers reject.
+
+It is not an error, so it is not in `__all__`.
 """
 
 
 TimeoutError = builtins.TimeoutError  # noqa: A001 -- Kombu's name
-"""Python's own, and so not listed above: nothing came, or was done, in time."""
+"""Python's built-in `TimeoutError`, available here as in Kombu but not listed in `__all__`."""
 
 
 class _ReplyCode:
-    """`reply_code` by py-amqp's other name for it, of a class and of an error."""
+    """A descriptor that exposes `reply_code` as py-amqp's `code`, on classes and instances."""
 
     def __get__(
         self, error: MiniBrokerClientError | None, owner: type[MiniBrokerClientError]
@@ -103,9 +105,9 @@ class _ReplyCode:
 
 
 class MiniBrokerClientError(Exception):
-    """Everything that the client raises on purpose.
+    """The base class of all client exceptions.
 
-    `code` and `reply_code` are the AMQP reply code, 0 for what has none.
+    `reply_code` and its alias `code` hold the AMQP reply code, or 0 if there is none.
     """
 
     reply_code: int = 0
@@ -113,30 +115,36 @@ class MiniBrokerClientError(Exception):
 
 
 class KombuError(MiniBrokerClientError):
-    """What is not said by the broker: Kombu's base of all such errors."""
+    """The base class of errors that originate in the client rather than in the broker."""
 
 
 class OperationalError(KombuError):
-    """The broker could not be reached, or was lost, and retrying did not help.
+    """The broker was unreachable or the connection was lost, and all retries failed.
 
-    `__cause__` is the transport's own error.
+    `__cause__` is the transport's original error.
     """
 
 
 class NotBoundError(KombuError):
-    """An exchange, queue or consumer was asked to do what needs a channel, and has none."""
+    """The operation requires a channel, but the exchange, queue, producer or consumer has none."""
 
 
 class VersionMismatch(KombuError):
-    """A library or server has a version that does not do. For programs that raise it themselves."""
+    """A library or server has an unsupported version. Provided for applications to raise."""
 
 
 class BatchPublishError(KombuError):
-    """Some messages of many may have been published. For programs that raise it themselves."""
+    """A batch may have been published only in part. Provided for applications to raise."""
 
 
 class HttpError(KombuError):
-    """An answer of HTTP that is an error. For programs that raise it themselves."""
+    """An HTTP error response. Provided for applications to raise.
+
+    Args:
+        code: The HTTP status code.
+        message: The error text.
+        response: The response object.
+    """
 
     def __init__(self, code: int, message: str | None = None, response: object = None) -> None:
         super().__init__(code, message, response)
@@ -149,21 +157,29 @@ class HttpError(KombuError):
 
 
 class MessageStateError(KombuError):
-    """The message is settled already: it was acked, rejected or requeued before."""
+    """The message cannot be settled, usually because it was already acked, rejected or requeued."""
 
 
 class LeaseLost(MessageStateError):
-    """The delivery is not this consumer's any more: it is handed out again.
+    """The delivery no longer belongs to this consumer, and the message will be redelivered.
 
-    Its connection was lost, an error closed its channel, or its lease ended before it was settled.
-    It cannot be settled any more, and does not have to be. The code is that of an unknown tag.
+    The connection was lost, an error closed the channel, or the backend lease expired before the
+    message was settled. The old delivery cannot be settled and does not need to be. The reply code
+    is 406, as for an unknown delivery tag.
     """
 
     reply_code = 406
 
     @classmethod
     def of(cls, tag: int) -> LeaseLost:
-        """Of a delivery whose connection was lost, or whose channel was closed by an error."""
+        """Create the error for a delivery whose connection was lost or whose channel failed.
+
+        Args:
+            tag: The delivery tag.
+
+        Returns:
+            The exception, ready to raise.
+        """
         return cls(
             f"the connection of delivery {tag} was lost since, or an error closed its channel: "
             "it comes again"
@@ -171,12 +187,19 @@ class LeaseLost(MessageStateError):
 
     @classmethod
     def expired(cls, tag: int) -> LeaseLost:
-        """Of a delivery whose lease has ended."""
+        """Create the error for a delivery whose lease has expired.
+
+        Args:
+            tag: The delivery tag.
+
+        Returns:
+            The exception, ready to raise.
+        """
         return cls(f"the lease of delivery {tag} has ended: it comes again, or is another's by now")
 
 
 class LimitExceeded(KombuError):
-    """A pool has handed out all it may."""
+    """All resources of a pool are in use."""
 
 
 class ConnectionLimitExceeded(LimitExceeded):
@@ -184,14 +207,14 @@ class ConnectionLimitExceeded(LimitExceeded):
 
 
 class ChannelLimitExceeded(LimitExceeded):
-    """All channels of a pool are in use, or the connection has no channel number left."""
+    """All channels of a pool are in use, or the connection has no free channel number."""
 
 
-# --- values and codecs ---------------------------------------------------------------------------
+# --- Serialization and compression ---------------------------------------------------------------
 
 
 class SerializationError(KombuError):
-    """A body could not be turned into bytes, or back."""
+    """The base class of errors in encoding or decoding a message body."""
 
 
 class EncodeError(SerializationError):
@@ -203,7 +226,7 @@ class DecodeError(SerializationError):
 
 
 class DecompressedTooLarge(DecodeError):
-    """A compressed body would grow over the size limit; it was not decompressed any further."""
+    """A compressed body exceeds the size limit when decompressed. Decompression was aborted."""
 
 
 class SerializerNotInstalled(SerializationError):
@@ -215,16 +238,18 @@ class CompressionNotInstalled(SerializationError):
 
 
 class ContentDisallowed(SerializerNotInstalled):
-    """The consumer does not accept this content type. The body was not looked at."""
+    """The message's content type is not accepted. The body was not decoded."""
 
 
-# --- publishing ----------------------------------------------------------------------------------
+# --- Publishing ----------------------------------------------------------------------------------
 
 
 class MessageNacked(MiniBrokerClientError):
-    """The broker answered a published message with a negative confirm: it did not take it.
+    """The broker rejected a published message with a negative confirm (`basic.nack`).
 
-    `delivery_tag` is the publish sequence number on its channel (0: not known).
+    Args:
+        text: The error message.
+        delivery_tag: The publish sequence number on the channel, or 0 if it is unknown.
     """
 
     def __init__(self, text: str = "the broker refused the message", delivery_tag: int = 0) -> None:
@@ -233,27 +258,36 @@ class MessageNacked(MiniBrokerClientError):
 
 
 class BufferFull(KombuError):
-    """The buffer for publishes has no room: the broker is away, or slow. Nothing was kept."""
+    """The publish buffer is full because the broker is unreachable or slow.
+
+    The message was not stored.
+    """
 
 
 class PublisherBlocked(KombuError):
-    """The broker takes no messages at present (`connection.blocked`); nothing was published."""
+    """The broker is blocking publishers (`connection.blocked`). The message was not published."""
 
 
 class PublisherRefused(PublisherBlocked):
-    """It will take none until somebody does something: the text says why. Nobody waits for that."""
+    """The broker is blocking publishers until an operator intervenes.
+
+    The error message gives the reason. It is raised immediately, without waiting for a timeout.
+    """
 
 
 # --- AMQP reply codes ----------------------------------------------------------------------------
 
 
 class AMQPError(MiniBrokerClientError):
-    """An error of a channel or connection, most often with an AMQP reply code.
+    """The base class of channel and connection errors, most of which have an AMQP reply code.
 
-    `reply_code` is the class's own code, or the one that the broker sent when no class is known for
-    it, or 0 when no broker sent anything. `reply_text` is the broker's text as it came, as is
-    `message`. `method` is the AMQP method that failed, such as `queue.declare`, or "" when it is
-    not known; `method_name` is py-amqp's form of it, and `method_sig` its two numbers.
+    Args:
+        reply_text: The broker's reply text, unmodified. Also available as `message`.
+        method: The AMQP method that failed, as a name such as `queue.declare` or as `(class_id,
+            method_id)`. Empty if unknown.
+        method_name: The method's name, for callers that use py-amqp's signature.
+        reply_code: The code that the broker sent. Defaults to the class's code, which is 0 for
+            errors that do not come from a broker.
     """
 
     message: object
@@ -265,7 +299,6 @@ class AMQPError(MiniBrokerClientError):
         method_name: str = "",
         reply_code: int = 0,
     ) -> None:
-        """The first two are enough; py-amqp's order and names. A method may be two numbers."""
         if isinstance(method, tuple):
             method = method_name or (spec.method_name(*method) if method in spec.BY_ID else "")
         super().__init__(reply_text, method)
@@ -276,12 +309,12 @@ class AMQPError(MiniBrokerClientError):
 
     @property
     def method_name(self) -> str:
-        """The same as py-amqp writes it: `Queue.declare`."""
+        """The failed method in py-amqp's notation, such as `Queue.declare`."""
         return self.method[:1].upper() + self.method[1:].replace("-", "_")
 
     @property
     def method_sig(self) -> tuple[int, int] | None:
-        """The numbers of the method's class and of the method; None if it is not known."""
+        """The failed method as `(class_id, method_id)`, or `None` if it is unknown."""
         return next((ids for ids in spec.BY_ID if spec.method_name(*ids) == self.method), None)
 
     def __str__(self) -> str:
@@ -290,7 +323,7 @@ class AMQPError(MiniBrokerClientError):
 
 
 class ChannelException(AMQPError):
-    """A soft error: the channel that caused it is closed, its connection lives on."""
+    """A channel error (an AMQP soft error). The channel is closed but the connection stays open."""
 
 
 ChannelError = ChannelException
@@ -298,15 +331,15 @@ ChannelError = ChannelException
 
 
 class RecoverableChannelError(ChannelException):
-    """A channel error that may go away by itself: `ensure` tries again on a new channel."""
+    """A channel error that may be temporary. `Connection.ensure` retries on a new channel."""
 
 
 class IrrecoverableChannelError(ChannelException):
-    """A channel error that trying again does not cure."""
+    """A channel error that retrying will not fix."""
 
 
 class ConnectionException(AMQPError):
-    """A hard error: the connection is closed."""
+    """A connection error (an AMQP hard error). The connection is closed."""
 
 
 ConnectionError = ConnectionException  # noqa: A001 -- Kombu's name
@@ -314,38 +347,42 @@ ConnectionError = ConnectionException  # noqa: A001 -- Kombu's name
 
 
 class RecoverableConnectionError(ConnectionException):
-    """The connection is gone, and a new one may do better: `ensure` reconnects."""
+    """A connection error that reconnecting may fix. `Connection.ensure` reconnects."""
 
 
 class IrrecoverableConnectionError(ConnectionException):
-    """The connection is gone, and a new one would end in the same way."""
+    """A connection error that reconnecting will not fix."""
 
 
 class ConnectionLost(RecoverableConnectionError):
-    """The connection broke, or was closed at this end, without a reply code."""
+    """The connection broke, or was closed locally, without a reply code."""
 
 
 class InconsistencyError(ConnectionException):
-    """What is there contradicts itself, such as two nodes of one name at a mailbox."""
+    """The state is inconsistent, for example because two mailbox nodes have the same name."""
 
 
 class ContentTooLarge(ChannelException):
-    """311: the content is larger than the broker takes."""
+    """311: the content is larger than the broker accepts."""
 
     reply_code = 311
 
 
 class NoRoute(ChannelException):
-    """312: a mandatory message that no queue takes."""
+    """312: a mandatory message could not be routed to any queue."""
 
     reply_code = 312
 
 
 class MessageReturned(NoRoute):
-    """A mandatory message came back because no queue took it. The channel stays open.
+    """The broker returned a mandatory message because it was unroutable. The channel stays open.
 
-    `message` is what came back, as the transport hands it out. `reply_code` is 312 from RabbitMQ
-    when no queue is bound for the routing key.
+    Args:
+        message: The returned message.
+        reply_code: The broker's reply code. RabbitMQ sends 312 if no binding matches.
+        reply_text: The broker's reply text.
+        exchange: The exchange that the message was published to.
+        routing_key: The routing key that the message was published with.
     """
 
     def __init__(
@@ -369,22 +406,23 @@ class MessageReturned(NoRoute):
 
 
 class NoConsumers(RecoverableChannelError):
-    """313: an immediate message that no consumer takes (RabbitMQ never sends it)."""
+    """313: no consumer could receive an immediate message. RabbitMQ never sends this code."""
 
     reply_code = 313
 
 
 class AccessRefused(IrrecoverableChannelError):
-    """403: reserved names, exclusive consumers, internal exchanges, missing permissions.
+    """403: a permission is missing, or a name, queue or exchange is restricted.
 
-    The broker also closes a connection with this code when it does not know user and password.
+    Examples are reserved names, queues with an exclusive consumer, and internal exchanges. The
+    broker also closes the connection with this code if the user name or password is wrong.
     """
 
     reply_code = 403
 
 
 class NotFound(IrrecoverableChannelError):
-    """404: no such queue, exchange or virtual host."""
+    """404: the queue, exchange or virtual host does not exist."""
 
     reply_code = 404
 
@@ -396,82 +434,82 @@ class ResourceLocked(RecoverableChannelError):
 
 
 class PreconditionFailed(IrrecoverableChannelError):
-    """406: inequivalent or invalid arguments, unknown delivery tags, limits that are reached."""
+    """406: an argument is invalid or inequivalent, a delivery tag is unknown, or a limit is hit."""
 
     reply_code = 406
 
 
 class ConnectionForced(RecoverableConnectionError):
-    """320: an operator, or the broker's end, closed the connection."""
+    """320: an operator closed the connection, or the broker shut down."""
 
     reply_code = 320
 
 
 class InvalidPath(IrrecoverableConnectionError):
-    """402: an unknown virtual host (RabbitMQ says 530 instead)."""
+    """402: the virtual host is unknown. RabbitMQ sends 530 instead."""
 
     reply_code = 402
 
 
 class FrameInvalid(IrrecoverableConnectionError):
-    """501: a frame that cannot be read."""
+    """501: a frame is malformed."""
 
     reply_code = 501
 
 
 class SyntaxInvalid(IrrecoverableConnectionError):
-    """502: a method whose fields cannot be read."""
+    """502: a method has malformed fields."""
 
     reply_code = 502
 
 
 class CommandInvalid(IrrecoverableConnectionError):
-    """503: a command that does not exist or may not come now."""
+    """503: a command is unknown or not valid in the current state."""
 
     reply_code = 503
 
 
 class ChannelInvalid(IrrecoverableConnectionError):
-    """504: a method on a channel that is not open, or opening one that is."""
+    """504: a method was sent on a closed channel, or an open channel was opened again."""
 
     reply_code = 504
 
 
 class UnexpectedFrame(IrrecoverableConnectionError):
-    """505: a frame that may not come here."""
+    """505: a frame arrived out of sequence."""
 
     reply_code = 505
 
 
 class ResourceError(RecoverableConnectionError):
-    """506: the broker has run out of something."""
+    """506: the broker has run out of a resource."""
 
     reply_code = 506
 
 
 class NotAllowed(IrrecoverableConnectionError):
-    """530: forbidden by a rule that no permission changes, or no such virtual host."""
+    """530: the operation is forbidden regardless of permissions, or the virtual host is missing."""
 
     reply_code = 530
 
 
 class NotImplementedByBroker(IrrecoverableConnectionError):
-    """540: a part of AMQP that the broker does not have, such as `immediate`."""
+    """540: the broker does not implement an AMQP feature, such as `immediate`."""
 
     reply_code = 540
 
 
 class NotSupported(IrrecoverableChannelError):
-    """540: something that a system other than a broker cannot do honestly. Closes the channel.
+    """540: the backend (Redis, SQS and so on) cannot provide the feature. The channel is closed.
 
-    Where a broker speaks AMQP the same code closes the connection, see `NotImplementedByBroker`.
+    On an AMQP broker the same code closes the connection; see `NotImplementedByBroker`.
     """
 
     reply_code = 540
 
 
 class InternalError(IrrecoverableConnectionError):
-    """541: the broker itself failed."""
+    """541: the broker had an internal error."""
 
     reply_code = 541
 
@@ -518,13 +556,22 @@ def error_for_code(
     method: str = "",
     default: type[AMQPError] = ConnectionException,
 ) -> AMQPError:
-    """The exception for a reply code, ready to be raised.
+    """Create the exception for an AMQP reply code.
 
-    `text` is the reply text of the close method; `method` the AMQP method that failed. A code that
-    has no class gives a `default` whose `reply_code` is that code: pass `ChannelException` there
-    for a `channel.close`. The class says what the code means, not what was closed: RabbitMQ sends
-    the channel error 403 in `connection.close` when a login fails. A program that has imported
-    py-amqp may catch it as the error of that library, too.
+    The exception class reflects the code, not whether a channel or the connection was closed. For
+    example, RabbitMQ sends the channel error 403 in `connection.close` when a login fails. If the
+    application has imported py-amqp, the exception is also an instance of py-amqp's class for the
+    code.
+
+    Args:
+        code: The reply code.
+        text: The reply text of the close method.
+        method: The AMQP method that failed.
+        default: The class to use for an unknown code. Pass `ChannelException` for a
+            `channel.close`.
+
+    Returns:
+        The exception, with `reply_code` set to `code`.
     """
     error = _BY_CODE.get(code, default)(text, method)
     error.reply_code = code
@@ -533,9 +580,10 @@ def error_for_code(
 
 
 def _also_py_amqps(ours: Any, code: int) -> Any:
-    """Our class, or a subclass that is py-amqp's for the code, too, if the program has imported it.
+    """Return a subclass of `ours` and py-amqp's class for `code`, or `ours` without py-amqp.
 
-    Kombu raises py-amqp's errors, so its users write `except amqp.NotFound`.
+    Kombu raises py-amqp's errors, so Kombu programs use `except amqp.NotFound`. py-amqp is used
+    only if the application has already imported it.
     """
     theirs: Any = getattr(sys.modules.get("amqp.exceptions"), "ERROR_MAP", {})
     return _subclass_of_both(ours, theirs[code], code) if code in theirs else ours
@@ -543,10 +591,11 @@ def _also_py_amqps(ours: Any, code: int) -> Any:
 
 @cache
 def _subclass_of_both(ours: Any, theirs: Any, code: int) -> Any:
-    def reduce(error: Any) -> tuple[Any, ...]:  # another process may not have both
+    # The unpickling process may not have imported py-amqp.
+    def reduce(error: Any) -> tuple[Any, ...]:
         return _unpickled, (ours, code, error.args, error.__dict__)
 
-    # Our errors have `method` as an attribute, where theirs have a property.
+    # Shadow py-amqp's `method` property, because our errors set `method` as an attribute.
     members = {"__module__": ours.__module__, "__reduce__": reduce, "method": ""}
     return type(ours.__name__, (ours, theirs), members)
 
@@ -563,5 +612,11 @@ def reraise(
     value: BaseException,
     tb: TracebackType | None = None,
 ) -> NoReturn:
-    """Raise an error that was caught elsewhere, with that place in its traceback."""
+    """Raise a previously caught exception with the given traceback.
+
+    Args:
+        tp: Unused.
+        value: The exception to raise.
+        tb: The traceback to attach.
+    """
     raise value.with_traceback(tb)

@@ -1,8 +1,10 @@
-"""Declarations of exchanges and bindings, with Kombu's signatures.
+"""The Kombu-compatible `Exchange` and `binding` declarations.
 
-They are values until they are bound to a channel: `exchange(channel)` gives a bound copy. All
-methods that talk to the broker raise `NotBoundError` without a channel; `nowait` is accepted for
-Kombu's sake and the reply is waited for all the same, so that an error is raised where it belongs.
+An exchange is a plain value until it is bound to a channel; `exchange(channel)` returns a bound
+copy. Methods that contact the broker raise `NotBoundError` if there is no channel.
+
+`nowait` is accepted for Kombu compatibility but ignored. Methods always wait for the broker's
+reply, so that an error is raised by the call that caused it.
 """
 
 from __future__ import annotations
@@ -29,9 +31,10 @@ def maybe_delivery_mode(
     modes: dict[str, int] | None = None,
     default: int = PERSISTENT_DELIVERY_MODE,
 ) -> int:
-    """The number of a delivery mode given as number or name; the default for none.
+    """Convert a delivery mode name or number to its number, or return `default` if it is unset.
 
-    `ValueError` for a name that `modes` does not have.
+    Raises:
+        ValueError: The name is not in `modes`.
     """
     if not mode:
         return default
@@ -44,10 +47,23 @@ def maybe_delivery_mode(
 
 
 class Exchange(Entity):
-    """An exchange to declare, bind to and publish to. See `Entity` for what binding means.
+    """The declaration of an exchange.
 
-    `delivery_mode` is the default of what is published to it: 1 or "transient", 2 or "persistent"
-    (what None means). The default exchange (`name=""`) and `amq.*` are never declared.
+    Bind it to a channel with `exchange(channel)` before calling methods that contact the broker;
+    see `Entity`. The default exchange (`name=""`) and `amq.*` exchanges are never declared.
+    Arguments that are `None` or empty default to the class attribute of the same name.
+
+    Args:
+        name: The exchange name.
+        type: The exchange type, such as `direct` (the default), `topic`, `fanout` or `headers`.
+        channel: A channel or connection to bind the object to.
+        arguments: Optional arguments, such as `alternate-exchange`.
+        durable: Make the exchange survive a broker restart. Defaults to true.
+        passive: Make `declare` only check that the exchange exists.
+        auto_delete: Delete the exchange when its last binding is removed.
+        delivery_mode: The default for messages published to this exchange: 1 or `"transient"`, or 2
+            or `"persistent"`. Messages are persistent by default.
+        no_declare: Never declare the exchange.
     """
 
     TRANSIENT_DELIVERY_MODE = TRANSIENT_DELIVERY_MODE
@@ -80,7 +96,6 @@ class Exchange(Entity):
         delivery_mode: int | str | None = None,
         no_declare: bool | None = None,
     ) -> None:
-        """What is None or empty is taken from the class: durable, direct, not auto-delete."""
         self.name = name or self.name
         self.type = type or self.type
         self.arguments = self.arguments if arguments is None else arguments
@@ -98,9 +113,16 @@ class Exchange(Entity):
         passive: bool | None = None,
         channel: Channel | None = None,
     ) -> None:
-        """Create the exchange, or check that it is there and the same; `passive` only looks.
+        """Create the exchange, or check that an equivalent one exists.
 
-        `NotFound` (passive) or `PreconditionFailed` (it exists with other properties).
+        Args:
+            nowait: Ignored.
+            passive: Only check that the exchange exists. Defaults to the `passive` attribute.
+            channel: The channel to use instead of the bound one.
+
+        Raises:
+            NotFound: The declaration is passive and the exchange does not exist.
+            PreconditionFailed: The exchange exists with different properties.
         """
         if self.no_declare or not self.name or self.name.startswith("amq."):
             return
@@ -121,7 +143,15 @@ class Exchange(Entity):
         nowait: bool = False,
         channel: Channel | None = None,
     ) -> None:
-        """Let messages flow from another exchange to this one."""
+        """Bind this exchange to a source exchange, so that it receives matching messages.
+
+        Args:
+            exchange: The source exchange or its name.
+            routing_key: The binding key.
+            arguments: Binding arguments.
+            nowait: Ignored.
+            channel: The channel to use instead of the bound one.
+        """
         target = channel or self.channel
         target.bind_exchange(self.name, exchange_name(exchange), routing_key, arguments)
 
@@ -133,7 +163,15 @@ class Exchange(Entity):
         arguments: Arguments = None,
         channel: Channel | None = None,
     ) -> None:
-        """Remove a binding made by `bind_to`."""
+        """Remove a binding created by `bind_to`.
+
+        Args:
+            source: The source exchange or its name.
+            routing_key: The key that the binding was created with.
+            nowait: Ignored.
+            arguments: The arguments that the binding was created with.
+            channel: The channel to use instead of the bound one.
+        """
         target = channel or self.channel
         target.unbind_exchange(self.name, exchange_name(source), routing_key, arguments)
 
@@ -148,7 +186,20 @@ class Exchange(Entity):
         content_encoding: str | None = None,
         headers: dict[str, Any] | None = None,
     ) -> messages.Message:
-        """A message for `publish`: body and properties as they are, nothing is serialized."""
+        """Build a message for `publish`, without serializing the body.
+
+        Args:
+            body: The body. A `str` is encoded with `content_encoding`, or as UTF-8.
+            delivery_mode: The delivery mode. Defaults to the exchange's.
+            properties: Other AMQP properties, by name.
+            priority: The message priority.
+            content_type: The MIME type of the body.
+            content_encoding: The character encoding of the body.
+            headers: Application headers.
+
+        Returns:
+            The new message.
+        """
         properties = dict(properties or {})
         properties["delivery_mode"] = maybe_delivery_mode(delivery_mode or self.delivery_mode)
         if priority is not None:
@@ -172,10 +223,17 @@ class Exchange(Entity):
         immediate: bool = False,
         exchange: Exchange | str | None = None,
     ) -> None:
-        """Publish a message made with `Message`, or a plain `str` or `bytes`.
+        """Publish a message without serializing it. See `Channel.publish` for broker errors.
 
-        `immediate` raises `NotImplementedError`: RabbitMQ has not had it since 3.0. Other errors
-        are those of `Channel.publish`.
+        Args:
+            message: A message built by `Exchange.Message`, or a `str` or `bytes` body.
+            routing_key: The routing key.
+            mandatory: Ask the broker to return the message if it is unroutable.
+            immediate: Must be false.
+            exchange: An exchange to publish to instead of this one.
+
+        Raises:
+            NotImplementedError: `immediate` is true. RabbitMQ removed that flag in 3.0.
         """
         if immediate:
             raise NotImplementedError("immediate=True: RabbitMQ does not have it, nor does this")
@@ -195,7 +253,15 @@ class Exchange(Entity):
         )
 
     def delete(self, if_unused: bool = False, nowait: bool = False) -> None:
-        """Delete it; with `if_unused` only when nothing is bound to it (`PreconditionFailed`)."""
+        """Delete the exchange.
+
+        Args:
+            if_unused: Delete the exchange only if it has no bindings.
+            nowait: Ignored.
+
+        Raises:
+            PreconditionFailed: `if_unused` is set and the exchange has bindings.
+        """
         self.channel.delete_exchange(self.name, if_unused)
 
     def binding(
@@ -204,12 +270,21 @@ class Exchange(Entity):
         arguments: Arguments = None,
         unbind_arguments: Arguments = None,
     ) -> binding:
-        """A binding to this exchange, for the `bindings` of a queue."""
+        """Describe a binding to this exchange, without creating it on the broker.
+
+        Args:
+            routing_key: The binding key.
+            arguments: Binding arguments.
+            unbind_arguments: The arguments to send when unbinding.
+
+        Returns:
+            A `binding` for the `bindings` argument of `Queue`.
+        """
         return binding(self, routing_key, arguments, unbind_arguments)
 
     @property
     def can_cache_declaration(self) -> bool:  # type: ignore[override]  # computed here
-        """Not when it may be deleted by itself meanwhile."""
+        """Whether one declaration per connection is enough. False for auto-delete exchanges."""
         return not self.auto_delete
 
     def __eq__(self, other: object) -> bool:
@@ -227,7 +302,14 @@ class Exchange(Entity):
 
 
 class binding:  # noqa: N801 -- Kombu's name
-    """One binding of a queue or exchange: to which exchange, with which key and arguments."""
+    """The declaration of a binding from an exchange to a queue or another exchange.
+
+    Args:
+        exchange: The source exchange.
+        routing_key: The binding key.
+        arguments: Binding arguments, for example for a headers exchange.
+        unbind_arguments: The arguments that `unbind` sends.
+    """
 
     def __init__(
         self,
@@ -236,27 +318,43 @@ class binding:  # noqa: N801 -- Kombu's name
         arguments: Arguments = None,
         unbind_arguments: Arguments = None,
     ) -> None:
-        """`unbind_arguments` are those that `unbind` uses."""
         self.exchange = exchange
         self.routing_key = routing_key
         self.arguments = arguments
         self.unbind_arguments = unbind_arguments
 
     def declare(self, channel: Channel, nowait: bool = False) -> None:
-        """Declare its exchange."""
+        """Declare the source exchange, if the binding has one.
+
+        Args:
+            channel: The channel to use.
+            nowait: Ignored.
+        """
         if self.exchange is not None:
             self.exchange.declare(channel=channel)
 
     def bind(
         self, entity: Exchange | Queue, nowait: bool = False, channel: Channel | None = None
     ) -> None:
-        """Bind a queue or exchange with it."""
+        """Create the binding on the broker.
+
+        Args:
+            entity: The destination queue or exchange.
+            nowait: Ignored.
+            channel: The channel to use. Defaults to the entity's channel.
+        """
         entity.bind_to(self.exchange or "", self.routing_key, self.arguments, channel=channel)
 
     def unbind(
         self, entity: Exchange | Queue, nowait: bool = False, channel: Channel | None = None
     ) -> None:
-        """Undo `bind`."""
+        """Remove the binding from the broker.
+
+        Args:
+            entity: The destination queue or exchange.
+            nowait: Ignored.
+            channel: The channel to use. Defaults to the entity's channel.
+        """
         entity.unbind_from(
             self.exchange or "",
             self.routing_key,
@@ -265,7 +363,14 @@ class binding:  # noqa: N801 -- Kombu's name
         )
 
     def as_dict(self, recurse: bool = False) -> dict[str, Any]:
-        """Its attributes by name; with `recurse` the exchange as a dict, too."""
+        """Convert the binding to a dict.
+
+        Args:
+            recurse: Also convert the exchange to a dict.
+
+        Returns:
+            The binding's attributes, by name.
+        """
         values = dict(vars(self))
         if recurse and self.exchange is not None:
             values["exchange"] = self.exchange.as_dict(recurse=True)
@@ -276,5 +381,5 @@ class binding:  # noqa: N801 -- Kombu's name
 
 
 def exchange_name(exchange: Exchange | str) -> str:
-    """The name of an exchange given as a declaration or by name."""
+    """Return the name of an exchange that is given as an `Exchange` or as a string."""
     return exchange if isinstance(exchange, str) else exchange.name

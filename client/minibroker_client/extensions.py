@@ -1,4 +1,4 @@
-"""What installed packages add to a registry: serializers, compressions, matchers."""
+"""Loading of the serializers, compression codecs and matchers that installed packages provide."""
 
 from __future__ import annotations
 
@@ -11,15 +11,16 @@ from minibroker.common.advice import warn_user
 
 @cache
 def offered(group: str) -> dict[str, Any]:
-    """What the entry points of a group lead to, by their names.
+    """Load the entry points of a group and return their objects by name.
 
-    The metadata of all packages are read for it, which takes milliseconds: ask when something is
-    not known. A package that cannot be imported is told of and left out.
+    The first call reads the metadata of all installed packages, which takes milliseconds, so call
+    this only after a registry lookup has failed. An entry point that fails to load is skipped with
+    a warning.
     """
     found = {}
     for point in entry_points(group=group):
         try:
             found[point.name] = point.load()
-        except Exception as error:  # noqa: BLE001 -- whatever a package of others does
+        except Exception as error:  # noqa: BLE001 -- third-party code may raise anything
             warn_user(f"{point.name!r} of {group} ({point.value}) cannot be used: {error}")
     return found

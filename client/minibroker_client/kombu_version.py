@@ -1,4 +1,4 @@
-"""Which Kombu the names of this client are those of, for programs that ask before they use them."""
+"""The Kombu version whose API the client implements, for programs that check it."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 
 class version_info_t(NamedTuple):  # noqa: N801 -- Kombu's name
-    """A version in parts."""
+    """A version number as a named tuple, in the same form as `sys.version_info`."""
 
     major: int
     minor: int
@@ -16,4 +16,4 @@ class version_info_t(NamedTuple):  # noqa: N801 -- Kombu's name
 
 
 VERSION = version_info_t(5, 7, 0, "", "")
-"""The Kombu whose names these are."""
+"""The Kombu version whose API the client implements."""

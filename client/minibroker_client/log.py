@@ -1,4 +1,4 @@
-"""Loggers by name, and a mixin that logs under the name of its class."""
+"""Kombu-compatible logging helpers, including a mixin that logs under its class name."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ _LEVELS = {"FATAL": logging.FATAL, "WARN": logging.WARNING, **logging.getLevelNa
 LOG_LEVELS: dict[Any, Any] = {
     **_LEVELS, **{number: logging.getLevelName(number) for number in _LEVELS.values()},
 }  # fmt: skip
-"""Numbers by names, and names by numbers."""
+"""A two-way mapping between log level names and numbers."""
 
 
 def get_logger(logger: str | logging.Logger) -> logging.Logger:
-    """A logger by its name, or itself. It is silent until the application sets up logging."""
+    """Return a logger, given by name or as an object, adding a `NullHandler` if it has none."""
     found = logging.getLogger(logger) if isinstance(logger, str) else logger
     if not found.handlers:
         found.addHandler(logging.NullHandler())
@@ -28,15 +28,16 @@ def get_logger(logger: str | logging.Logger) -> logging.Logger:
 
 
 def get_loglevel(level: str | int) -> int:
-    """The number of a level, by its name in any case."""
+    """Convert a case-insensitive level name to its number. A number is returned unchanged."""
     number: int = LOG_LEVELS[level.upper()] if isinstance(level, str) else level
     return number
 
 
 def setup_logging(loglevel: str | int | None = None, logfile: Any = None) -> logging.Logger:
-    """Log to a file, by its path or open, or to the terminal: errors, unless a level is given.
+    """Configure and return the root logger, unless it already has a handler.
 
-    Nothing is changed if the root logger has a handler. Returns the root logger.
+    `logfile` is a path or an open file and defaults to standard error. `loglevel` defaults to
+    `ERROR`.
     """
     root = logging.getLogger()
     if not root.handlers:
@@ -49,32 +50,35 @@ def setup_logging(loglevel: str | int | None = None, logfile: Any = None) -> log
 
 
 class LogMixin:
-    """Methods that log, each text behind the name of the class. An error has its traceback."""
+    """A mixin with logging methods that prefix each message with the class name."""
 
     _logger: logging.Logger | None = None
 
     @property
     def logger_name(self) -> str:
-        """What it logs under: the name of the class."""
+        """The logger name and message prefix. Defaults to the class name."""
         return type(self).__name__
 
     def get_logger(self) -> logging.Logger:
-        """The logger; for subclasses."""
+        """Return the logger to use. Subclasses may override this method."""
         return get_logger(self.logger_name)
 
     @property
     def logger(self) -> logging.Logger:
-        """What `get_logger` returned first."""
+        """The cached result of `get_logger`."""
         if self._logger is None:
             self._logger = self.get_logger()
         return self._logger
 
     def annotate(self, text: str) -> str:
-        """What is logged for a text."""
+        """Prefix a log message with `logger_name`."""
         return f"{self.logger_name} - {text}"
 
     def log(self, severity: int, *args: Any, **kwargs: Any) -> None:
-        """Log a format and its values, or objects one behind the other. A `lazy` is called."""
+        """Log a format string with its values, or several objects separated by spaces.
+
+        Values of type `lazy` are evaluated first.
+        """
         if not self.logger.isEnabledFor(severity):
             return
         text, *values = args
@@ -83,36 +87,36 @@ class LogMixin:
         self.logger.log(severity, self.annotate(text), *map(maybe_evaluate, values), **kwargs)
 
     def debug(self, *args: Any, **kwargs: Any) -> None:
-        """See `log`."""
+        """Log a message at `DEBUG` level."""
         self.log(logging.DEBUG, *args, **kwargs)
 
     def info(self, *args: Any, **kwargs: Any) -> None:
-        """See `log`."""
+        """Log a message at `INFO` level."""
         self.log(logging.INFO, *args, **kwargs)
 
     def warn(self, *args: Any, **kwargs: Any) -> None:
-        """See `log`."""
+        """Log a message at `WARNING` level."""
         self.log(logging.WARNING, *args, **kwargs)
 
     def error(self, *args: Any, **kwargs: Any) -> None:
-        """See `log`; with the traceback, unless `exc_info=False`."""
+        """Log a message at `ERROR` level, with the traceback unless `exc_info=False`."""
         self.log(logging.ERROR, *args, **{"exc_info": True, **kwargs})
 
     def critical(self, *args: Any, **kwargs: Any) -> None:
-        """See `log`; with the traceback, unless `exc_info=False`."""
+        """Log a message at `CRITICAL` level, with the traceback unless `exc_info=False`."""
         self.log(logging.CRITICAL, *args, **{"exc_info": True, **kwargs})
 
     def is_enabled_for(self, level: str | int) -> bool:
-        """Whether what is logged at a level goes anywhere."""
+        """Return whether the logger is enabled for a level, given by name or number."""
         return self.logger.isEnabledFor(get_loglevel(level))
 
     def get_loglevel(self, level: str | int) -> int:
-        """The number of a level."""
+        """Convert a level name to its number."""
         return get_loglevel(level)
 
 
 class Log(LogMixin):
-    """The same for what has a name of its own, and perhaps a logger."""
+    """A standalone `LogMixin` with an explicit name and an optional logger."""
 
     def __init__(self, name: str, logger: logging.Logger | None = None) -> None:
         self._name = name
@@ -120,5 +124,5 @@ class Log(LogMixin):
 
     @property
     def logger_name(self) -> str:
-        """What it logs under."""
+        """The logger name and message prefix."""
         return self._name

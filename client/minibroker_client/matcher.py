@@ -1,7 +1,8 @@
-"""Whether a name fits a pattern, by one of several kinds of patterns.
+"""A registry of functions that match names against patterns.
 
-`glob` is that of file names, `pcre` a regular expression that fits the beginning. Packages add more
-by entry points of the group `kombu.matchers`, which lead to `(function,)`.
+`glob` matches shell-style wildcards. `pcre` matches a regular expression at the start of the name.
+Installed packages can add matchers through the entry point group `kombu.matchers`. Each entry point
+refers to a tuple `(function,)`.
 """
 
 from __future__ import annotations
@@ -27,27 +28,27 @@ __all__ = [
 
 
 class MatcherNotInstalled(Exception):
-    """There is no kind of pattern of that name."""
+    """No matcher with the requested name is registered."""
 
 
 class MatcherRegistry:
-    """Functions by the names of the kinds of patterns."""
+    """A registry of pattern-matching functions, looked up by name."""
 
     MatcherNotInstalled = MatcherNotInstalled
     matcher_pattern_first = ("pcre",)
-    """The kinds whose functions get the pattern first, and then the name."""
+    """The matchers that take the pattern as their first argument and the name as their second."""
 
     def __init__(self, group: str | None = None) -> None:
-        """`group` names the entry points of what installed packages offer."""
+        """Create an empty registry. `group` is the entry point group to search for matchers."""
         self._group = group
         self._matchers: dict[str, Callable[..., Any]] = {}
 
     def register(self, name: str, matcher: Callable[..., Any]) -> None:
-        """Add a kind, or replace it: `matcher(name, pattern)` says whether they fit."""
+        """Register or replace a matcher, which is called as `matcher(data, pattern)`."""
         self._matchers[name] = matcher
 
     def unregister(self, name: str) -> None:
-        """Remove a kind."""
+        """Remove a matcher. Raises `MatcherNotInstalled` if it is unknown."""
         self._found(name)
         del self._matchers[name]
 
@@ -58,7 +59,7 @@ class MatcherRegistry:
         matcher: str | None = None,
         matcher_kwargs: Mapping[str, Any] | None = None,
     ) -> Any:
-        """Whether a name fits a pattern: by `glob`, or the kind that `matcher` names."""
+        """Match `data` against `pattern` with the named matcher, which defaults to `glob`."""
         kind = matcher or "glob"
         both = bytes_to_str(data), bytes_to_str(pattern)
         fits = self._found(kind)
@@ -79,7 +80,7 @@ class MatcherRegistry:
 
 
 registry = MatcherRegistry("kombu.matchers")
-"""The kinds of this process."""
+"""The process-wide matcher registry."""
 
 match = registry.match
 register = registry.register
@@ -87,12 +88,12 @@ unregister = registry.unregister
 
 
 def register_glob() -> None:
-    """Add `glob`, in place of what has that name."""
+    """Register the `glob` matcher, replacing any matcher with that name."""
     register("glob", fnmatch)
 
 
 def register_pcre() -> None:
-    """Add `pcre`, in place of what has that name."""
+    """Register the `pcre` matcher, replacing any matcher with that name."""
     register("pcre", re.match)
 
 

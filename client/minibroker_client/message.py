@@ -1,8 +1,8 @@
-"""A message as a consumer gets it.
+"""Message objects as consumers receive them.
 
-What a consumer asks for is made when it asks: the body is decompressed, the properties and headers
-are copied out, the payload is decoded on the first look. Each consumer has copies of its own, so
-what it changes is not seen by another one of the same message.
+Fields are computed on first access: the body is decompressed, the properties and headers are
+copied, and the payload is decoded. Each consumer has its own copies, so its changes are invisible
+to other consumers of the same message.
 """
 
 from __future__ import annotations
@@ -35,17 +35,17 @@ SETTLED = frozenset({"ACK", "REJECTED", "REQUEUED"})
 PROPERTIES = tuple(
     name for name in FIELDS if name not in {"content_type", "content_encoding", "headers"}
 )
-"""What `Message.properties` lists: content type, encoding and headers have places of their own."""
+"""The keys of `Message.properties`. Content type, encoding and headers are separate attributes."""
 _values = attrgetter(*PROPERTIES)
 
 
 class MessageProperties(dict[str, Any]):
-    """The properties of a message, by AMQP's names.
+    """A dict of message properties, keyed by their AMQP names.
 
-    Content type, encoding and headers belong to the message itself. As Kombu has them here, too,
-    they are found by the names `content_type`, `content_encoding` and `application_headers`, and
-    the place that it was published to by `delivery_info`. They are not listed, so that
-    `publish(body, **message.properties)` does not say them twice.
+    Content type, encoding and headers are attributes of the message, but Kombu also exposes them
+    among the properties. The keys `content_type`, `content_encoding`, `application_headers` and
+    `delivery_info` (exchange and routing key) can therefore be looked up. They are hidden from
+    iteration, so that `publish(body, **message.properties)` does not pass them twice.
     """
 
     __slots__ = ("_carried", "_unlisted")
@@ -55,7 +55,7 @@ class MessageProperties(dict[str, Any]):
 
     @classmethod
     def of(cls, carried: Carried) -> MessageProperties:
-        """Those of a transport's message that are there."""
+        """Build the dict from a transport message, omitting properties that are not set."""
         found, properties = cls(), carried.properties
         for name, value in zip(PROPERTIES, _values(properties), strict=True):
             if value is not None:
@@ -68,7 +68,7 @@ class MessageProperties(dict[str, Any]):
 
     @property
     def unlisted(self) -> dict[str, Any]:
-        """What is found and not listed; made when somebody looks for it."""
+        """The Kombu-compatible keys that are hidden from iteration. Built on first access."""
         if self._unlisted is None:
             carried, properties = self._carried, self._carried.properties
             place = {"exchange": carried.exchange, "routing_key": carried.routing_key}
@@ -90,12 +90,12 @@ class MessageProperties(dict[str, Any]):
         return super().__contains__(name) or name in self.unlisted
 
     def get(self, name: str, default: Any = None) -> Any:
-        """As of any dict."""
+        """Return the value of a regular or hidden key, or `default` if it is missing."""
         found = super().get(name, self)
         return self.unlisted.get(name, default) if found is self else found
 
     def pop(self, name: str, *default: Any) -> Any:
-        """As of any dict."""
+        """Remove a regular or hidden key and return its value."""
         listed = super().__contains__(name)
         return super().pop(name) if listed else self.unlisted.pop(name, *default)
 
@@ -103,7 +103,7 @@ class MessageProperties(dict[str, Any]):
         self.pop(name)
 
     def copy(self) -> MessageProperties:
-        """As of any dict."""
+        """Return a shallow copy that includes the hidden keys."""
         return _with(dict(self), dict(self.unlisted))
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -117,20 +117,20 @@ def _with(listed: dict[str, Any], unlisted: dict[str, Any]) -> MessageProperties
 
 
 ANYTHING = property()
-"""What `unittest.mock.create_autospec` takes for a field that may have a value of any kind."""
+"""A placeholder that `unittest.mock.create_autospec` treats as an attribute of any type."""
 
 
 BYTES = "application/data"
-"""The content type of a body that the application gets as it is."""
+"""The content type of a raw body that is passed to the application undecoded."""
 DECIDING = frozenset({"body", "content_encoding", "content_type"})
-"""What the payload is made of: an application may set them before it looks at that."""
+"""The attributes that the payload is decoded from. An application may change them beforehand."""
 
 
 class Lazy(Generic[T]):
-    """A field that a method of its message sets and returns when it is first looked at. It can be
-    set, too.
+    """A descriptor that computes an attribute on first access by calling the method named `fill`.
 
-    From then on it is an attribute like any other, which no Python code stands before.
+    That method stores the value on the instance and returns it. Later reads are plain attribute
+    lookups that run no Python code. The attribute can also be assigned directly.
     """
 
     def __init__(self, fill: str) -> None:
@@ -148,16 +148,28 @@ class Lazy(Generic[T]):
 
 
 class Message:
-    """A message: `body` is bytes, `payload` what the sender's serializer made them from.
+    """A message, with the same attributes as Kombu's.
 
-    Kombu's attributes and arguments. `errors` holds the `sys.exc_info()` of a body that could not
-    be decompressed. One thread at a time.
+    `body` holds the decompressed bytes and `payload` the deserialized value. If decompression
+    fails, `errors` holds the `sys.exc_info()` of the failure. A message is not thread-safe.
+
+    Args:
+        body: The body. It is decompressed if `headers` has a `compression` entry.
+        delivery_tag: The delivery tag on `channel`.
+        content_type: The MIME type, which selects the deserializer.
+        content_encoding: The character encoding of the body, or `binary`.
+        delivery_info: Delivery details such as `exchange`, `routing_key` and `redelivered`.
+        properties: The other AMQP properties, by name.
+        headers: Application headers.
+        postencode: An encoding with which a `str` body is converted to bytes.
+        accept: The content types that `payload` may decode.
+        channel: The channel that the message was received on. Required for settling.
     """
 
     MessageStateError = MessageStateError
 
     _state = RECEIVED
-    # With values, as `unittest.mock.create_autospec` knows only what a class has.
+    # These need class-level values, because `unittest.mock.create_autospec` sees only those.
     accept: Collection[str] | None = None
     channel: Channel | None = None
     content_encoding: str | None = None
@@ -197,13 +209,19 @@ class Message:
 
     @property
     def acknowledged(self) -> bool:
-        """Whether it is settled: acked, rejected or requeued."""
+        """Whether the message has been acked, rejected or requeued."""
         return self._state in SETTLED
 
     def ack(self, multiple: bool = False) -> None:
-        """Tell the broker that it is done; with `multiple` also all before it on the channel.
+        """Acknowledge the message, so that the broker removes it from the queue.
 
-        `MessageStateError` when it is settled already, or was not received.
+        Args:
+            multiple: Also acknowledge all earlier deliveries on the channel.
+
+        Raises:
+            MessageStateError: The message is already settled or was not received from a broker.
+            LeaseLost: The channel or connection was lost, or the lease expired. The message will be
+                redelivered.
         """
         channel = self.channel
         if channel is None or self._state != RECEIVED:
@@ -212,20 +230,42 @@ class Message:
         self._state = "ACK"
 
     def reject(self, requeue: bool = False) -> None:
-        """Refuse it: the broker dead-letters or discards it, or requeues it. Errors as `ack`."""
+        """Reject the message.
+
+        Args:
+            requeue: Requeue the message. By default the broker dead-letters or drops it.
+
+        Raises:
+            MessageStateError: The message is already settled or was not received from a broker.
+            LeaseLost: The channel or connection was lost, or the lease expired.
+        """
         if self.channel is None or self._state != RECEIVED:
             raise self._not_settleable()
         self.channel.reject(self.delivery_tag, requeue)
         self._state = "REQUEUED" if requeue else "REJECTED"
 
     def requeue(self) -> None:
-        """Put it back in its place in the queue. Errors as `ack`."""
+        """Return the message to its original position in the queue.
+
+        Raises:
+            MessageStateError: The message is already settled or was not received from a broker.
+            LeaseLost: The channel or connection was lost, or the lease expired.
+        """
         self.reject(requeue=True)
 
     def ack_log_error(
         self, logger: Logger, errors: tuple[type[BaseException], ...], multiple: bool = False
     ) -> None:
-        """`ack`, but log these errors instead of raising them (a broken pipe is raised, too)."""
+        """Acknowledge the message, logging the given errors instead of raising them.
+
+        Args:
+            logger: The logger to report to, at `CRITICAL` level.
+            errors: The exception classes to log and suppress.
+            multiple: Also acknowledge all earlier deliveries on the channel.
+
+        Raises:
+            BrokenPipeError: This error is always raised after it is logged.
+        """
         try:
             self.ack(multiple=multiple)
         except BrokenPipeError as error:
@@ -237,17 +277,28 @@ class Message:
     def reject_log_error(
         self, logger: Logger, errors: tuple[type[BaseException], ...], requeue: bool = False
     ) -> None:
-        """`reject`, but log these errors instead of raising them."""
+        """Reject the message, logging the given errors instead of raising them.
+
+        Args:
+            logger: The logger to report to, at `CRITICAL` level.
+            errors: The exception classes to log and suppress.
+            requeue: Requeue the message. By default the broker dead-letters or drops it.
+        """
         try:
             self.reject(requeue=requeue)
         except errors as error:
             logger.critical("Couldn't reject %r: %r", self.delivery_tag, error, exc_info=True)
 
     def decode(self) -> Any:
-        """The payload, decoded once.
+        """Deserialize the body. The result is cached as `payload`.
 
-        `ContentDisallowed` when `accept` does not have its content type (or it is one of those
-        that are off unless asked for), `DecodeError` when the body is not what it says.
+        Returns:
+            The payload.
+
+        Raises:
+            ContentDisallowed: The content type is not in `accept`, or there is no `accept` and the
+                type is disabled, as pickle and YAML are by default.
+            DecodeError: The body is not valid for its content type or compression.
         """
         return self.payload
 
@@ -259,31 +310,34 @@ class Message:
         return payload
 
     def _is_damaged(self) -> bool:
-        """Whether its body cannot be decompressed."""
+        """Return whether the body is compressed and could not be decompressed."""
         return bool(self.errors)
 
     def _reraise_error(
         self, callback: Callable[[Message, Exception], object] | None = None
     ) -> None:
-        """Raise what kept the body from being read, or hand it to the callback."""
+        """Raise the decompression error, or pass it to `callback` if one is given."""
         error = self.errors[0][1]
         if callback is None or not isinstance(error, Exception):
             raise error
         callback(self, error)
 
     def _open(self, body: Any) -> None:
-        """Set `body`, decompressed if its header says so, and `errors`."""
+        """Set `body`, decompressing it if it has a `compression` header. Store failures in
+        `errors`.
+        """
         self.errors = []
         self.body = body
         compression = self.headers.get("compression")
         if compression:
             try:
-                self.body = decompress(body, str(compression))  # a sender may say anything
+                # The sender may have put any type in the header.
+                self.body = decompress(body, str(compression))
             except SerializationError:
                 self.errors.append(sys.exc_info())  # type: ignore[arg-type]  # inside an except
 
     def _body_as_sent(self) -> Any:
-        """Undo `_open`: the body that belongs to its headers."""
+        """Return the body for republishing, compressed again if it has a `compression` header."""
         compression = self.headers.get("compression")
         return compress(self.body, compression)[0] if compression and not self.errors else self.body
 
@@ -306,12 +360,12 @@ class Message:
 
 
 class ReceivedMessage(Message):
-    """A message on top of its delivery; its fields are filled in when they are looked at."""
+    """A message that wraps a transport `Delivery` and computes its fields on first access."""
 
     content_encoding: Any = Lazy[Any]("_fill_content_encoding")
     content_type: Any = Lazy[Any]("_fill_content_type")
     left: int
-    """How many ready messages `get` left in the queue; set for those that came by `get` alone."""
+    """The number of ready messages left in the queue. Set only on messages fetched with `get`."""
 
     def __init__(
         self,
@@ -328,7 +382,7 @@ class ReceivedMessage(Message):
         return self._decode_as_sent() if DECIDING.isdisjoint(self.__dict__) else super()._decode()
 
     def _decode_as_sent(self) -> Any:
-        """As `_decode`, for a message that no application has changed."""
+        """Decode the payload directly from the delivery, as a fast path for unmodified messages."""
         carried = self._delivery.message
         properties = carried.properties
         headers, kind = properties.headers, properties.content_type
@@ -394,27 +448,27 @@ class ReceivedMessage(Message):
 
 
 class SettledMessage(ReceivedMessage):
-    """A message delivered without acks (`no_ack`): settled when it left the broker.
+    """A message delivered in auto-ack mode (`no_ack`), which the broker has already settled.
 
-    `ack` does nothing, as in Kombu. There is nothing left to reject or requeue: those raise
-    `MessageStateError` here, where RabbitMQ would close the channel.
+    As in Kombu, `ack` does nothing. `reject` and `requeue` raise `MessageStateError`, whereas
+    sending them to RabbitMQ would close the channel.
     """
 
     @property
     def acknowledged(self) -> bool:
-        """Always True."""
+        """Always true, because the message was settled on delivery."""
         return True
 
     def ack(self, multiple: bool = False) -> None:
-        """Do nothing."""
+        """Do nothing, because the message was settled on delivery."""
 
     def reject(self, requeue: bool = False) -> None:
-        """Raise `MessageStateError`."""
+        """Raise `MessageStateError`, because the message was settled on delivery."""
         raise MessageStateError("message was delivered without acks: it is settled already")
 
 
 def copied(value: Any) -> Any:
-    """A copy of a field table or array all the way down; what cannot change is shared."""
+    """Return a deep copy of a field table or array. Immutable values are shared."""
     if isinstance(value, dict):
         return {
             name: copied(inner) if isinstance(inner, dict | list) else inner
@@ -426,7 +480,7 @@ def copied(value: Any) -> Any:
 
 
 def returned_error(returned: Returned) -> MessageReturned:
-    """The error for a message that came back to its publisher. It cannot be settled."""
+    """Build the `MessageReturned` error for a returned message, which cannot be settled."""
     carried, properties = returned.message, returned.message.properties
     message = Message(
         carried.body,

@@ -1,4 +1,4 @@
-"""Producer and Consumer, where Kombu has them."""
+"""`Producer` and `Consumer`, re-exported under Kombu's module name."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Consumer programs that reconnect by themselves."""
+"""Base classes for long-running consumers that reconnect automatically."""
 
 from __future__ import annotations
 
@@ -26,46 +26,74 @@ logger = logging.getLogger(__name__)
 
 
 class ConsumerMixin:
-    """A program that consumes until `should_stop` is true, through lost connections.
+    """A base class for a worker that consumes until `should_stop` is true, reconnecting as needed.
 
-    A subclass sets `connection` and says in `get_consumers` what to consume; `run` does the rest.
-    Override the `on_…` methods to hear of it. `should_stop` may be set by another thread or be a
-    property; it is looked at after each event, and each `safety_interval` seconds without one.
+    A subclass sets `connection` and implements `get_consumers`; then call `run`. Override the
+    `on_…` hooks to react to lifecycle events.
+
+    `should_stop` may be a property or be set from another thread. It is checked after each event,
+    and every `safety_interval` seconds while idle.
     """
 
     connection: Connection
     connect_max_retries: int | None = None
-    """How often to try again to connect; None: for ever."""
+    """The maximum number of connection retries. `None` means no limit."""
     should_stop: bool = False
     sleep: Callable[[float], object] = staticmethod(time.sleep)
     monotonic: Callable[[], float] = staticmethod(time.monotonic)
 
-    @abstractmethod  # without ABC: as in Kombu, a subclass may do without it
+    @abstractmethod  # Not an ABC: as in Kombu, a subclass may omit this method.
     def get_consumers(
         self,
         Consumer: Callable[..., Consumer],  # noqa: N803 -- Kombu's name
         channel: Channel,
     ) -> Sequence[Consumer]:
-        """The consumers, made by calling `Consumer(queues=…, callbacks=…)` (its channel is set)."""
+        """Create the consumers to run. Subclasses must implement this method.
+
+        Args:
+            Consumer: A consumer factory that already has the channel. Call it as
+                `Consumer(queues=…, callbacks=…)`.
+            channel: The channel that the consumers will use.
+
+        Returns:
+            The consumers, not yet started.
+        """
         name = type(self).__name__
         raise NotImplementedError(f"{name} needs a method get_consumers(Consumer, channel)")
 
     def on_connection_revived(self) -> None:
-        """Called when there is a connection, the first or a new one."""
+        """Run after each successful connect, including the first. Does nothing by default."""
 
     def on_consume_ready(
         self, connection: Connection, channel: Channel, consumers: Sequence[Consumer], **kwargs: Any
     ) -> None:
-        """Called when the consumers have started; `kwargs` are those of `consume`."""
+        """Run after the consumers have started. Does nothing by default.
+
+        Args:
+            connection: The connection in use.
+            channel: The consumers' channel.
+            consumers: The running consumers.
+            **kwargs: The extra keyword arguments that were passed to `consume`.
+        """
 
     def on_consume_end(self, connection: Connection, channel: Channel) -> None:
-        """Called when the consumers have been cancelled."""
+        """Run after the consumers have been cancelled. Does nothing by default.
+
+        Args:
+            connection: The connection in use.
+            channel: The consumers' channel.
+        """
 
     def on_iteration(self) -> None:
-        """Called before each wait for an event."""
+        """Run before each wait for an event. Does nothing by default."""
 
     def on_decode_error(self, message: Message, exc: Exception) -> None:
-        """Called for a message that cannot be decoded: logs it and acks it."""
+        """Handle a message that cannot be decoded. By default, log it and ack it.
+
+        Args:
+            message: The undecodable message.
+            exc: The decoding error.
+        """
         logger.error(
             "Can't decode message body: %r (type:%r encoding:%r raw:%r)",
             exc, message.content_type, message.content_encoding, message.body,
@@ -73,34 +101,50 @@ class ConsumerMixin:
         message.ack()
 
     def on_connection_error(self, exc: BaseException, interval: float) -> None:
-        """Called when connecting failed, and will be tried again in `interval` seconds: logs it."""
+        """Handle a failed connection attempt. By default, log a warning.
+
+        Args:
+            exc: The connection error.
+            interval: The delay before the next attempt, in seconds.
+        """
         logger.warning("Broker connection error, trying again in %s seconds: %r", interval, exc)
 
     @contextmanager
     def extra_context(self, connection: Connection, channel: Channel) -> Iterator[None]:
-        """A context that is entered after the consumers were made, and left before they end."""
+        """Provide a context that is active while the consumers run. Does nothing by default.
+
+        The context is entered after the consumers start and exited before they are cancelled.
+
+        Args:
+            connection: The connection in use.
+            channel: The consumers' channel.
+        """
         yield
 
     @cached_property
     def restart_limit(self) -> TokenBucket:
-        """How often `run` begins to consume: once a second, unless a subclass has another."""
+        """The rate limit for restarts in `run`. Defaults to one per second."""
         return TokenBucket(1, monotonic=self.monotonic)
 
     @property
     def connection_errors(self) -> tuple[type[Exception], ...]:
-        """Those of the connection."""
+        """The exception classes that indicate a connection error."""
         return self.connection.connection_errors
 
     @property
     def channel_errors(self) -> tuple[type[Exception], ...]:
-        """Those of the connection."""
+        """The exception classes that indicate a channel error."""
         return self.connection.channel_errors
 
     def run(self, _tokens: float = 1, **kwargs: Any) -> None:
-        """Consume until `should_stop`; `kwargs` go to `consume`.
+        """Consume until `should_stop` is true.
 
-        A lost connection or closed channel is logged and made anew, as often as `restart_limit`
-        says; `_tokens` is what each time takes of it.
+        After a connection or channel error, log a warning and start again, at the rate that
+        `restart_limit` allows.
+
+        Args:
+            _tokens: The number of `restart_limit` tokens that each start uses.
+            **kwargs: Arguments for `consume`.
         """
         limit = self.restart_limit
         errors = self.connection.connection_errors + self.connection.channel_errors
@@ -121,9 +165,20 @@ class ConsumerMixin:
         safety_interval: float = 1,
         **kwargs: Any,
     ) -> Iterator[None]:
-        """Consume `limit` events (None: until `should_stop`), yielding after each one.
+        """Connect, start the consumers and handle events until `should_stop` is true.
 
-        `TimeoutError` after `timeout` seconds without one (None: never).
+        Args:
+            limit: The maximum number of waits for an event, including idle ones. `None` means no
+                limit.
+            timeout: Maximum time without an event, in seconds. `None` waits indefinitely.
+            safety_interval: How often to check `should_stop` while idle, in seconds.
+            **kwargs: Arguments for `on_consume_ready`.
+
+        Yields:
+            `None`, after each event.
+
+        Raises:
+            TimeoutError: No event arrived for `timeout` seconds.
         """
         elapsed = 0.0
         with self.consumer_context(**kwargs) as (connection, _, _):
@@ -149,7 +204,14 @@ class ConsumerMixin:
     def consumer_context(
         self, **kwargs: Any
     ) -> Iterator[tuple[Connection, Channel, Sequence[Consumer]]]:
-        """Connection, channel and consumers, consuming, for a `with` block."""
+        """Connect, start the consumers and enter `extra_context`, as a context manager.
+
+        Args:
+            **kwargs: Arguments for `on_consume_ready`.
+
+        Yields:
+            `(connection, channel, consumers)`.
+        """
         with (
             self.Consumer() as (connection, channel, consumers),
             self.extra_context(connection, channel),
@@ -158,19 +220,27 @@ class ConsumerMixin:
             yield connection, channel, consumers
 
     def create_connection(self) -> Connection:
-        """The connection to consume with: one like `connection`."""
+        """Return the connection to consume on. By default this is a clone of `connection`."""
         return self.connection.clone()
 
     @contextmanager
     def establish_connection(self) -> Iterator[Connection]:
-        """`create_connection`, connected, for a `with` block."""
+        """Open the connection from `create_connection` with retries, as a context manager.
+
+        Yields:
+            The open connection.
+        """
         with self.create_connection() as connection:
             connection.ensure_connection(self.on_connection_error, self.connect_max_retries)
             yield connection
 
     @contextmanager
     def Consumer(self) -> Iterator[tuple[Connection, Channel, Sequence[Consumer]]]:  # noqa: N802 -- Kombu's name
-        """`consumer_context` without the extra context."""
+        """Connect and start the consumers, as a context manager, without entering `extra_context`.
+
+        Yields:
+            `(connection, channel, consumers)`.
+        """
         with self.establish_connection() as connection:
             self.on_connection_revived()
             channel = connection.default_channel
@@ -181,33 +251,45 @@ class ConsumerMixin:
                     stack.enter_context(consumer)
                 yield connection, channel, consumers
                 for consumer in consumers:
-                    consumer._leave()  # who stops is not called with more messages
+                    consumer._leave()  # A stopping worker must not be called with more messages.
             self.on_consume_end(connection, channel)
 
     def maybe_conn_error(self, fun: Callable[[], Any]) -> Any:
-        """Call `fun`, ignoring connection and channel errors."""
+        """Call a function, ignoring connection and channel errors.
+
+        Args:
+            fun: The function, which takes no arguments.
+
+        Returns:
+            The function's result, or `None` if an error was ignored.
+        """
         return ignore_errors(self.connection, fun)
 
 
 class ConsumerProducerMixin(ConsumerMixin):
-    """A `ConsumerMixin` that also publishes, on a connection of its own."""
+    """A `ConsumerMixin` that also provides a producer on a separate connection."""
 
     _producer_connection: Connection | None = None
 
     def on_consume_end(self, connection: Connection, channel: Channel) -> None:
-        """Close the connection for publishing."""
+        """Close the producer's connection.
+
+        Args:
+            connection: The consumers' connection.
+            channel: The consumers' channel.
+        """
         if self._producer_connection is not None:
             self._producer_connection.close()
             self._producer_connection = None
 
     @property
     def producer(self) -> Producer:
-        """A new producer on the connection for publishing."""
+        """A new producer on `producer_connection`."""
         return Producer(self.producer_connection)
 
     @property
     def producer_connection(self) -> Connection:
-        """The connection for publishing, made when it is first asked for."""
+        """The connection used for publishing. It is opened on first access."""
         if self._producer_connection is None:
             connection = self.connection.clone()
             connection.ensure_connection(self.on_connection_error, self.connect_max_retries)

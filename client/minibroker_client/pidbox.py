@@ -1,7 +1,8 @@
-"""Calling functions in other programs through mailboxes: all of a name space, or some by name.
+"""Remote control of processes through mailboxes, by broadcast or by node name.
 
-Each program has a `Node` with handlers and listens; any program calls them through a `Mailbox`. The
-messages are those of Kombu's `pidbox`, so that either end may be Kombu's, or a worker of Celery's.
+Each process listens with a `Node` that has command handlers. Any process can call those commands
+through a `Mailbox` with the same namespace. The message format is that of Kombu's `pidbox`, so
+either side may be a Kombu program or a Celery worker.
 """
 
 from __future__ import annotations
@@ -36,9 +37,9 @@ logger = logging.getLogger(__name__)
 
 
 class Node:
-    """One program at a mailbox: what it can be asked for. Made by `Mailbox.Node`.
+    """A process that listens for commands on a mailbox. Create one with `Mailbox.Node`.
 
-    A handler is a function `(state, **arguments)`; its name is the command.
+    A handler is called as `handler(state, **arguments)`. Its name is the command name.
     """
 
     def __init__(
@@ -49,7 +50,7 @@ class Node:
         handlers: dict[str, Callable[..., Any]] | None = None,
         mailbox: Mailbox | None = None,
     ) -> None:
-        """`state` is handed to each handler, `hostname` is what it is called by."""
+        """Create a node that is addressed as `hostname` and passes `state` to each handler."""
         if mailbox is None:
             raise TypeError("a node has a mailbox: make it with mailbox.Node(name)")
         self.hostname = hostname
@@ -60,7 +61,7 @@ class Node:
         self.adjust_clock = mailbox.clock.adjust
 
     def handler(self, fun: Callable[..., Any]) -> Callable[..., Any]:
-        """Add a handler under its own name: a decorator."""
+        """Register a function as the handler of the command with its name. Use as a decorator."""
         self.handlers[fun.__name__] = fun
         return fun
 
@@ -71,7 +72,11 @@ class Node:
         accept: Iterable[str] | None = None,
         **options: Any,
     ) -> consumers.Consumer:
-        """A consumer of its queue. `InconsistencyError` when another node has its name."""
+        """Create a consumer for the node's command queue.
+
+        Raises:
+            InconsistencyError: Another node with the same name is already listening.
+        """
         queue = self.mailbox.get_queue(self.hostname)
         queue.on_declared = self._warn_of_others
         channel = channel or self.channel or self.mailbox.connection
@@ -98,7 +103,7 @@ class Node:
         channel: Channel | Connection | None = None,
         callback: Callable[[Any, Message], object] | None = None,
     ) -> consumers.Consumer:
-        """Start to take commands; they are carried out while the connection drains events."""
+        """Start consuming commands and return the consumer. Commands run during `drain_events`."""
         consumer = self.Consumer(
             channel,
             callbacks=[callback or self.handle_message],
@@ -108,11 +113,11 @@ class Node:
         return consumer
 
     def on_decode_error(self, message: Message, exc: Exception) -> None:
-        """Called for a command that cannot be read."""
+        """Log a command message that cannot be decoded."""
         logger.error("a command cannot be read: %s", exc, exc_info=exc)
 
     def handle_message(self, body: Mapping[str, Any], message: Message | None = None) -> Any:
-        """Carry out a command if it is for this node. Returns what its handler returned."""
+        """Run a command if it is addressed to this node, and return the handler's result."""
         if message is not None:
             self.adjust_clock(message.headers.get("clock") or 0)
         if self._is_meant(body):
@@ -136,9 +141,9 @@ class Node:
         ticket: str | None = None,
         **_: Any,
     ) -> Any:
-        """Call a handler, and send what it returns if somebody waits for it.
+        """Call a command's handler, and publish the result if the caller requested a reply.
 
-        An error is logged, and sent as `{"error": …}`.
+        If the handler raises, the error is logged and the result is `{"error": …}`.
         """
         arguments = arguments or {}
         logger.debug("called: %s", reprcall(method, (), arguments))
@@ -154,29 +159,33 @@ class Node:
         return reply
 
     def handle(self, method: str, arguments: Mapping[str, Any] | None = None) -> Any:
-        """Call a handler. `KeyError` when there is none of that name."""
+        """Call the handler for `method` and return its result. Raises `KeyError` if
+        there is none.
+        """
         return self.handlers[method](self.state, **(arguments or {}))
 
     def handle_call(self, method: str, arguments: Mapping[str, Any]) -> Any:
-        """Call a handler for somebody who waits: for subclasses."""
+        """Handle a command that expects a reply. Subclasses may override this method."""
         return self.handle(method, arguments)
 
     def handle_cast(self, method: str, arguments: Mapping[str, Any]) -> Any:
-        """Call a handler for nobody who waits: for subclasses."""
+        """Handle a command that expects no reply. Subclasses may override this method."""
         return self.handle(method, arguments)
 
     def reply(
         self, data: Any, exchange: str, routing_key: str, ticket: str | None, **kwargs: Any
     ) -> None:
-        """Send an answer; `kwargs` are further arguments of `publish`."""
+        """Publish a reply. `kwargs` are passed to `Producer.publish`."""
         self.mailbox.send_reply(data, exchange, routing_key, ticket, self.channel, **kwargs)
 
 
 class Mailbox:
-    """Where the programs of a name space are called. `mailbox(connection)` is a copy to use.
+    """A namespace in which nodes receive commands. Call `mailbox(connection)` for a usable copy.
 
-    `type` is that of the exchange. `queue_ttl` and `queue_expires`, and the same for replies, are
-    seconds for messages and for queues that nobody uses. `producer_pool` lends producers.
+    `type` is the exchange type. `queue_ttl` is the TTL of command messages and `queue_expires` is
+    the time after which an unused command queue is deleted, both in seconds. `reply_queue_ttl` and
+    `reply_queue_expires` are the equivalents for replies. If `producer_pool` is given, producers
+    are acquired from it.
     """
 
     node_cls = Node
@@ -201,7 +210,12 @@ class Mailbox:
         reply_queue_ttl: float | None = None,
         reply_queue_expires: float | None = REPLY_QUEUE_EXPIRES,
     ) -> None:
-        """A durable queue cannot be exclusive: it would not outlive its connection."""
+        """Create the mailbox.
+
+        Raises:
+            ValueError: Queues are both durable and exclusive. An exclusive queue is deleted with
+                its connection.
+        """
         if queue_durable and queue_exclusive:
             raise ValueError("a durable queue needs queue_exclusive=False: an exclusive one goes")
         self.namespace = namespace
@@ -216,7 +230,7 @@ class Mailbox:
         self.queue_durable, self.queue_exclusive = queue_durable, queue_exclusive
         self.reply_queue_ttl, self.reply_queue_expires = reply_queue_ttl, reply_queue_expires
         self.unclaimed: defaultdict[str, list[Any]] = defaultdict(list)
-        """Answers that came while others were waited for, by their tickets."""
+        """The replies received for calls in progress, by ticket."""
         self._producer_pool = producer_pool
 
     @staticmethod
@@ -224,7 +238,7 @@ class Mailbox:
         return Exchange(name, type=type_, durable=False, delivery_mode="transient")
 
     def __call__(self, connection: Connection) -> Mailbox:
-        """A copy for a connection."""
+        """Return a copy of the mailbox that uses `connection`."""
         bound = copy(self)
         bound.connection = connection
         return bound
@@ -236,10 +250,10 @@ class Mailbox:
         channel: Channel | Connection | None = None,
         handlers: dict[str, Callable[..., Any]] | None = None,
     ) -> Node:
-        """A node of it, called after this computer unless a name is given."""
+        """Create a node for this mailbox. `hostname` defaults to this machine's host name."""
         return self.node_cls(hostname or socket.gethostname(), state, channel, handlers, self)
 
-    # -- calling
+    # -- Sending commands
 
     def call(
         self,
@@ -250,9 +264,10 @@ class Mailbox:
         callback: Callable[[Any], object] | None = None,
         channel: Channel | None = None,
     ) -> list[Any]:
-        """Call a command of some nodes, and return their answers: `[{node: result}, …]`.
+        """Send a command to the named nodes and return their replies as `[{node: result}, …]`.
 
-        `timeout` is how long to wait for each further one; `callback` gets each at once.
+        `timeout` is the maximum wait for each reply, in seconds. `callback` is called with each
+        reply as it arrives.
         """
         return self._broadcast(
             command, kwargs, destination, True, timeout, callback=callback, channel=channel
@@ -267,7 +282,10 @@ class Mailbox:
         callback: Callable[[Any], object] | None = None,
         channel: Channel | None = None,
     ) -> list[Any]:
-        """The same of all nodes, until `limit` have answered, or no more do."""
+        """Send a command to all nodes and return their replies as `[{node: result}, …]`.
+
+        Collection stops after `limit` replies, or when none arrives for `timeout` seconds.
+        """
         return self._broadcast(command, kwargs, None, True, timeout, limit, callback, channel)
 
     def cast(
@@ -276,11 +294,11 @@ class Mailbox:
         command: str,
         kwargs: Mapping[str, Any] | None = None,
     ) -> None:
-        """Call a command of some nodes without waiting for answers."""
+        """Send a command to the named nodes without waiting for replies."""
         self._broadcast(command, kwargs, destination)
 
     def abcast(self, command: str, kwargs: Mapping[str, Any] | None = None) -> None:
-        """Call a command of all nodes without waiting for answers."""
+        """Send a command to all nodes without waiting for replies."""
         self._broadcast(command, kwargs)
 
     def _broadcast(  # noqa: PLR0913 -- Kombu's signature, which its users call
@@ -297,7 +315,7 @@ class Mailbox:
         pattern: str | None = None,
         matcher: str | None = None,
     ) -> list[Any]:
-        """Call the nodes that are named, or whose names fit a pattern (see `matcher`), or all."""
+        """Send a command to the nodes in `destination`, the nodes that match `pattern`, or all."""
         if not isinstance(destination, list | tuple | type(None)):
             raise ValueError(f"destination is {destination!r}, not a list of names")
         chan = channel or self._connection().default_channel
@@ -328,13 +346,13 @@ class Mailbox:
         timeout: float | None,
         callback: Callable[[Any], object] | None,
     ) -> list[Any]:
-        """The answers to a call, which come to a queue. A `limit` of 0 means any number."""
+        """Collect the replies for `ticket` from the reply queue. A `limit` of 0 means no limit."""
         answers = self.unclaimed[ticket]
 
         def take(body: Any, message: Message) -> None:
             self.clock.adjust(message.headers.get("clock") or 0)
             whose = message.headers.get("ticket") or ticket
-            if whose in self.unclaimed:  # else its call has ended
+            if whose in self.unclaimed:  # Otherwise the call has already finished.
                 self.unclaimed[whose].append(body)
             if whose == ticket and callback is not None:
                 callback(body)
@@ -351,22 +369,22 @@ class Mailbox:
             del self.unclaimed[ticket]
         return answers
 
-    # -- what it is made of
+    # -- Queues and producers
 
     @property
     def oid(self) -> str:
-        """What answers come by: an id of this mailbox in this thread."""
+        """The routing key for replies, which is unique to this mailbox and thread."""
         return oid_from(self)
 
     def get_queue(self, hostname: str) -> Queue:
-        """The queue of a node's commands."""
+        """Return the command queue of the node named `hostname`."""
         return self._queue(
             f"{hostname}.{self.namespace}.pidbox", self.exchange, "", self.queue_expires,
             self.queue_ttl,
         )  # fmt: skip
 
     def get_reply_queue(self) -> Queue:
-        """The queue of the answers to calls from here."""
+        """Return the queue that receives the replies to this mailbox's calls."""
         return self._queue(
             f"{self.oid}.{self.reply_exchange.name}", self.reply_exchange, self.oid,
             self.reply_queue_expires, self.reply_queue_ttl,
@@ -374,7 +392,7 @@ class Mailbox:
 
     @property
     def reply_queue(self) -> Queue:
-        """The same as `get_reply_queue`."""
+        """The queue that receives the replies to this mailbox's calls."""
         return self.get_reply_queue()
 
     def _queue(
@@ -387,14 +405,14 @@ class Mailbox:
 
     @property
     def producer_pool(self) -> Any:
-        """What it was given, called if it is a `lazy`."""
+        """The producer pool, evaluated first if it was given as a `lazy`."""
         return maybe_evaluate(self._producer_pool)
 
     @contextmanager
     def producer_or_acquire(
         self, producer: Producer | None = None, channel: Channel | Connection | None = None
     ) -> Iterator[Producer]:
-        """The producer, or one of the pool, or a new one."""
+        """Yield `producer` if given, or else a pooled or new producer, as a context manager."""
         pool = self.producer_pool
         if producer is not None:
             yield producer
@@ -413,7 +431,7 @@ class Mailbox:
         channel: Channel | Connection | None = None,
         **options: Any,
     ) -> None:
-        """Publish a node's answer."""
+        """Publish a node's reply to the call identified by `ticket`."""
         headers = {"ticket": ticket, "clock": self.clock.forward()}
         to = self._exchange(exchange)
         self._publish(reply, to, routing_key, headers, channel or self._connection(), **options)

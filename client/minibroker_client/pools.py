@@ -1,7 +1,8 @@
-"""Pools of connections and producers that a whole process shares, by where they lead.
+"""Process-wide pools of connections and producers, one for each set of connection settings.
 
-`connections[connection]` and `producers[connection]` are pools for connections like that one, with
-room for 10 each (`set_limit`). Thread-safe.
+`connections[connection]` and `producers[connection]` return the pools for the broker, user and
+options of `connection`. Each pool holds at most 10 resources unless `set_limit` changes that. All
+pools are thread-safe.
 """
 
 from __future__ import annotations
@@ -32,16 +33,16 @@ __all__ = [
 PoolT = TypeVar("PoolT", bound=Resource[Any])
 
 use_global_limit = -1
-"""The limit of a group that follows `set_limit`."""
+"""A `PoolGroup` limit that means "use the value from `set_limit`"."""
 
 
 class PooledProducer(Producer):
-    """A producer that goes back to its pool when it is released."""
+    """A producer that returns to its pool when it is released."""
 
     pool: ProducerPool | None = None
 
     def release(self) -> None:
-        """Give it back, and its connection to the pool of connections."""
+        """Return the producer and its connection to their pools."""
         if self.pool is not None:
             self.pool.release(self)
 
@@ -49,20 +50,32 @@ class PooledProducer(Producer):
 
 
 class ProducerPool(Resource[PooledProducer]):
-    """Producers, each with a connection from a pool while it is in use."""
+    """A pool of producers, each of which holds a pooled connection while it is in use.
+
+    Args:
+        connections: The pool that provides the connections.
+        limit: The maximum number of producers. `None` or 0 means no limit.
+    """
 
     def __init__(self, connections: ConnectionPool, limit: int | None = None) -> None:
         super().__init__(limit)
         self.connections = connections
 
     def new(self) -> PooledProducer:
-        """A producer without a connection."""
+        """Create and return a producer that has no connection yet."""
         producer = PooledProducer(None)
         producer.pool = self
         return producer
 
     def prepare(self, resource: PooledProducer) -> PooledProducer:
-        """Give it a connection, waiting for one if need be."""
+        """Give a producer a pooled connection, blocking until one is available.
+
+        Args:
+            resource: The producer that is being acquired.
+
+        Returns:
+            The same producer.
+        """
         connection = self.connections.acquire(block=True)
         try:
             resource.revive(connection)
@@ -72,28 +85,49 @@ class ProducerPool(Resource[PooledProducer]):
         return resource
 
     def release_resource(self, resource: PooledProducer) -> None:
-        """Take its connection away."""
+        """Detach a producer from its connection and return the connection to its pool.
+
+        Args:
+            resource: The producer that is being released.
+        """
         connection = resource.__connection__
         resource.unbind()
         if connection is not None:
             connection.release()
 
     def close_resource(self, resource: PooledProducer) -> None:
-        """Nothing to close but its connection."""
+        """Release the connection of a producer that is being discarded.
+
+        Args:
+            resource: The producer.
+        """
         self.release_resource(resource)
 
 
 class PoolGroup(Generic[PoolT]):
-    """Pools by what their connections lead to, made when they are first asked for."""
+    """A mapping from connection settings to pools. Each pool is created on first access.
+
+    Args:
+        limit: The size limit of each pool. `use_global_limit` follows `set_limit`, and `None` means
+            no limit.
+    """
 
     def __init__(self, limit: int | None = None) -> None:
         self.limit = limit
         self._pools: dict[tuple[object, ...], PoolT] = {}
         self._lock = threading.RLock()
 
-    @abstractmethod  # without ABC: as in Kombu, a subclass may do without it
+    @abstractmethod  # Not an ABC: as in Kombu, a subclass may omit this method.
     def create(self, connection: Connection, limit: int | None) -> PoolT:
-        """Make a pool: for subclasses."""
+        """Create the pool for a connection's settings. Subclasses must implement this method.
+
+        Args:
+            connection: The connection whose settings the pool uses.
+            limit: The size limit of the pool.
+
+        Returns:
+            The new pool.
+        """
         raise NotImplementedError(f"{type(self).__name__} needs a method create(connection, limit)")
 
     def __getitem__(self, connection: Connection) -> PoolT:
@@ -112,12 +146,12 @@ class PoolGroup(Generic[PoolT]):
         return len(self._pools)
 
     def values(self) -> list[PoolT]:
-        """The pools made so far."""
+        """Return the pools that have been created so far."""
         with self._lock:
             return list(self._pools.values())
 
     def clear(self) -> None:
-        """Forget all pools; those who hold one can go on with it."""
+        """Remove all pools from the group without closing them. Existing references stay usable."""
         with self._lock:
             self._pools.clear()
 
@@ -127,46 +161,88 @@ _limit: int = 10
 
 
 def register_group(group: PoolGroup[PoolT]) -> PoolGroup[PoolT]:
-    """Let `set_limit` and `reset` reach a group. Returns it."""
+    """Register a pool group, so that `set_limit` and `reset` apply to it.
+
+    Args:
+        group: The group to register.
+
+    Returns:
+        The same group.
+    """
     _groups.append(group)
     return group
 
 
 class Connections(PoolGroup[ConnectionPool]):
-    """Pools of connections, each with `limit` of them (`use_global_limit`: as `set_limit` says)."""
+    """A group of connection pools.
+
+    Args:
+        limit: The size limit of each pool. `use_global_limit` follows `set_limit`.
+    """
 
     def create(self, connection: Connection, limit: int | None) -> ConnectionPool:
-        """Make a pool."""
+        """Create a connection pool.
+
+        Args:
+            connection: The connection to clone.
+            limit: The size limit of the pool.
+
+        Returns:
+            The new pool.
+        """
         return connection.Pool(limit=limit)
 
 
 class Producers(PoolGroup[ProducerPool]):
-    """Pools of producers, with connections from `connections`."""
+    """A group of producer pools that take their connections from `connections`.
+
+    Args:
+        limit: The size limit of each pool. `use_global_limit` follows `set_limit`.
+    """
 
     def create(self, connection: Connection, limit: int | None) -> ProducerPool:
-        """Make a pool."""
+        """Create a producer pool.
+
+        Args:
+            connection: The connection whose settings the producers use.
+            limit: The size limit of the pool.
+
+        Returns:
+            The new pool.
+        """
         return ProducerPool(connections[connection], limit)
 
 
 connections = register_group(Connections(use_global_limit))
-"""A pool of connections for each place and user: `connections[connection].acquire()`."""
+"""The process-wide connection pools. Use as `connections[connection].acquire()`."""
 producers = register_group(Producers(use_global_limit))
-"""A pool of producers for each: `producers[connection].acquire()`."""
+"""The process-wide producer pools. Use as `producers[connection].acquire()`."""
 
 
 def get_limit() -> int:
-    """How many resources each pool may have: 0 for any number."""
+    """Return the process-wide size limit of each pool. 0 means no limit."""
     return _limit
 
 
 def set_limit(
     limit: int | None, force: bool = False, reset_after: bool = False, ignore_errors: bool = False
 ) -> int:
-    """Change the limit of all pools, also of those there are; see `Resource.resize`.
+    """Set the process-wide pool size limit and resize the existing pools.
 
-    None and 0 mean any number. With `reset_after` all resources are closed. Returns the limit.
+    Args:
+        limit: The new limit. `None` or 0 means no limit.
+        force: Shrink a pool that is in use by closing all its resources.
+        reset_after: Close all resources if the limit changes.
+        ignore_errors: Shrink a pool that is in use, leaving acquired resources open.
+
+    Returns:
+        The new limit.
+
+    Raises:
+        RuntimeError: A pool that is in use would shrink, and neither `force` nor `ignore_errors` is
+            set.
     """
-    global _limit  # noqa: PLW0603 -- the limit of the process, as in Kombu
+    global _limit  # noqa: PLW0603 -- process-wide, as in Kombu
     limit = limit or 0
     if limit != _limit:
         for group in reversed(_groups):
@@ -177,8 +253,8 @@ def set_limit(
 
 
 def reset() -> None:
-    """Close all pools with their resources, and forget them."""
-    for group in reversed(_groups):  # producers give their connections back first
+    """Close all registered pools and their resources, and remove them from their groups."""
+    for group in reversed(_groups):  # Producers must release their connections first.
         for pool in group.values():
             pool.force_close_all()
         group.clear()

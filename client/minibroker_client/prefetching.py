@@ -1,8 +1,9 @@
-"""Messages that come ahead of being asked for, one by one: `SimpleQueue`, loops, iterators.
+"""Prefetching for pull-style APIs: `SimpleQueue`, `drain_consumer` and asyncio iterators.
 
-Such an application may want no acks. The broker then has to know all the same what was not asked
-for, so that others get it when the loop ends: each message is acked when it is asked for. Only
-where a queue ends with its consumer there are no others.
+With real auto-ack, prefetched messages that the application never reads would be lost when its loop
+ends. The client therefore emulates `no_ack`: it consumes with manual acks and acks each message
+when the application reads it, so that unread messages can be requeued. This is unnecessary for a
+queue that ends with its consumer, because no other consumer could receive them.
 """
 
 from __future__ import annotations
@@ -17,40 +18,44 @@ from .message import ReceivedMessage, SettledMessage
 Settled = TypeVar("Settled", bound=SettledMessage)
 
 FEW = 10
-"""Messages that come ahead at most, without a prefetch limit, from a queue that counts returns: so
-none comes back as often as the 20 times after which RabbitMQ gives up on it.
+"""The default prefetch limit for a queue that has a delivery limit.
+
+It is low enough that no unread message is requeued 20 times, after which RabbitMQ would dead-letter
+or drop it.
 """
 NEVER = 2**31 - 1
-"""Milliseconds that a message may wait to be asked for: 24 days."""
+"""The consumer timeout for prefetched, unread messages, in milliseconds (24 days)."""
 
 
 def acked_when_asked_for(queue: str, ends_with_its_consumer: bool, transactional: bool) -> bool:
-    """Whether a consumer without acks is to be one with acks below.
+    """Return whether `no_ack` should be emulated by acking each message when it is read.
 
-    Not in a transaction, which would hold these acks up, nor where there are none: for answers.
+    It is not emulated for a queue that ends with its consumer, in a transaction (which would delay
+    the acks), or for direct reply-to (which does not allow acks).
     """
     return not (ends_with_its_consumer or transactional or queue == PSEUDO_QUEUE)
 
 
 def counts_returns(arguments: Mapping[str, Any] | None) -> bool:
-    """Whether a queue counts how often a message came back, and gives up on it in the end.
+    """Return whether queue arguments describe a quorum queue, which limits redeliveries.
 
-    A quorum queue does so after 20 times from RabbitMQ 4.0 on, whether anybody saw the message or
-    not: what comes ahead there and is not asked for must be little.
+    From RabbitMQ 4.0 the default limit is 20. Requeuing counts toward it even if the application
+    never saw the message, so prefetch on such a queue must be low.
     """
     return (arguments or {}).get("x-queue-type") == "quorum"
 
 
 def patient(arguments: Mapping[str, Any] | None) -> dict[str, Any]:
-    """A consumer's arguments, with which the broker does not wait for acks.
+    """Return consumer arguments that effectively disable the consumer timeout, unless one is set.
 
-    RabbitMQ reads that from 4.3 on. Before, it closes the channel after 30 minutes all the same.
+    RabbitMQ honors the argument from 4.3. Earlier versions still close the channel after 30
+    minutes.
     """
     return {"x-consumer-timeout": NEVER, **(arguments or {})}
 
 
 def settled(message: ReceivedMessage, kind: type[Settled]) -> Settled:
-    """Ack a message that is asked for now, and give it as one that was delivered without acks."""
+    """Ack a prefetched message and return a copy of it as an auto-acked message of class `kind`."""
     message.ack()
     channel = message.channel
     assert channel is not None

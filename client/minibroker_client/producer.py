@@ -1,4 +1,4 @@
-"""Publishing, with Kombu's signatures."""
+"""The Kombu-compatible `Producer`."""
 
 from __future__ import annotations
 
@@ -30,32 +30,32 @@ PROPERTIES: tuple[str, ...] = (
     "headers", "delivery_mode", "priority", "correlation_id", "reply_to", "expiration",
     "message_id", "type", "timestamp", "user_id", "app_id",
 )  # fmt: skip
-"""What `publish` takes of AMQP's properties besides content type and encoding, in this order."""
+"""The AMQP properties that `publish` accepts, apart from content type and encoding."""
 _DEFAULTS: dict[str, Any] = {
     **dict.fromkeys(PROPERTIES), "priority": 0, "mandatory": False, "content_type": None,
     "content_encoding": None, "serializer": None, "compression": None, "exchange": None,
     "timeout": None,
 }  # fmt: skip
-"""What `prepare` takes, and what it is when it is not said."""
+"""The options that `prepare` accepts, with their defaults."""
 RAW = "application/data", "binary"
-"""Content type and encoding of bytes that no serializer made."""
+"""The content type and encoding of raw bytes that were not serialized."""
 DEFAULT_BATCH_SIZE = 1000
 MOST_LOSSES = 10
-"""How often a connection may be lost while something is declared on it."""
+"""The maximum number of reconnects while declaring the entities for one publish."""
 KIND = (
     "content_type", "content_encoding", "delivery_mode", "priority", "reply_to", "type", "user_id",
     "app_id",
 )  # fmt: skip
-"""What most messages of a producer have in common: made into a record and checked once."""
+"""Properties that rarely vary between messages. Each combination is validated once and cached."""
 OWN = "headers", "correlation_id", "message_id", "timestamp", "expiration"
-"""What one message alone has."""
+"""Properties that usually differ for each message."""
 MEMO_LIMIT = 256
-"""Records of properties that a producer keeps; more kinds of messages than that start anew."""
+"""The maximum number of cached property records per producer. A full cache is cleared."""
 
 
 @dataclass(slots=True, eq=False)
 class Outgoing:
-    """A message that is encoded, for somebody else to send."""
+    """An encoded message that is ready to publish, as returned by `Producer.prepare`."""
 
     body: bytes
     properties: dict[str, Any]
@@ -67,7 +67,7 @@ class Outgoing:
 
 @dataclass(slots=True, eq=False)
 class _Publish:
-    """What `publish` was asked for, where something has to be declared or may be tried again."""
+    """The arguments of a publish on the slow path, which handles declarations and retries."""
 
     exchange: str
     routing_key: str
@@ -81,36 +81,47 @@ class _Publish:
 
 
 class Producer:
-    """Publishes to an exchange through a channel (of a connection: its default channel).
+    """A message publisher that serializes and compresses bodies.
 
-    Its exchange is declared with the first publish unless `auto_declare` is off; one that is given
-    by name is taken to exist. `on_return(exception, exchange, routing_key, message)` is called for
-    a mandatory message that no queue took, when the connection drains events, or before `publish`
-    returns in confirm mode. One thread at a time; pickling keeps all but the channel.
+    A producer is not thread-safe. It can be pickled, without its channel. Arguments that are `None`
+    default to the class attribute of the same name.
 
-    Of the arguments of `publish`: with a `content_type` the body goes as it is (`content_encoding`
-    "binary" if it is bytes), without one the `serializer` makes it. `declare` lists what has to be
-    declared before, once per connection. `expiration` is the message's time to live, `timeout` the
-    time to wait until the broker is reached and takes messages, `confirm_timeout` that for a
-    confirm; all are seconds. `retry` connects and tries again as `retry_policy` (see
-    `Connection.ensure`) says. `delivery_mode` defaults to the exchange's, or persistent.
-    `correlation_id` and those after it are AMQP's properties; `reply_to` may be a `Queue`.
-    `immediate` raises `NotImplementedError`.
+    Args:
+        channel: A channel, or a connection whose default channel is opened on first use. With
+            `None`, call `revive` before publishing.
+        exchange: The exchange to publish to unless `publish` names another. An exchange given by
+            name is assumed to exist. Defaults to AMQP's default exchange.
+        routing_key: The default routing key.
+        serializer: The default serializer. Without one, `bytes` and `str` are sent as they are and
+            other values as JSON.
+        auto_declare: Declare `exchange` before the first publish. Defaults to true.
+        compression: The default compression codec. By default, bodies are not compressed.
+        on_return: Called with `(exception, exchange, routing_key, message)` for an unroutable
+            mandatory message. It runs during `drain_events` or, in confirm mode, before `publish`
+            returns.
 
-    Besides the transport's errors it raises `EncodeError`, `PublisherBlocked` when nothing was
-    published within `timeout`, and in confirm mode `MessageNacked` when the broker refused the
-    message, `MessageReturned` when a mandatory one came back and nobody listens to returns, and
-    `TimeoutError`; without confirms the last two do not happen, or happen in `drain_events`.
+    Example:
+        ```python
+        from minibroker_client import Connection, Exchange, Producer, Queue
+
+        orders = Exchange("orders", type="topic")
+        billing = Queue("billing", orders, routing_key="order.*")
+
+        with Connection("memory://") as connection:
+            producer = Producer(connection, exchange=orders)
+            producer.publish({"id": 7}, routing_key="order.created", declare=[billing])
+            assert billing(connection).get(no_ack=True).payload == {"id": 7}
+        ```
     """
 
     serializer: str | None = None
     compression: str | None = None
-    """The default compression, by name or content type."""
+    """The default compression codec, by alias or content type."""
     routing_key: str = ""
     auto_declare: bool = True
     on_return: Callable[[Exception, str, str, Message], object] | None = None
     __connection__: Connection | None = None
-    """The connection, if it was made with one instead of a channel."""
+    """The connection, if the producer was created with one instead of a channel."""
 
     @spelled
     def __init__(  # noqa: PLR0913 -- Kombu's signature
@@ -123,14 +134,15 @@ class Producer:
         compression: str | None = None,
         on_return: Callable[[Exception, str, str, Message], object] | None = None,
     ) -> None:
-        """What is None is taken from the class; the default exchange, json, no compression."""
         self._channel: Channel | Connection | None = None
         self._open: Channel | None = None
-        """The channel once nothing is left to do per message but to publish: the exchange is
-        declared. Whatever changes that takes it away again."""
+        """The channel for the fast path, set once the exchange has been declared.
+
+        Any change that may require a new declaration resets it to `None`.
+        """
         self._memo: dict[tuple[Any, ...], Any] = {}
         self._policy: tuple[dict[str, Any], RetryPolicy] | None = None
-        """The last `retry_policy`, as it was given and checked."""
+        """The last `retry_policy` dict and the validated `RetryPolicy` built from it."""
         self._take_exchange(exchange)
         self.routing_key = routing_key or self.routing_key
         self.serializer = serializer or self.serializer
@@ -154,12 +166,57 @@ class Producer:
         timestamp: datetime | int | None = None, user_id: str | None = None,
         app_id: str | None = None,
     ) -> None:  # fmt: skip
-        """Publish a message. See the class for what the arguments mean and what is raised."""
+        """Serialize and publish a message.
+
+        Connection and channel errors from the transport are raised unless `retry` handles them.
+
+        Args:
+            body: The value to send.
+            routing_key: The routing key. Defaults to the producer's.
+            delivery_mode: 1 or `"transient"`, or 2 or `"persistent"`. Defaults to the exchange's
+                mode, or to persistent.
+            mandatory: Ask the broker to return the message if it is unroutable.
+            immediate: Must be false.
+            priority: The message priority, from 0 to 255.
+            content_type: The MIME type. If it is given, `body` must be bytes or a string and is not
+                serialized.
+            content_encoding: The body's encoding, used with `content_type`. Defaults to `binary`
+                for bytes and `utf-8` for a string.
+            serializer: The serializer name. Defaults to the producer's.
+            headers: Application headers.
+            compression: The compression codec. Defaults to the producer's.
+            exchange: The exchange or its name. Defaults to the producer's.
+            retry: Reconnect and retry after a recoverable error.
+            retry_policy: Retry settings, with the argument names of `Connection.ensure`.
+            declare: Exchanges and queues to declare first, once per connection.
+            expiration: The message TTL, in seconds or as a `timedelta`.
+            timeout: Maximum time to wait for a connection and for the broker to unblock publishers,
+                in seconds.
+            confirm_timeout: Maximum time to wait for the publisher confirm, in seconds.
+            correlation_id: An ID that links a reply to its request.
+            reply_to: The reply queue or its name.
+            message_id: An application-defined message ID.
+            type: An application-defined message type.
+            timestamp: The creation time, as a `datetime` or Unix time.
+            user_id: The publishing user, which the broker verifies.
+            app_id: The name of the publishing application.
+
+        Raises:
+            EncodeError: The body cannot be serialized or compressed.
+            PublisherBlocked: The broker was still blocking publishers after `timeout`.
+            MessageNacked: In confirm mode, the broker rejected the message.
+            MessageReturned: In confirm mode, a mandatory message was unroutable and no return
+                callback is set. Without confirms, `drain_events` raises this error.
+            TimeoutError: The confirm did not arrive within `confirm_timeout`.
+            OperationalError: The broker was unreachable and all retries failed.
+            NotImplementedError: `immediate` is true.
+        """
         key = self.routing_key if routing_key is None else routing_key
         if body.__class__ is not bytes or (not content_type and (serializer or self.serializer)):
             content_type, content_encoding, body = self._encode(
                 body, serializer, content_type, content_encoding)  # fmt: skip
-        elif not content_type:  # as `_encode` says of bytes: the call is a twentieth of their time
+        # Inlined from `_encode`: the call would add 5% to the cost of publishing bytes.
+        elif not content_type:
             content_type, content_encoding = RAW
         elif not content_encoding:
             content_encoding = "binary"
@@ -194,18 +251,41 @@ class Producer:
         channel.send(name, key, body, record, mandatory, timeout)
 
     def batch(self, max_size: int = DEFAULT_BATCH_SIZE) -> Batch:
-        """For a `with` block in which many messages are published: see `Batch`."""
+        """Create a context manager in which `publish` does not wait for each confirm.
+
+        Args:
+            max_size: The maximum number of unconfirmed messages.
+
+        Returns:
+            A `Batch`, which waits for the remaining confirms when its block ends.
+
+        Raises:
+            ValueError: `max_size` is less than 1.
+        """
         return Batch(self, max_size)
 
     @property
     def supports_batch_publish(self) -> bool:
-        """Whether messages are held back until a batch is full: no, they leave at once."""
+        """Whether messages are held until a batch is full. Always false: they are sent
+        immediately.
+        """
         return False
 
     def prepare(self, body: Any, routing_key: str | None = None, **options: Any) -> Outgoing:
-        """What `publish` with these arguments would send, but for the declaring and the sending.
+        """Encode a message as `publish` would, without declaring or sending anything.
 
-        `TypeError` for an argument that `publish` does not have. Raises `EncodeError`.
+        Args:
+            body: The value to encode.
+            routing_key: The routing key. Defaults to the producer's.
+            **options: Arguments of `publish`, except `immediate`, `retry`, `retry_policy`,
+                `declare` and `confirm_timeout`.
+
+        Returns:
+            The encoded body with its properties and destination.
+
+        Raises:
+            EncodeError: The body cannot be serialized or compressed.
+            TypeError: An option is unknown.
         """
         given = {**_DEFAULTS, **options}
         unknown = sorted(given.keys() - _DEFAULTS.keys())
@@ -216,7 +296,7 @@ class Producer:
             body, given["serializer"], given["content_type"], given["content_encoding"]
         )
         body, headers = self._compressed(body, given["headers"], given["compression"])
-        # A copy, because it may be published later, and the caller's dict be another one then.
+        # Copy the headers: the caller may change the dict before the message is published.
         properties["headers"] = copied(dict(headers or ())) or None
         if given["expiration"] is not None:
             properties["expiration"] = str(milliseconds(given["expiration"]))
@@ -226,14 +306,14 @@ class Producer:
         return Outgoing(body, properties, exchange, key, given["mandatory"], given["timeout"])
 
     def _remember(self, kind: tuple[Any, ...]) -> Any:
-        """The record of the properties that many messages have in common."""
+        """Build, cache and return the record for a combination of `SHARED_PROPERTIES`."""
         if len(self._memo) >= MEMO_LIMIT:
             self._memo.clear()
         record = self._memo[kind] = self._record(kind)
         return record
 
     def _record(self, kind: tuple[Any, ...], own: Own | None = None) -> Any:
-        """The transport's record, with every value converted and checked."""
+        """Build the transport's properties record, converting and validating every value."""
         values: dict[str, Any] = dict(zip(KIND, kind, strict=True))
         if own is not None:
             values.update(zip(OWN, own, strict=True), headers=dict(own[0] or ()) or None)
@@ -249,7 +329,7 @@ class Producer:
         content_type: str | None,
         content_encoding: str | None,
     ) -> tuple[str, str, Any]:
-        """Content type, encoding and bytes. With a content type the body is taken as it is."""
+        """Return `(content_type, content_encoding, bytes)`, serializing if no type is given."""
         if not content_type:
             content_type, content_encoding, body = dumps(body, serializer or self.serializer)
         if isinstance(body, str):
@@ -262,7 +342,7 @@ class Producer:
     def _compressed(
         self, body: bytes, headers: Mapping[str, Any] | None, compression: str | None
     ) -> tuple[bytes, Mapping[str, Any] | None]:
-        """Body and headers, with the compression that is asked for, or else the default one."""
+        """Compress the body with the given or default codec, and return the body and headers."""
         compression = self.compression if compression is None else compression
         if not compression:
             return body, headers
@@ -270,7 +350,7 @@ class Producer:
         return body, dict(headers or (), compression=content_type)
 
     def _publish_by_steps(self, asked: _Publish, retry_policy: dict[str, Any] | None) -> None:
-        """Declare what is to be declared and publish; with a policy again, if that fails."""
+        """Declare any required entities and publish, with retries if a policy is given."""
         connection = self.connection
         if retry_policy is not None:
             if connection is None:
@@ -302,8 +382,10 @@ class Producer:
             self._open = channel
 
     def _declare_all(self, needed: list[Exchange | Queue], channel: Channel) -> None:
-        """Declare what was not yet. With a buffer a lost connection holds that up no more than it
-        does publishing: it is made again, or the declarations are taken for later.
+        """Declare the entities that have not yet been declared on this connection.
+
+        With a publish buffer, a lost connection does not fail the declarations. The client
+        reconnects, or records them for the next connection.
         """
         connection = channel.connection
         for losses in count():
@@ -313,13 +395,13 @@ class Producer:
             except connection.recoverable_connection_errors:
                 if connection.buffer is None or connection.connected or losses >= MOST_LOSSES:
                     raise
-                _ = connection.default_channel  # the channel comes back with it
+                _ = connection.default_channel  # This reconnects and restores the channel.
             else:
                 return
 
     @property
     def exchange(self) -> Exchange:
-        """The default exchange, bound."""
+        """The exchange that the producer publishes to by default, bound to its channel."""
         return self._exchange
 
     @exchange.setter
@@ -337,9 +419,9 @@ class Producer:
 
     @property
     def channel(self) -> Channel:
-        """Its channel, opened now if it was made with a connection.
+        """The producer's channel, opened on first access if it was created with a connection.
 
-        `NotBoundError` if it was made with neither.
+        Raises `NotBoundError` if the producer has neither.
         """
         if not isinstance(self._channel, Channel):
             if self._channel is None:
@@ -350,13 +432,17 @@ class Producer:
 
     @property
     def connection(self) -> Connection | None:
-        """The connection of its channel, None if it has none."""
+        """The producer's connection, or `None` if it has none."""
         if self.__connection__ is None and self._channel is not None:
             return self.channel.connection
         return self.__connection__
 
     def revive(self, channel: Channel | Connection) -> None:
-        """Go on with a new channel (or a connection's default one, when it is needed)."""
+        """Move the producer to another channel.
+
+        Args:
+            channel: A channel, or a connection whose default channel is opened on first use.
+        """
         self._open = None
         self._memo.clear()
         self._channel = channel
@@ -367,7 +453,7 @@ class Producer:
             self.__connection__ = channel
 
     def unbind(self) -> None:
-        """Let go of channel and connection; `revive` gives it new ones."""
+        """Detach the producer from its channel and connection. Call `revive` to attach it again."""
         self._open = None
         self._channel = self.__connection__ = None
 
@@ -376,17 +462,28 @@ class Producer:
             channel.events["basic_return"].add(self.on_return)
 
     def declare(self) -> None:
-        """Declare the default exchange, unless that is the nameless one."""
+        """Declare the producer's exchange, unless it is AMQP's default exchange or was given by
+        name.
+        """
         self._exchange.declare()
 
     def maybe_declare(
         self, entity: Exchange | Queue | None, retry: bool = False, **retry_policy: Any
     ) -> bool:
-        """Declare it unless this connection has done so; see `common.maybe_declare`."""
+        """Declare an exchange or queue unless it has already been declared on this connection.
+
+        Args:
+            entity: The exchange or queue. `None` is ignored.
+            retry: Reconnect and retry after a recoverable error.
+            **retry_policy: Arguments for `Connection.ensure`, used with `retry`.
+
+        Returns:
+            `True` if the entity was declared now.
+        """
         return entity is not None and maybe_declare(entity, self.channel, retry, **retry_policy)
 
     def release(self) -> None:
-        """Nothing to give back; a producer from a pool goes back there."""
+        """Return a pooled producer to its pool. This has no effect on other producers."""
 
     close = release
 
@@ -394,7 +491,7 @@ class Producer:
         return self
 
     def __exit__(self, exc_type: type[BaseException] | None, *_: object) -> None:
-        """Release it. After an error a connection that came from a pool is not used again."""
+        """Release the producer. After an exception, its pooled connection is discarded."""
         if exc_type is not None and self.__connection__ is not None:
             self.__connection__.discard()
         self.release()
@@ -410,7 +507,7 @@ class Producer:
 
 
 def _bytes_of(body: Any) -> bytes:
-    """Of whatever `bytes` takes, but for a number: `bytes(5)` would be five zeros."""
+    """Convert a body to `bytes`. Integers are rejected, because `bytes(5)` is five zero bytes."""
     if not isinstance(body, int):
         with suppress(TypeError):
             return bytes(body)
@@ -418,11 +515,15 @@ def _bytes_of(body: Any) -> bytes:
 
 
 class Batch:
-    """What `Producer.batch` returns, for a `with` block. Messages leave at once.
+    """A context manager that pipelines publisher confirms. Create one with `Producer.batch`.
 
-    In confirm mode `publish` does not wait for each confirm. When `max_size` publishes have none
-    it waits for half of them, and the end of the block for all; an error then is about one of the
-    messages of the block.
+    Messages are still sent immediately, but in confirm mode `publish` does not wait for each
+    confirm. When `max_size` messages are unconfirmed, it waits for half of them. The end of the
+    block waits for the rest. An error can therefore refer to any message in the block.
+
+    Args:
+        producer: The producer whose channel is used.
+        max_size: The maximum number of unconfirmed messages.
     """
 
     def __init__(self, producer: Producer, max_size: int) -> None:
@@ -431,7 +532,7 @@ class Batch:
         self.producer = producer
         self.max_size = max_size
         self._channels: list[Channel] = []
-        """One for each block that is open: the producer may get another meanwhile."""
+        """The channel of each open `with` block, since the producer's channel may change."""
 
     def __enter__(self) -> Self:
         channel = self.producer.channel
@@ -440,7 +541,7 @@ class Batch:
         return self
 
     def __exit__(self, exc_type: type[BaseException] | None, *_: object) -> None:
-        """Wait for the confirms, unless by an exception."""
+        """Wait for the remaining confirms, unless the block raised an exception."""
         try:
             if exc_type is None:
                 self.flush()
@@ -448,7 +549,15 @@ class Batch:
             self._channels.pop().adapt(self.max_size, begins=False)
 
     def flush(self) -> None:
-        """Wait for the confirms of all that was published, in confirm mode or with a buffer."""
+        """Block until all published messages are confirmed.
+
+        This has no effect unless the channel is in confirm mode or the connection has a publish
+        buffer.
+
+        Raises:
+            MessageNacked: The broker rejected a message.
+            MessageReturned: A mandatory message was unroutable and no callback handled it.
+        """
         channel = self.producer.channel
         if channel.confirming or channel.connection.buffer is not None:
             channel.wait_for_confirms()

@@ -1,6 +1,7 @@
-"""The declaration of a queue, with Kombu's signatures.
+"""The Kombu-compatible `Queue` declaration.
 
-As for exchanges, `nowait` is accepted for Kombu's sake and the reply is waited for all the same.
+`nowait` is accepted for Kombu compatibility but ignored. Methods always wait for the broker's
+reply.
 """
 
 from __future__ import annotations
@@ -23,13 +24,34 @@ if TYPE_CHECKING:
 
 
 class Queue(Entity):
-    """A queue to declare, bind, and consume or get from. See `Entity` for what binding means.
+    """The declaration of a queue and its bindings.
 
-    `exchange` and `routing_key` are its binding, `bindings` are more; both at once are possible
-    only by putting all in `bindings`. `expires` and `message_ttl` are seconds, `max_length_bytes`
-    counts bodies. Other `x-` arguments go to `queue_arguments`. `exclusive` implies `auto_delete`.
-    `on_declared(name, messages, consumers)` is called after each declare; `alias` is for the
-    application. With an empty name the broker makes one, which the queue then has.
+    Bind it to a channel with `queue(channel)` before calling methods that contact the broker; see
+    `Entity`. Arguments that are `None` or empty default to the class attribute of the same name.
+
+    Args:
+        name: The queue name. If it is empty, the broker generates one and `declare` stores it.
+        exchange: The exchange to bind to, its name, or a list of `binding` objects. Defaults to
+            AMQP's default exchange.
+        routing_key: The binding key for `exchange`.
+        channel: A channel or connection to bind the object to.
+        bindings: A list of `binding` objects. If it is given, `exchange` and `routing_key` create
+            no binding, so list every binding here.
+        on_declared: Called with `(name, message_count, consumer_count)` after each declaration.
+        queue_arguments: Raw queue arguments, such as `x-queue-type`.
+        binding_arguments: Arguments for the binding to `exchange`.
+        consumer_arguments: Arguments for consumers of this queue, such as `x-stream-offset`.
+        durable: Make the queue survive a broker restart. Defaults to true.
+        exclusive: Restrict the queue to the declaring connection. Implies `auto_delete`.
+        auto_delete: Delete the queue when its last consumer is cancelled.
+        no_ack: Use auto-ack mode by default when consuming or fetching.
+        alias: A name for the application's own use. It is not sent to the broker.
+        no_declare: Make `declare` do nothing.
+        expires: Delete the queue after it has been unused for this many seconds.
+        message_ttl: The TTL of messages in the queue, in seconds.
+        max_length: The maximum number of ready messages.
+        max_length_bytes: The maximum total size of the bodies of ready messages.
+        max_priority: The highest priority that the queue supports.
     """
 
     ContentDisallowed = ContentDisallowed
@@ -82,10 +104,6 @@ class Queue(Entity):
         max_length_bytes: int | None = None,
         max_priority: int | None = None,
     ) -> None:
-        """What is None or empty is taken from the class: durable, kept, the default exchange.
-
-        `exchange` may also be a list of bindings: `Queue("q", [exchange.binding("key")])`.
-        """
         given = {
             "name": name or None, "routing_key": routing_key or None, "durable": durable,
             "exclusive": exclusive, "auto_delete": auto_delete, "no_ack": no_ack, "alias": alias,
@@ -115,14 +133,22 @@ class Queue(Entity):
             self.exchange = Exchange("")
 
     def when_bound(self) -> None:
-        """Bind its exchange, too."""
+        """Bind the queue's `Exchange` object to the same channel as the queue."""
         if self.exchange is not None and self._channel is not None:
             self.exchange = self.exchange.bind(self._channel)
 
     def declare(self, nowait: bool = False, channel: Channel | None = None) -> str:
-        """Declare exchange and queue and bind them; returns the queue's name.
+        """Declare the queue with its exchanges and bindings.
 
-        `PreconditionFailed` when one of them exists with other properties.
+        Args:
+            nowait: Ignored.
+            channel: The channel to use instead of the bound one.
+
+        Returns:
+            The queue name.
+
+        Raises:
+            PreconditionFailed: The queue or an exchange exists with different properties.
         """
         if self.no_declare:
             return self.name
@@ -140,7 +166,20 @@ class Queue(Entity):
     def queue_declare(
         self, nowait: bool = False, passive: bool = False, channel: Channel | None = None
     ) -> Declared:
-        """Declare the queue alone: `(name, ready messages, consumers)`. `passive` only looks."""
+        """Declare only the queue, without its exchanges and bindings.
+
+        Args:
+            nowait: Ignored.
+            passive: Only check that the queue exists.
+            channel: The channel to use instead of the bound one.
+
+        Returns:
+            The named tuple `(queue, message_count, consumer_count)`, counting ready messages.
+
+        Raises:
+            NotFound: `passive` is set and the queue does not exist.
+            PreconditionFailed: The queue exists with different properties.
+        """
         target = channel or self.channel
         declared = target.declare_queue(
             self.name,
@@ -161,7 +200,12 @@ class Queue(Entity):
         return to_rabbitmq_queue_arguments(self.queue_arguments, **options) or None
 
     def queue_bind(self, nowait: bool = False, channel: Channel | None = None) -> None:
-        """Bind the queue to its exchange with its routing key."""
+        """Bind the queue to its own exchange with its routing key.
+
+        Args:
+            nowait: Ignored.
+            channel: The channel to use instead of the bound one.
+        """
         self.bind_to(self.exchange or "", self.routing_key, self.binding_arguments, channel=channel)
 
     def bind_to(
@@ -172,7 +216,15 @@ class Queue(Entity):
         nowait: bool = False,
         channel: Channel | None = None,
     ) -> None:
-        """Bind the queue to an exchange."""
+        """Bind the queue to an exchange.
+
+        Args:
+            exchange: The exchange or its name.
+            routing_key: The binding key.
+            arguments: Binding arguments.
+            nowait: Ignored.
+            channel: The channel to use instead of the bound one.
+        """
         target = channel or self.channel
         target.bind_queue(self.name, exchange_name(exchange), routing_key, arguments)
 
@@ -182,7 +234,13 @@ class Queue(Entity):
         nowait: bool = False,
         channel: Channel | None = None,
     ) -> None:
-        """Undo `queue_bind`."""
+        """Remove the binding created by `queue_bind`.
+
+        Args:
+            arguments: The arguments that the binding was created with.
+            nowait: Ignored.
+            channel: The channel to use instead of the bound one.
+        """
         self.unbind_from(self.exchange or "", self.routing_key, arguments, channel=channel)
 
     def unbind_from(
@@ -193,16 +251,33 @@ class Queue(Entity):
         nowait: bool = False,
         channel: Channel | None = None,
     ) -> None:
-        """Undo `bind_to`."""
+        """Remove a binding between the queue and an exchange.
+
+        Args:
+            exchange: The exchange or its name.
+            routing_key: The key that the binding was created with.
+            arguments: The arguments that the binding was created with.
+            nowait: Ignored.
+            channel: The channel to use instead of the bound one.
+        """
         target = channel or self.channel
         target.unbind_queue(self.name, exchange_name(exchange), routing_key, arguments)
 
     def get(
         self, no_ack: bool | None = None, accept: Iterable[str] | None = None
     ) -> Message | None:
-        """Fetch the first ready message, None when there is none; `accept` as for a consumer.
+        """Fetch one message without waiting for one to arrive.
 
-        Raises what the body's decompression raised, like `DecodeError`.
+        Args:
+            no_ack: Use auto-ack mode. Defaults to the queue's `no_ack` attribute.
+            accept: The content types or serializer names that the message may decode.
+
+        Returns:
+            The first ready message, or `None` if the queue is empty.
+
+        Raises:
+            NotFound: The queue does not exist.
+            SerializationError: The body cannot be decompressed.
         """
         message = self.channel.get(self.name, self.no_ack if no_ack is None else no_ack)
         if message is not None:
@@ -213,7 +288,14 @@ class Queue(Entity):
         return message
 
     def purge(self, nowait: bool = False) -> int:
-        """Remove all ready messages; returns how many."""
+        """Remove all ready messages from the queue.
+
+        Args:
+            nowait: Ignored.
+
+        Returns:
+            The number of messages removed.
+        """
         return self.channel.purge_queue(self.name)
 
     def consume(
@@ -224,9 +306,21 @@ class Queue(Entity):
         nowait: bool = False,
         on_cancel: Callable[[str], object] | None = None,
     ) -> str:
-        """Start a consumer whose `callback` gets each message; returns the consumer tag.
+        """Start a consumer on the queue.
 
-        `on_cancel` is called with the tag when the broker cancels it, as when the queue is deleted.
+        Args:
+            consumer_tag: The consumer tag. If it is empty, one is generated.
+            callback: Called from `drain_events` with each message. Required.
+            no_ack: Use auto-ack mode. Defaults to the queue's `no_ack` attribute.
+            nowait: Ignored.
+            on_cancel: Called with the consumer tag if the broker cancels the consumer, for example
+                because the queue was deleted.
+
+        Returns:
+            The consumer tag.
+
+        Raises:
+            TypeError: `callback` is missing.
         """
         if callback is None:
             raise TypeError("consume() needs a callback")
@@ -240,28 +334,51 @@ class Queue(Entity):
         )
 
     def cancel(self, consumer_tag: str) -> None:
-        """Stop a consumer by its tag."""
+        """Cancel a consumer.
+
+        Args:
+            consumer_tag: The tag that `consume` returned.
+        """
         self.channel.cancel(consumer_tag)
 
     def delete(self, if_unused: bool = False, if_empty: bool = False, nowait: bool = False) -> int:
-        """Delete the queue and return how many messages it held.
+        """Delete the queue.
 
-        `PreconditionFailed` with `if_unused` when it has consumers, `if_empty` when messages.
+        Args:
+            if_unused: Delete the queue only if it has no consumers.
+            if_empty: Delete the queue only if it has no messages.
+            nowait: Ignored.
+
+        Returns:
+            The number of messages deleted with the queue.
+
+        Raises:
+            PreconditionFailed: The `if_unused` or `if_empty` condition is not met.
         """
         return self.channel.delete_queue(self.name, if_unused, if_empty)
 
     @property
     def can_cache_declaration(self) -> bool:  # type: ignore[override]  # computed here
-        """Not when it may be gone by itself meanwhile."""
+        """Whether one declaration per connection is enough. False if auto-delete or expiring."""
         expiring = self.expires is not None or "x-expires" in (self.queue_arguments or {})
         return not expiring and not self.auto_delete
 
     @classmethod
     def from_dict(cls, queue: str, **options: Any) -> Queue:
-        """A queue from the flat options of a configuration file (Kombu's names).
+        """Build a queue and its exchange from flat configuration options, with Kombu's names.
 
-        `exchange_…` and `queue_…` options win over plain ones; `binding_key` over `routing_key`.
-        An option that it does not know raises `TypeError`.
+        Args:
+            queue: The queue name.
+            **options: Arguments for `Queue`, and `exchange_type`, `exchange_arguments` and
+                `delivery_mode` for the exchange. `durable` and `auto_delete` apply to both, unless
+                a variant with the prefix `exchange_` or `queue_` overrides them. `binding_key`
+                overrides `routing_key`.
+
+        Returns:
+            The new, unbound queue.
+
+        Raises:
+            TypeError: An option is unknown.
         """
         exchange = Exchange(
             options.pop("exchange", None) or "",

@@ -1,4 +1,4 @@
-"""What Kombu's options of a queue are called in `queue.declare`."""
+"""Conversion of Kombu-style queue options to the `x-` arguments of `queue.declare`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 
 
 def milliseconds(seconds: float | timedelta) -> int:
-    """What AMQP wants where Kombu says seconds. `TypeError` for what is no number."""
+    """Convert seconds or a `timedelta` to milliseconds. Raises `TypeError` for other values."""
     if isinstance(seconds, timedelta):
         seconds = seconds.total_seconds()
     try:
@@ -24,16 +24,19 @@ SETTINGS: dict[str, tuple[str, Callable[[float], int]]] = {
     "max_length_bytes": ("x-max-length-bytes", int),
     "max_priority": ("x-max-priority", int),
 }
-"""An option: the argument that says it, and how to write its value."""
+"""The argument name and the value converter for each queue option."""
 
 
 def to_rabbitmq_queue_arguments(
     arguments: Mapping[str, Any] | None, **options: float | None
 ) -> dict[str, Any]:
-    """Arguments of a queue with those that say its options: `expires` and `message_ttl` in seconds,
-    `max_length`, `max_length_bytes`, `max_priority`. None says nothing.
+    """Return a copy of `arguments` with Kombu-style options added as `x-` arguments.
 
-    `TypeError` for another option.
+    The options are `expires` and `message_ttl` (in seconds), `max_length`, `max_length_bytes` and
+    `max_priority`. `None` values are skipped.
+
+    Raises:
+        TypeError: An option is unknown.
     """
     said = dict(arguments or {})
     for name, value in options.items():

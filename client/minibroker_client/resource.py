@@ -1,4 +1,4 @@
-"""A pool of things that are expensive to make."""
+"""The base class for pools of resources that are expensive to create."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ T = TypeVar("T")
 
 
 class Resource(Generic[T]):
-    """A pool: `acquire` gives a resource, `release` takes it back, `limit` bounds how many exist.
+    """A thread-safe pool of at most `limit` resources, used through `acquire` and `release`.
 
-    Without a limit (None or 0) resources are made on demand and closed when they are released.
-    The one released last is handed out first. Thread-safe.
+    The most recently released resource is reused first. Without a limit (`None` or 0), resources
+    are created on demand and closed when they are released.
     """
 
     LimitExceeded: type[LimitExceeded] = LimitExceeded
@@ -32,27 +32,37 @@ class Resource(Generic[T]):
         self._pending = 0
         self._changed = threading.Condition()
 
-    @abstractmethod  # without ABC: as in Kombu, a subclass may do without it
+    @abstractmethod  # Not an ABC: as in Kombu, a subclass may omit this method.
     def new(self) -> T:
-        """Make one: for subclasses."""
+        """Create a resource. Subclasses must implement this method."""
         raise NotImplementedError(f"{type(self).__name__} needs a method new() that makes one")
 
     def prepare(self, resource: T) -> T:
-        """Make one ready to be handed out: for subclasses."""
+        """Prepare and return a resource that is being acquired. Subclasses may
+        override this hook.
+        """
         return resource
 
     def release_resource(self, resource: T) -> None:
-        """One came back: for subclasses."""
+        """Clean up a resource that is being released. Subclasses may override this hook."""
 
     def close_resource(self, resource: T) -> None:
-        """Close one for good, by its own `close`."""
+        """Close a resource permanently by calling its `close` method."""
         cast("Any", resource).close()
 
     def acquire(self, block: bool = False, timeout: float | None = None) -> T:
-        """Take one; its `release()` gives it back.
+        """Take a resource from the pool, creating one if the limit allows.
 
-        When all are in use `LimitExceeded` is raised, with `block` after `timeout` seconds (None:
-        never). `RuntimeError` when the pool is closed.
+        Args:
+            block: Wait for a resource if all are in use.
+            timeout: Maximum time to wait with `block`, in seconds. `None` waits indefinitely.
+
+        Returns:
+            The resource. Call its `release` method to return it.
+
+        Raises:
+            LimitExceeded: All resources are in use.
+            RuntimeError: The pool is closed.
         """
         resource = self._take(block, timeout)
         try:
@@ -68,7 +78,7 @@ class Resource(Generic[T]):
         return resource
 
     def _take(self, block: bool, timeout: float | None) -> T | None:
-        """Reserve a place. Returns a free resource, or None if a new one may be made."""
+        """Reserve a pool slot. Return an idle resource, or `None` if a new one must be created."""
         end = None if timeout is None else monotonic() + timeout
         with self._changed:
             while True:
@@ -86,7 +96,11 @@ class Resource(Generic[T]):
         return len(self._used) + self._pending
 
     def release(self, resource: T) -> None:
-        """Give one back. One that is not out (released before, or replaced) is left alone."""
+        """Return a resource to the pool.
+
+        Args:
+            resource: The resource. It is ignored if it was already released or replaced.
+        """
         with self._changed:
             if resource not in self._used:
                 return
@@ -101,14 +115,22 @@ class Resource(Generic[T]):
             self.close_resource(resource)
 
     def replace(self, resource: T) -> None:
-        """Close one that is defective; a new one may take its place."""
+        """Close a broken resource and free its slot for a new one.
+
+        Args:
+            resource: The resource to discard.
+        """
         with self._changed:
             self._used.discard(resource)
             self._changed.notify()
         self.close_resource(resource)
 
     def force_close_all(self, close_pool: bool = True) -> None:
-        """Close all of them, those in use, too; with `close_pool` nothing can be acquired again."""
+        """Close all resources, including any that are in use.
+
+        Args:
+            close_pool: Also close the pool, so that `acquire` fails from now on.
+        """
         with self._changed:
             if self._closed:
                 return
@@ -124,10 +146,18 @@ class Resource(Generic[T]):
         self, limit: int | None, force: bool = False, ignore_errors: bool = False,
         reset: bool = False,
     ) -> None:  # fmt: skip
-        """Change the limit. Those over it that are free are closed.
+        """Change the limit and close idle resources that exceed it.
 
-        While some are in use it cannot be lowered (`RuntimeError`) unless with `ignore_errors`, or
-        `force`, which closes all; so does `reset`.
+        Args:
+            limit: The new limit. `None` or 0 means no limit.
+            force: Shrink a pool that is in use by closing all its resources.
+            ignore_errors: Shrink a pool that is in use, leaving acquired resources open.
+            reset: Close all resources.
+
+        Raises:
+            RuntimeError: The pool is in use and would shrink, and neither `force` nor
+                `ignore_errors` is set.
+            TypeError: `limit` is not a non-negative integer or `None`.
         """
         limit = _checked(limit)
         with self._changed:
@@ -150,7 +180,7 @@ class Resource(Generic[T]):
 
     @property
     def limit(self) -> int | None:
-        """How many there may be; None or 0 for any number."""
+        """The maximum number of resources. `None` or 0 means no limit."""
         return self._limit
 
     @limit.setter
@@ -161,7 +191,7 @@ class Resource(Generic[T]):
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Close them all."""
+        """Close the pool and all its resources."""
         self.force_close_all()
 
 

@@ -1,4 +1,4 @@
-"""Queues as simple as Python's own: put, get, qsize."""
+"""Broker queues with an interface like Python's `queue.Queue`: `put`, `get` and `qsize`."""
 
 from __future__ import annotations
 
@@ -31,14 +31,21 @@ __all__ = ["SimpleBase", "SimpleBuffer", "SimpleQueue"]
 
 
 _phases = OrderedDict.fromkeys(("start", "stop"))
-"""Of the garbage collector; the last one is where it is."""
-# No Python function: that would get a Ctrl-C which came during a collection, and Python drops what
-# it raises.
+"""The garbage collector's phases, ordered so that the current phase is last."""
+# The callback must not be a Python function: that would receive a Ctrl-C that arrives during a
+# collection, and Python discards exceptions raised by GC callbacks.
 gc.callbacks.append(_phases.move_to_end)  # type: ignore[arg-type]  # its second argument is true
 
 
 class SimpleBase:
-    """What `SimpleQueue` and `SimpleBuffer` are made of. One thread at a time."""
+    """The base class of `SimpleQueue` and `SimpleBuffer`. Instances are not thread-safe.
+
+    Args:
+        channel: A channel, or a connection whose default channel is used.
+        producer: The producer that `put` uses.
+        consumer: The consumer that `get` uses. Its first queue is the one that is read.
+        no_ack: Return messages that need no ack.
+    """
 
     Empty = Empty
 
@@ -55,12 +62,12 @@ class SimpleBase:
         self.no_ack = no_ack
         self.queue = consumer.queues[0]
         self.buffer: deque[ReceivedMessage] = deque()
-        """What came and was not got."""
+        """Prefetched messages that `get` has not yet returned."""
         self._consuming = False
         single = (self.queue.queue_arguments or {}).get("x-single-active-consumer")
         self._one_by_one = counts_returns(self.queue.queue_arguments) and not single
         self._raw: object = None
-        """The transport's channel on which the messages in the buffer came."""
+        """The transport channel on which the buffered messages arrived."""
         me = ref(self)
 
         def receive(_: Any, message: Any) -> None:
@@ -69,18 +76,19 @@ class SimpleBase:
                 if simple.channel.current is not simple._raw:
                     simple._refresh()
                 simple.buffer.append(message)
-            elif not message.acknowledged:  # it is being closed: see __del__
+            elif not message.acknowledged:  # The object is being closed; see `__del__`.
                 message.requeue()
 
         consumer.register_callback(receive)
 
     def __del__(self) -> None:
-        """As `close`: nobody can get what came for it any more."""
+        """Close the queue object, because its prefetched messages can no longer be read."""
         if not getattr(self, "_consuming", False):
             return
-        with suppress(Exception):  # the connection may be gone, or the program at its end
+        with suppress(Exception):  # The connection may be lost or the interpreter exiting.
             if next(reversed(_phases)) == "start":
-                # The collector comes at any moment, also to a thread that the answer waits for.
+                # A collection can interrupt any thread, including one that must run for the
+                # broker's reply to arrive, so close from a new thread.
                 start_new_thread(self._close_alone, ())
             else:
                 self.close()
@@ -90,10 +98,18 @@ class SimpleBase:
             self.close()
 
     def get(self, block: bool = True, timeout: float | None = None) -> Message:
-        """The next message, waiting up to `timeout` seconds (None: for ever), to be acked.
+        """Return the next message, waiting for one if necessary.
 
-        Raises `Empty` when none came, without `block` at once; `NotFound` when the queue is
-        deleted, also while it waits.
+        Args:
+            block: Wait for a message. If false, this is equivalent to `get_nowait`.
+            timeout: Maximum time to wait, in seconds. `None` waits indefinitely.
+
+        Returns:
+            The message. Ack it unless `no_ack` is set.
+
+        Raises:
+            queue.Empty: No message arrived in time.
+            NotFound: The queue was deleted, before or during the wait.
         """
         if not block:
             return self.get_nowait()
@@ -109,7 +125,9 @@ class SimpleBase:
         return self.consumer._asked_for(message) if self.consumer._ahead else message
 
     def _get_one(self, timeout: float | None) -> Message:
-        """`get`, without anything that comes ahead: it would be counted when it goes back."""
+        """Get one message without prefetching more, since requeues count toward a
+        delivery limit.
+        """
         try:
             return self.get_nowait()
         except Empty:
@@ -125,7 +143,8 @@ class SimpleBase:
         end = None if timeout is None else monotonic() + timeout
         while not buffer:
             if not consumer._goes_on():
-                # The broker has ended it. If the queue is gone, and not there again, it says so.
+                # The broker cancelled the consumer. Restarting it raises `NotFound` if the queue
+                # was deleted and not declared again.
                 consumer._leave()
                 consumer._consume_ahead(self.no_ack, most)
             try:
@@ -137,7 +156,14 @@ class SimpleBase:
         return buffer.popleft()
 
     def get_nowait(self) -> Message:
-        """The next message; `Empty` when there is none."""
+        """Return the next message without waiting for one to arrive.
+
+        Returns:
+            The message. Ack it unless `no_ack` is set.
+
+        Raises:
+            queue.Empty: The queue is empty.
+        """
         self._refresh()
         if self.buffer:
             return self.consumer._asked_for(self.buffer.popleft())
@@ -155,39 +181,49 @@ class SimpleBase:
         routing_key: str | None = None,
         **kwargs: Any,
     ) -> None:
-        """Publish a message; `kwargs` are further arguments of `Producer.publish`."""
+        """Publish a message to the queue.
+
+        Args:
+            message: The value to send.
+            serializer: The serializer name. Defaults to the producer's.
+            headers: Application headers.
+            compression: The compression codec. Defaults to the producer's.
+            routing_key: The routing key. Defaults to the key that routes to this queue.
+            **kwargs: Further arguments for `Producer.publish`.
+        """
         publish: Callable[..., None] = self.producer.publish
-        if kwargs:  # a call with `**` takes a twentieth of a message's time in process
+        if kwargs:  # A call with `**` would add 5% to the cost of an in-process message.
             publish = partial(publish, **kwargs)
         publish(
             message, routing_key, serializer=serializer, headers=headers, compression=compression
         )
 
     def clear(self) -> int:
-        """Remove all ready messages; returns how many."""
+        """Remove all ready messages from the queue and return the number removed."""
         return self.consumer.purge()
 
     def qsize(self) -> int:
-        """How many messages are ready in the queue."""
+        """Return the number of ready messages in the queue, excluding prefetched ones."""
         return self.queue.queue_declare(passive=True).message_count
 
     def close(self) -> None:
-        """Stop consuming: what came and was not got is back in the queue, in order.
+        """Stop consuming and requeue prefetched messages in order.
 
-        Of a queue that ends with its consumer, like that of a `SimpleBuffer`, it can still be got.
+        For an auto-ack queue that ends with its consumer, such as a `SimpleBuffer`, prefetched
+        messages are not requeued and can still be read with `get`.
         """
         self._consuming = False
         self.consumer._leave(held=self._take_unseen)
 
     def _refresh(self) -> None:
-        """Forget what the broker has put back into the queue, as the channel was closed or lost."""
+        """Drop buffered messages that the broker requeued when the channel was closed or lost."""
         raw = self.channel.current
         if self.buffer and (raw is not self._raw or raw.closed):
             self._take_unseen()
         self._raw = raw
 
     def _take_unseen(self) -> list[Delivery]:
-        """Take the messages that nobody got and that are not settled out of the buffer."""
+        """Remove the unsettled messages from the buffer and return their deliveries."""
         unseen = [each for each in self.buffer if not each.acknowledged]
         settled = [each for each in self.buffer if each.acknowledged]
         self.buffer.clear()
@@ -208,7 +244,33 @@ class SimpleBase:
 
 
 class SimpleQueue(SimpleBase):
-    """A durable queue with an exchange of its own. `name` is its name, or a `Queue` to use."""
+    """A durable queue with a `put`/`get` interface and a direct exchange of the same name.
+
+    The queue is declared when the object is created. Instances are not thread-safe.
+
+    Args:
+        channel: A channel, or a connection whose default channel is used.
+        name: The name of the queue and its exchange, or a `Queue` to use. With a `Queue`,
+            `queue_opts`, `queue_args` and `exchange_opts` are ignored.
+        no_ack: Return messages that need no ack. Defaults to false.
+        queue_opts: Keyword arguments for `Queue`.
+        queue_args: Raw queue arguments, such as `x-max-length`.
+        exchange_opts: Keyword arguments for `Exchange`.
+        serializer: The default serializer for `put`.
+        compression: The default compression codec for `put`.
+        accept: The content types or serializer names to decode.
+
+    Example:
+        ```python
+        from minibroker_client import Connection
+
+        with Connection("memory://") as connection, connection.SimpleQueue("jobs") as queue:
+            queue.put({"id": 1})
+            message = queue.get(timeout=5)
+            message.ack()
+        assert message.payload == {"id": 1}
+        ```
+    """
 
     no_ack: bool = False
     queue_opts: ClassVar[dict[str, Any]] = {}
@@ -228,10 +290,6 @@ class SimpleQueue(SimpleBase):
         compression: str | None = None,
         accept: Iterable[str] | None = None,
     ) -> None:
-        """`queue_opts` and `exchange_opts` are arguments of `Queue` and `Exchange`.
-
-        `queue_args` are the queue's `queue_arguments`.
-        """
         queue = name
         if not isinstance(queue, Queue):
             exchange = Exchange(queue, **{**self.exchange_opts, **(exchange_opts or {})})
@@ -243,7 +301,7 @@ class SimpleQueue(SimpleBase):
                 **{**self.queue_opts, **(queue_opts or {})},
             )
         consumer = Consumer(channel, queue, accept=accept)
-        [queue] = consumer.queues  # declared: the broker may have named it
+        [queue] = consumer.queues  # The declared copy, which has the broker-generated name if any.
         producer = Producer(
             channel,
             queue.exchange,
@@ -255,12 +313,16 @@ class SimpleQueue(SimpleBase):
 
 
 def _by_name(queue: Queue) -> bool:
-    # A queue that was given without an exchange is reached by its name through the default one.
+    # A queue without an exchange is addressed by name through the default exchange.
     return queue.exchange is None or not queue.exchange.name
 
 
 class SimpleBuffer(SimpleQueue):
-    """A queue that lives as long as its connection, without acks and persistence."""
+    """A transient, exclusive `SimpleQueue` whose messages need no ack.
+
+    The queue lasts at most as long as its connection. The arguments are the same as for
+    `SimpleQueue`, but `no_ack` defaults to true.
+    """
 
     no_ack = True
     queue_opts: ClassVar[dict[str, Any]] = {

@@ -1,4 +1,4 @@
-"""When a message was sent, for those who want a datetime and those who want a number."""
+"""A message timestamp that works both as a `datetime` and as a number."""
 
 from __future__ import annotations
 
@@ -9,18 +9,19 @@ _NUMBERS = (int, float)
 
 
 class Timestamp(datetime):
-    """A datetime that is also the number AMQP carries and Kombu hands out: seconds since 1970.
+    """A `datetime` that also behaves like Unix time in seconds, the form that AMQP and Kombu use.
 
-    `datetime.fromtimestamp(it)`, `time.time() - it` and `it < 1_700_000_000` do what they do with
-    the number. As a key of a dict it is the datetime.
+    `datetime.fromtimestamp(ts)`, `time.time() - ts` and `ts < 1_700_000_000` work as they do with a
+    number. It hashes as a `datetime`.
     """
 
     __slots__ = ()
 
     @classmethod
     def of(cls, when: datetime) -> Timestamp:
-        """The same time."""
-        same: Any = when.__reduce__()[1]  # what it is pickled by: a third of the time of its fields
+        """Convert a `datetime` to a `Timestamp`."""
+        # Using the pickle state takes a third of the time of copying the fields.
+        same: Any = when.__reduce__()[1]
         return cls(*same)
 
     def __index__(self) -> int:
@@ -48,7 +49,7 @@ class Timestamp(datetime):
         return int(self) == other if isinstance(other, _NUMBERS) else super().__eq__(other)
 
     def __ne__(self, other: object) -> bool:
-        return not self == other  # datetime has its own, which knows no numbers
+        return not self == other  # Needed because `datetime.__ne__` does not handle numbers.
 
     __hash__ = datetime.__hash__
 

@@ -1,10 +1,10 @@
-"""Traces with OpenTelemetry: spans of publishing, receiving and processing, across processes.
+"""OpenTelemetry tracing of publishing, receiving and processing messages.
 
-They are put around methods of the client when `Tracing.instrument` is called, which the command
-`opentelemetry-instrument` does by itself: a program that does not trace pays nothing. A message
-carries its context in the header `traceparent`.
+`Tracing.instrument` wraps the client's methods, so programs that do not trace have no overhead. The
+`opentelemetry-instrument` command calls it automatically. Each message carries its trace context in
+the `traceparent` header.
 
-Source: OpenTelemetry's semantic conventions for messaging, and for RabbitMQ.
+Spans follow OpenTelemetry's semantic conventions for messaging and for RabbitMQ.
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ from .transport.base import Delivery
 __all__ = ["Tracing", "processing"]
 
 Method = Any
-"""A method of the client, as it is and as it is traced."""
+"""The type of a client method, with or without its tracing wrapper."""
 _asked = threading.local()
-"""`one_by_one`: whether this thread starts a consumer of which messages are asked for."""
+"""Thread-local state. `one_by_one` is true while this thread starts a pull-style consumer."""
 _tracer = trace.get_tracer("minibroker_client")
 
 
-# -- spans
+# -- Spans
 
 
 def _attributes(kind: str, exchange: str, routing_key: str, queue: str = "") -> dict[str, Any]:
@@ -60,7 +60,7 @@ def _ids(message_id: str | None, correlation_id: str | None) -> dict[str, str]:
 
 
 def _start(kind: str, delivery: Delivery, channel: Any) -> Span:
-    """A span of a message that came, within the trace of who published it."""
+    """Start a span for a delivery, in the publisher's trace."""
     message = delivery.message
     properties = message.properties
     consumer = delivery.consumer
@@ -83,9 +83,15 @@ def _start(kind: str, delivery: Delivery, channel: Any) -> Span:
 
 @contextmanager
 def processing(message: Any) -> Iterator[Span]:
-    """A span for what is done with a message that was asked for: by `get`, or in a loop.
+    """Trace the processing of a message that came from `get` or an iterator.
 
-    Callbacks have theirs by themselves.
+    Use this as a context manager. Consumer callbacks are traced automatically and do not need it.
+
+    Args:
+        message: The received message.
+
+    Yields:
+        The `process` span.
     """
     span = _start("process", message._delivery, message.channel)
     with trace.use_span(span, end_on_exit=True):
@@ -93,19 +99,19 @@ def processing(message: Any) -> Iterator[Span]:
 
 
 def _received(message: Any) -> Any:
-    """A span for a message that the application asked for; one, though traced methods nest."""
+    """Record a `receive` span and return the message. Nested traced calls record only one span."""
     if message is not None and not hasattr(message, "_has_span"):
         message._has_span = True
         _start("receive", message._delivery, message.channel).end()
     return message
 
 
-# -- methods
+# -- Method wrappers
 
 
 @contextmanager
 def _publishing(method: Method, *args: Any, **options: Any) -> Iterator[Any]:
-    """A span around a publish. Gives its arguments, with the context in the headers."""
+    """Open a `publish` span and yield the bound arguments, with trace context in the headers."""
     given = signature(method).bind(*args, **options)
     said = given.arguments
     producer = getattr(said["self"], "_encoder", said["self"])
@@ -215,23 +221,24 @@ METHODS: tuple[tuple[type, str, Callable[[Method], Method]], ...] = (
     (QueueIterator, "__anext__", _get_async),
     (ConsumerCallback, "__init__", _callback_init),
 )
-"""What is traced, and how."""
+"""The traced methods, as `(class, method name, wrapper factory)`."""
 
 
 class Tracing:
-    """Begins and ends traces of the client, for all that is made afterwards in this process.
+    """The OpenTelemetry instrumentor, which turns client tracing on and off for the process.
 
-    OpenTelemetry finds it by the entry point `opentelemetry_instrumentor`.
+    Tracing applies to producers and consumers that are used or started afterwards. OpenTelemetry
+    finds this class through the `opentelemetry_instrumentor` entry point.
     """
 
     def instrument(self, *, tracer_provider: TracerProvider | None = None, **_: object) -> None:
-        """Begin. Twice is as once.
+        """Enable tracing. Calling this again does not create duplicate spans.
 
         Args:
-            tracer_provider: where spans go; None: to the one of the process.
-            _: what OpenTelemetry says to all that it begins.
+            tracer_provider: The provider that receives the spans. `None` uses the global one.
+            **_: Other options that OpenTelemetry passes to every instrumentor. Ignored.
         """
-        global _tracer  # noqa: PLW0603 -- of the process, as the methods are
+        global _tracer  # noqa: PLW0603 -- process-wide, like the wrapped methods
         _tracer = trace.get_tracer("minibroker_client", tracer_provider=tracer_provider)
         for owner, name, traced in METHODS:
             method = getattr(owner, name)
@@ -241,7 +248,11 @@ class Tracing:
                 setattr(owner, name, wrapper)
 
     def uninstrument(self, **_: object) -> None:
-        """End. Consumers that were started meanwhile are traced on."""
+        """Disable tracing. Consumers that were started while it was enabled remain traced.
+
+        Args:
+            **_: Options that OpenTelemetry passes to every instrumentor. Ignored.
+        """
         for owner, name, _traced in METHODS:
             method = getattr(owner, name)
             setattr(owner, name, getattr(method, "_untraced", method))
