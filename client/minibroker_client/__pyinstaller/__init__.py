@@ -1,7 +1,7 @@
-"""What PyInstaller has to know of the client and the broker, whose modules are imported by name.
+"""PyInstaller hooks that list the dynamically imported modules of the client and the broker.
 
-PyInstaller finds it by the entry point `pyinstaller40`. Each `hook-NAME.py` is for one package that
-a program imports.
+PyInstaller finds this package through the `pyinstaller40` entry point. Each `hook-NAME.py` applies
+when a program imports the package `NAME`.
 """
 
 from __future__ import annotations
@@ -12,5 +12,5 @@ __all__ = ["hook_directories"]
 
 
 def hook_directories() -> list[str]:
-    """Where the hooks are."""
+    """Return the directories that contain the hooks."""
     return [str(Path(__file__).parent)]

@@ -1,4 +1,4 @@
-"""Kombu's way to the broker, and what that imports of Kombu by name."""
+"""PyInstaller hook for the Kombu transport and the Kombu modules that it imports dynamically."""
 
 from __future__ import annotations
 

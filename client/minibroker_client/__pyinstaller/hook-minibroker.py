@@ -1,4 +1,4 @@
-"""The broker, without what is for developers: that has hooks of its own, or none."""
+"""PyInstaller hook for the broker. Development packages are omitted; some have their own hooks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The test kit."""
+"""PyInstaller hook for the test kit."""
 
 from __future__ import annotations
 

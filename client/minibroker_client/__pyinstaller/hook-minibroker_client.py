@@ -1,4 +1,4 @@
-"""The client: all transports, the libraries of those that are installed, and others' transports."""
+"""PyInstaller hook for the client: built-in and third-party transports, and installed drivers."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ LIBRARIES = (
     "azure.identity", "azure.servicebus", "boto3", "brotli", "lz4.frame", "msgpack", "nats",
     "pymongo", "redis", "yaml", "zstandard",
 )  # fmt: skip
-"""What is imported when a URL, a serializer or a compression asks for it."""
+"""Optional libraries that are imported when a URL, serializer or compression codec needs them."""
 
 
 def _is_installed(name: str) -> bool:
     try:
         return find_spec(name) is not None
-    except ModuleNotFoundError:  # of the package that it would be in
+    except ModuleNotFoundError:  # The parent package is missing.
         return False
 
 

@@ -1,12 +1,12 @@
-"""Values to bodies and back: the registry of serializers, and the built-in ones.
+"""Serialization of message bodies: the serializer registry and the built-in serializers.
 
-Names, signatures and wire formats are Kombu's, so that either end may be Kombu.
+Names, signatures and wire formats match Kombu's, so the other side may be a Kombu program.
 
-Trust: decoding pickle runs code that the sender chose, so pickle (and yaml, by old habit) is
-refused unless `accept` lists it or `enable_insecure_serializers` was called. A body without a
-content type is treated as plain data; its first bytes are never looked at to guess a serializer.
+Unpickling runs code chosen by the sender. Pickle, and by convention YAML, is therefore rejected
+unless it is listed in `accept` or `enable_insecure_serializers` was called. A body without a
+content type is treated as plain data; the serializer is never guessed from the content.
 
-Registering changes a table of the process; do it at start-up. Encoding and decoding are
+Registering a serializer changes process-wide state, so do it at startup. Encoding and decoding are
 thread-safe.
 """
 
@@ -65,13 +65,13 @@ def _yaml_encode(data: Any) -> str:
 
 
 def _yaml_decode(data: Any) -> Any:
-    # PyYAML reads everything but str and bytes as an open file.
+    # PyYAML treats anything other than str and bytes as a file object.
     text = data if isinstance(data, (str, bytes)) else bytes(data)
     return _package("yaml", "minibroker[yaml]").safe_load(text)
 
 
 registry = SerializerRegistry("kombu.serializers")
-"""The serializers of this process, with those that packages made for Kombu offer."""
+"""The process-wide serializer registry, including serializers from Kombu plugin packages."""
 
 dumps = registry.dumps
 loads = registry.loads
@@ -80,22 +80,22 @@ unregister = registry.unregister
 
 
 def register_json() -> None:
-    """Add json, in place of what has that name."""
+    """Register the built-in `json` serializer, replacing any serializer with that name."""
     registry.register_text("json", typed_json.encode, typed_json.decode, "application/json")
 
 
 def register_yaml() -> None:
-    """Add yaml, in place of what has that name."""
+    """Register the built-in `yaml` serializer, replacing any serializer with that name."""
     registry.register_text("yaml", _yaml_encode, _yaml_decode, "application/x-yaml")
 
 
 def register_msgpack() -> None:
-    """Add msgpack, in place of what has that name."""
+    """Register the built-in `msgpack` serializer, replacing any serializer with that name."""
     register("msgpack", _msgpack_encode, _msgpack_decode, "application/x-msgpack", "binary")
 
 
 def register_pickle() -> None:
-    """Add pickle, in place of what has that name."""
+    """Register the built-in `pickle` serializer, replacing any serializer with that name."""
     register("pickle", pickle.dumps, pickle.loads, "application/x-python-serialize", "binary")
 
 
@@ -108,19 +108,30 @@ registry.disable("yaml")
 
 
 def enable_insecure_serializers(choices: Iterable[str] | None = ("pickle", "yaml")) -> None:
-    """Let `loads` decode these names or content types when no `accept` is given (None: no change).
+    """Allow insecure formats to be decoded by consumers that have no `accept` list.
 
-    Only for queues that nobody else can write to. Raises `SerializerNotInstalled` for unknown
-    names.
+    Use this only if you trust every publisher that can reach the queues.
+
+    Args:
+        choices: The serializer names or content types to enable. `None` changes nothing.
+
+    Raises:
+        SerializerNotInstalled: A name is unknown.
     """
     for choice in choices or ():
         registry.enable(choice)
 
 
 def disable_insecure_serializers(allowed: Iterable[str] | None = ("json",)) -> None:
-    """Let `loads` decode only these names or content types when no `accept` is given.
+    """Restrict the formats that are decoded by consumers that have no `accept` list.
 
-    Plain bytes and text are always decoded. None allows nothing else. Senders are not affected.
+    Plain bytes and text are always decoded. Publishing is not affected.
+
+    Args:
+        allowed: The serializer names or content types to allow. `None` allows none.
+
+    Raises:
+        SerializerNotInstalled: A name is unknown.
     """
     registry.disable_all_but(allowed or ())
 
@@ -128,10 +139,17 @@ def disable_insecure_serializers(allowed: Iterable[str] | None = ("json",)) -> N
 def prepare_accept_content(
     content_types: Iterable[str] | None, name_to_type: Mapping[str, str] | None = None
 ) -> set[str] | None:
-    """Names and content types as a set of content types; None stays None (no restriction).
+    """Convert an `accept` list to a set of content types.
 
-    Raises `SerializerNotInstalled` for a name that is not in `name_to_type` (default: the
-    registry).
+    Args:
+        content_types: Serializer names or content types.
+        name_to_type: The mapping from names to content types. Defaults to the registry's.
+
+    Returns:
+        The set of content types, or `None` if `content_types` is `None`.
+
+    Raises:
+        SerializerNotInstalled: A name is unknown.
     """
     if content_types is None:
         return None

@@ -1,6 +1,6 @@
-"""The table of serializers: which one encodes a value, and which may decode a body.
+"""The serializer registry, which selects encoders and controls which bodies may be decoded.
 
-Registering changes the table; do it at start-up. Encoding and decoding are thread-safe.
+Register serializers at startup. Encoding and decoding are thread-safe.
 """
 
 from __future__ import annotations
@@ -18,15 +18,15 @@ Decoder = Callable[[Any], Any]
 _RAW_TYPE = "application/data"
 _TEXT_TYPE = "text/plain"
 _TRUSTED = frozenset({_RAW_TYPE, "application/text"})
-"""Content types that need no place in `accept`, as nothing but text decoding is done to them."""
+"""Content types that are accepted without being in `accept`, since they are only read as text."""
 _NO_CHARSET = frozenset({"binary", "ascii-8bit"})
 _USUAL = frozenset({None, "", "utf-8", "UTF-8", "utf8", "us-ascii", "ascii", *_NO_CHARSET})
-"""What decoders of text need not be told."""
+"""Encodings for which a text decoder can take the body without converting it first."""
 
 
 @dataclass(slots=True, eq=False)
 class _Codec:
-    """How one serializer encodes, and what it writes into the message's properties."""
+    """A serializer's encoder, with the content type and encoding that it sets on messages."""
 
     content_type: str
     content_encoding: str
@@ -34,17 +34,19 @@ class _Codec:
 
 
 class SerializerRegistry:
-    """Serializers by name (for senders) and by content type (for receivers).
+    """A registry of serializers, looked up by name to encode and by content type to decode.
 
-    `name_to_type` and `type_to_name` are for reading only. With a `group` the serializers that
-    installed packages offer by entry points of that name are found: each is what `register` takes
-    behind the name.
+    Treat the attributes `name_to_type` and `type_to_name` as read-only.
+
+    Args:
+        group: The entry point group in which installed packages provide more serializers. Each
+            entry point refers to a tuple of the `register` arguments that follow `name`.
     """
 
     def __init__(self, group: str | None = None) -> None:
         self._group = group
         self.changes = 0
-        """How often the table has changed: what `reader` gave holds until the next time."""
+        """A change counter. A result of `reader` is valid until this value changes."""
         self._encoders: dict[str, _Codec] = {}
         self._decoders: dict[str, Decoder] = {}
         self._disabled: frozenset[str] = frozenset()
@@ -53,7 +55,7 @@ class SerializerRegistry:
         self.name_to_type: dict[str, str] = {}
         self.type_to_name: dict[str, str] = {}
         self.register("text", _encode_text, None, _TEXT_TYPE)
-        self.register("raw", None, None, _RAW_TYPE, "binary")  # dumps knows how
+        self.register("raw", None, None, _RAW_TYPE, "binary")  # `dumps` handles "raw" itself.
 
     def register(
         self,
@@ -63,11 +65,17 @@ class SerializerRegistry:
         content_type: str,
         content_encoding: str = "utf-8",
     ) -> None:
-        """Add a serializer, or replace the one of that name.
+        """Register a serializer, replacing any serializer with the same name.
 
-        `encoder` turns a value into `bytes` or `str`; `decoder` gets the body as it arrived
-        (`bytes`, another buffer, or `str`). Either may be None: then that direction is not
-        possible. A content type that is disabled stays so.
+        A content type that has been disabled stays disabled.
+
+        Args:
+            name: The name that publishers pass as `serializer`.
+            encoder: Converts a value to `bytes` or `str`. `None` if encoding is not supported.
+            decoder: Converts a received body (`bytes`, another buffer or `str`) to a value. `None`
+                if decoding is not supported.
+            content_type: The MIME type of encoded messages.
+            content_encoding: The character encoding of encoded messages, or `binary`.
         """
         if encoder is not None:
             self._encoders[name] = _Codec(content_type, content_encoding, encoder)
@@ -80,32 +88,56 @@ class SerializerRegistry:
     def register_text(
         self, name: str, encoder: Encoder, decoder: Decoder, content_type: str
     ) -> None:
-        """Add one whose decoder takes `str`, too: it gets that for bodies that are not UTF-8."""
+        """Register a serializer for a text format.
+
+        A body in an encoding other than UTF-8 is converted to `str` before it is passed to the
+        decoder.
+
+        Args:
+            name: The name that publishers pass as `serializer`.
+            encoder: Converts a value to `bytes` or `str`.
+            decoder: Converts a body to a value. It must accept both bytes and `str`.
+            content_type: The MIME type of encoded messages.
+        """
         self.register(name, encoder, decoder, content_type)
         self._texts.add(content_type)
         self.changes += 1
 
     def discover(self) -> None:
-        """Add what installed packages offer, but for names that are taken."""
+        """Register the serializers from entry points, skipping names that are already in use."""
         if self._group is not None:
             for name, arguments in offered(self._group).items():
                 if name not in self.name_to_type:
                     self.register(name, *arguments)
-            self._group = None  # last: another thread may ask meanwhile
+            self._group = None  # Cleared last: another thread may look up a serializer meanwhile.
 
     def type_of(self, name: str) -> str:
-        """The content type for a name; a content type, which has a slash, stands for itself.
+        """Resolve a serializer name to its content type.
 
-        Raises `SerializerNotInstalled` when there is none of that name.
+        Args:
+            name: A serializer name. A value with a slash is a content type and is returned as is.
+
+        Returns:
+            The content type.
+
+        Raises:
+            SerializerNotInstalled: The name is unknown.
         """
         if "/" not in name and name not in self.name_to_type:
             self.discover()
         return type_for(name, self.name_to_type)
 
     def unregister(self, name: str) -> None:
-        """Remove a serializer. Raises `SerializerNotInstalled` when there is none of that name."""
+        """Remove a serializer.
+
+        Args:
+            name: The serializer name. A content type is not accepted.
+
+        Raises:
+            SerializerNotInstalled: The name is unknown.
+        """
         content_type = self.type_of(name)
-        if self.name_to_type.pop(name, None) is None:  # a content type
+        if self.name_to_type.pop(name, None) is None:  # `name` is a content type.
             raise _unknown(name, self.name_to_type)
         self._encoders.pop(name, None)
         self._decoders.pop(content_type, None)
@@ -114,35 +146,63 @@ class SerializerRegistry:
         self.changes += 1
 
     def enable(self, name: str) -> None:
-        """Let `loads` decode this name or content type when the caller gives no `accept`."""
+        """Allow `loads` to decode a format when no `accept` list is given.
+
+        Args:
+            name: A serializer name or content type.
+        """
         self._disabled -= {self.type_of(name)}
 
     def disable(self, name: str) -> None:
-        """Refuse this name or content type in `loads` when the caller gives no `accept`."""
+        """Make `loads` reject a format when no `accept` list is given.
+
+        Args:
+            name: A serializer name or content type.
+        """
         self._disabled |= {self.type_of(name)}
         self.changes += 1
 
     def disable_all_but(self, allowed: Iterable[str]) -> None:
-        """Disable every content type that has a decoder, and enable the `allowed` ones."""
+        """Disable every format that has a decoder, except for the given ones.
+
+        Args:
+            allowed: The serializer names or content types to enable.
+        """
         self.discover()
         kept = {type_for(name, self.name_to_type) for name in allowed}
         self._disabled = (self._disabled | self._decoders.keys()) - kept
         self.changes += 1
 
     def set_default_serializer(self, name: str) -> None:
-        """What `dumps` uses for a value that is neither `bytes` nor `str` when none is named."""
+        """Set the serializer that `dumps` uses by default for values other than `bytes` and `str`.
+
+        Args:
+            name: The serializer name.
+
+        Raises:
+            SerializerNotInstalled: The name is unknown.
+        """
         self._codec(name)
         self._default = name
 
     _set_default_serializer = set_default_serializer
-    """Kombu's name for it, which programs call in spite of its underscore."""
+    """Kombu's name for `set_default_serializer`. Programs call it despite the underscore."""
 
     def dumps(self, data: Any, serializer: str | None = None) -> tuple[str, str, bytes | str]:
-        """Encode a value: `(content_type, content_encoding, body)`.
+        """Serialize a value for use as a message body.
 
-        Without a `serializer`, `bytes` travel as they are (`application/data`, `binary`), `str` as
-        UTF-8 (`text/plain`) and everything else through the default serializer (json). Raises
-        `SerializerNotInstalled` for an unknown name, `EncodeError` when the value does not fit.
+        Args:
+            data: The value to serialize.
+            serializer: The serializer name. Without one, `bytes` are sent unchanged
+                (`application/data`, `binary`), a `str` is sent as UTF-8 (`text/plain`), and other
+                values use the default serializer (JSON).
+
+        Returns:
+            `(content_type, content_encoding, body)`.
+
+        Raises:
+            SerializerNotInstalled: The serializer is unknown or its package is missing.
+            EncodeError: The serializer cannot encode the value.
         """
         if type(data) is bytes and (not serializer or serializer == "raw"):
             return "application/data", "binary", data
@@ -172,18 +232,28 @@ class SerializerRegistry:
         accept: Collection[str] | None = None,
         force: bool = False,
     ) -> Any:
-        """Decode a body by what its producer said it is.
+        """Deserialize a message body according to its content type.
 
-        `accept` lists content types or names; with it, nothing else is decoded, except plain data.
-        Without it, all but the disabled content types are, and with `force` those, too. Content of
-        a type that nobody registered comes back as text by `content_encoding` (default UTF-8), or
-        as the bytes it is when that is `binary`. Empty content is not given to a decoder. Raises
-        `ContentDisallowed`; `DecodeError` (cause: what the decoder raised);
-        `SerializerNotInstalled` when the decoder's package is missing.
+        Args:
+            data: The body. An empty body is never passed to a decoder.
+            content_type: The MIME type that the publisher set.
+            content_encoding: The character encoding, or `binary`. Defaults to UTF-8.
+            accept: The content types or serializer names to allow. Plain data is always allowed.
+                `None` allows every type that is not disabled.
+            force: Also decode disabled types, if `accept` is `None`.
+
+        Returns:
+            The decoded value. A body with an unregistered content type is returned as a string, or
+            unchanged if its encoding is `binary`.
+
+        Raises:
+            ContentDisallowed: The content type is not allowed.
+            DecodeError: Decoding failed. `__cause__` is the decoder's error.
+            SerializerNotInstalled: The decoder's package is missing.
         """
         content_type = content_type or _RAW_TYPE
         if accept is not None:
-            # `x in "string"` would find parts of the string, so a lone string is made a list first.
+            # `x in "string"` would match substrings, so wrap a single string in a tuple.
             names = (accept,) if isinstance(accept, str) else accept
             if content_type not in names and content_type not in _TRUSTED:
                 self._check_accepted(content_type, names)
@@ -204,9 +274,9 @@ class SerializerRegistry:
     def reader(
         self, content_type: str | None, content_encoding: str | None
     ) -> Callable[[Any], Any] | None:
-        """`loads` for more bodies of a kind that was accepted: it does not ask whether it is.
+        """Return a decoder for a content type that was already accepted, skipping the checks.
 
-        None where the bodies are the values.
+        Returns `None` if bodies of this type need no decoding.
         """
         kind = content_type or _RAW_TYPE
         decoder = self._decoders.get(kind)
@@ -237,9 +307,10 @@ class SerializerRegistry:
 
 
 def type_for(name: str, name_to_type: Mapping[str, str]) -> str:
-    """The content type for a name; a content type, which has a slash, stands for itself.
+    """Resolve a serializer name to its content type. A value with a slash is returned as is.
 
-    Raises `SerializerNotInstalled` when the name is not in the table.
+    Raises:
+        SerializerNotInstalled: The name is not in `name_to_type`.
     """
     if "/" in name:
         return name
@@ -259,7 +330,7 @@ def _encode_error(data: Any, content_type: str, exc: Exception) -> EncodeError:
 
 
 def _reading(decoder: Decoder, content_type: str) -> Decoder:
-    """The decoder, but for empty content, and with our errors."""
+    """Wrap a decoder so that it skips empty bodies and raises `DecodeError` on failure."""
 
     def read(data: Any) -> Any:
         try:
@@ -276,13 +347,13 @@ def _decode_error(content_type: str, exc: Exception) -> DecodeError:
     return DecodeError(f"cannot decode {content_type} content: {exc}")
 
 
-# --- plain bytes and text ------------------------------------------------------------------------
+# --- Plain bytes and text ------------------------------------------------------------------------
 
 
 def _utf8(text: str, content_type: str) -> bytes:
     try:
         return text.encode()
-    except UnicodeEncodeError as exc:  # a lone surrogate
+    except UnicodeEncodeError as exc:  # The string has a lone surrogate.
         raise _encode_error(text, content_type, exc) from exc
 
 
@@ -307,7 +378,8 @@ def _decode_text(data: Any, content_type: str, content_encoding: str | None) -> 
     if charset in _NO_CHARSET or isinstance(data, str):
         return data
     try:
-        # Not codecs.decode: that takes "zlib" for a charset and lets a sender have a bomb unpacked.
+        # Not codecs.decode, which accepts "zlib" as a charset and would unpack a sender's
+        # decompression bomb.
         return str(data, charset)
     except (LookupError, ValueError) as exc:
         raise _decode_error(content_type, exc) from exc

@@ -1,6 +1,6 @@
-"""The json serializer: json, with dates, decimals, UUIDs and bytes as Kombu writes them.
+"""The JSON serializer, which encodes dates, decimals, UUIDs and bytes in Kombu's format.
 
-Registering a type changes a table of the process; do it at start-up.
+Registering a type changes process-wide state, so do it at startup.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 _DJANGOS = "django.utils.functional", "Promise"
-"""Text that is translated when it is used."""
+"""The module and class name of Django's lazily translated strings."""
 _MARKER_KEYS = {"__type__", "__value__"}
 _types: dict[type, tuple[str | None, Callable[[Any], Any]]] = {}
 _markers: dict[str, Callable[[Any], Any]] = {}
@@ -34,11 +34,18 @@ def register_type(
     encoder: Callable[[T], Any],
     decoder: Callable[[Any], T] = _same,
 ) -> None:
-    """Teach the json serializer a type (Kombu: `kombu.utils.json.register_type`).
+    """Add support for a type to the JSON serializer.
 
-    A value travels as `{"__type__": marker, "__value__": encoder(value)}`. With `marker=None` it
-    travels as `encoder(value)` alone and is not turned back. A subclass without an entry of its own
-    is encoded as the first registered class that it is an instance of.
+    A value is encoded as `{"__type__": marker, "__value__": encoder(value)}`. An instance of an
+    unregistered subclass uses the first registered class that it inherits from. This is the
+    equivalent of `kombu.utils.json.register_type`.
+
+    Args:
+        t: The class to support.
+        marker: The name that identifies the type in JSON. With `None`, only `encoder(value)` is
+            written, and it is not converted back.
+        encoder: Converts an instance to a JSON-serializable value.
+        decoder: Converts that value back to an instance. By default the value is returned as is.
     """
     _types[t] = (marker, encoder)
     if marker is not None:
@@ -46,7 +53,7 @@ def register_type(
 
 
 def known_form(value: Any) -> Any:
-    """What `json` asks about a value that it does not know: one that it does, or `TypeError`."""
+    """Convert a value that `json` cannot encode to one that it can, or raise `TypeError`."""
     reducer = getattr(value, "__json__", None)
     if reducer is not None:
         return reducer()
@@ -75,7 +82,10 @@ def _tagged(marker: str, value: Any) -> dict[str, Any]:
 
 
 def object_hook(o: dict[str, Any]) -> Any:
-    """Turn a marked object back; a sender's own dict with just these two keys is taken for one."""
+    """Decode a `{"__type__": …, "__value__": …}` object, and return other dicts unchanged.
+
+    An application dict with exactly these two keys cannot be distinguished from an encoded value.
+    """
     if o.keys() != _MARKER_KEYS:
         return o
     decoder = _markers.get(o["__type__"])
@@ -88,21 +98,22 @@ _encode = json.JSONEncoder(default=known_form).encode
 _decode_typed = json.JSONDecoder(object_hook=object_hook).decode
 _scan = json.JSONDecoder().scan_once  # type: ignore[attr-defined]  # not in typeshed
 _make = json.encoder.c_make_encoder  # type: ignore[attr-defined]  # not in typeshed
-"""None where Python has no C code for it."""
-# `JSONEncoder.encode` builds this anew for each call: 1.9 of 4.8 us for a small dict.
+"""The C encoder factory, or `None` if this Python has no C accelerator for `json`."""
+# Built once: `JSONEncoder.encode` rebuilds it on each call, which costs 1.9 of 4.8 us for a small
+# dict.
 _chunks = _make and _make(
     None, known_form, json.encoder.encode_basestring_ascii, None, ": ", ", ", False, False, True
 )
 
 
 def encode(value: Any) -> str:
-    """The json text of a value. Raises `TypeError`, `ValueError` and `RecursionError`."""
+    """Serialize a value to JSON. May raise `TypeError`, `ValueError` or `RecursionError`."""
     if _chunks is None:
         return _encode(value)
     try:
         return "".join(_chunks(value, 0))
     except RecursionError:
-        return _encode(value)  # which says whether the value contains itself
+        return _encode(value)  # The slow encoder reports circular references properly.
 
 
 def _scanned(text: str) -> Any:
@@ -114,9 +125,10 @@ def _scanned(text: str) -> Any:
 
 @cache
 def plain_decoder() -> Callable[[str], Any]:
-    """The quickest way to read json without marked objects; it may refuse what `json` takes.
+    """Return the fastest available decoder for JSON without type markers.
 
-    Not orjson, which makes floats of integers over 64 bits.
+    It may reject input that `json` accepts. orjson is not used because it turns integers larger
+    than 64 bits into floats.
     """
     try:
         decoder: Callable[[str], Any] = import_module("msgspec.json").Decoder().decode
@@ -130,16 +142,17 @@ def _text(data: Any) -> str:
 
 
 def decode(data: Any) -> Any:
-    """The value of a json text, given as `str`, `bytes` or another buffer of UTF-8, -16 or -32.
+    """Deserialize JSON from a `str`, or from a buffer in UTF-8, UTF-16 or UTF-32.
 
-    Raises `ValueError` and its kin for what is not json, or names a type that is not registered.
+    Raises:
+        ValueError: The input is not valid JSON or has an unregistered type marker.
     """
     try:
         text = data.decode() if data.__class__ is bytes else _text(data)
-        # Only marked objects need Python code for each. A letter of the mark may be escaped.
+        # Only type markers need the per-object Python hook. A marker may contain \u escapes.
         if "__type__" not in text and "\\u00" not in text:
             return plain_decoder()(text)
-    except Exception:  # noqa: BLE001 -- `json` takes it, or says what is wrong
+    except Exception:  # noqa: BLE001 -- `json` accepts the input or reports the error
         pass
     if not isinstance(data, str):
         data = str(data, json.detect_encoding(bytes(data)))

@@ -1,1 +1,1 @@
-"""What a program says of a connection: its URL, its parameters, its transport options."""
+"""Connection settings: URL parsing, connection parameters and transport options."""

@@ -1,4 +1,4 @@
-"""The parameters of a connection as its attributes, with what counts by default."""
+"""Descriptors that expose connection parameters as `Connection` attributes, with defaults."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 TLS_PORTS: dict[str, int] = dict.fromkeys(("amqp", "amqps", "minibroker", "minibrokers"), 5671)
-"""Ports of transports where `ssl` takes another one."""
+"""The default TLS port of each transport that uses a separate port for TLS."""
 
 
 class Parameter(Generic[T]):
-    """One of the parameters: can be set, which counts when it connects the next time."""
+    """A descriptor for one connection parameter. A new value takes effect at the next connect."""
 
     def __init__(self, default: Callable[[Connection], T] | None = None) -> None:
         self._default = default
@@ -39,7 +39,7 @@ class Parameter(Generic[T]):
 
 
 def default_port(connection: Connection) -> int | None:
-    """That of its transport; a Unix socket has none."""
+    """Return the default port of the connection's transport, or `None` for a Unix socket."""
     parameters = connection.parameters
     if (parameters.hostname or "").startswith("/"):
         return None
@@ -48,5 +48,5 @@ def default_port(connection: Connection) -> int | None:
 
 
 def default_user(connection: Connection) -> str | None:
-    """Name and password, where its transport has any."""
+    """Return the default user name and password: `guest` for AMQP, otherwise `None`."""
     return "guest" if connection.get_transport_cls().driver_type == "amqp" else None

@@ -1,7 +1,8 @@
-"""The `transport_options` that there are: which transport reads which, and what it means.
+"""The tables of `transport_options`: the meaning of each option and the transports that use it.
 
-One table is for the warning about what nobody reads, and for docs/transport-options.md. Kombu's own
-options stand there, too: they do what they do in Kombu, or the table says why not.
+The tables drive the warnings about ignored options and generate docs/transport-options.md. They
+include Kombu's options, which either work as in Kombu or are listed with the reason why they are
+ignored.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ ALL = "all"
 REMOTE = "redis sqs mongodb azureservicebus nats"
 SOCKETS = "amqp minibroker"
 LEASE = 30.0
-"""Seconds of a lease, unless somebody wants less."""
+"""The default lease duration, in seconds. It also caps `visibility_timeout`."""
 _FAMILIES = {
     "amqps": "amqp", "minibrokers": "minibroker", "mongodb+srv": "mongodb", "mqtts": "mqtt",
     "rediss": "redis", "sentinel": "redis", "valkey": "redis", "valkeys": "redis",
@@ -27,30 +28,30 @@ NUMBERS = frozenset({
     "confirm_window", "connect_retries_timeout", "credit", "interval_max", "interval_start",
     "interval_step", "jitter", "max_retries",
 })  # fmt: skip
-"""Options that are read as numbers at once: most are not needed before the broker is away."""
+"""Numeric options. They are validated early, because most are first used during an outage."""
 FLAGS = frozenset({"confirm_publish", "create", "deduplicate", "recover"})
-"""Options for which the text "false" would else count as true."""
+"""Boolean options. They are parsed so that the string "false" does not count as true."""
 
 
 def family_of(scheme: str) -> str:
-    """The scheme that stands for all that reach the same system."""
+    """Return the canonical scheme of a backend, for example `redis` for `rediss` or `valkey`."""
     return _FAMILIES.get(scheme, scheme)
 
 
 @dataclass(slots=True)
 class Option:
-    """One option."""
+    """A row in the table of transport options."""
 
     name: str
     where: str
-    """The schemes whose transports it is for, with spaces between them."""
+    """The space-separated URL schemes that the option applies to."""
     text: str
-    """What it means, or else why it is not read."""
+    """The option's meaning or, for an ignored option, the reason why it is ignored."""
     envelope: bool = False
-    """Whether it is read only with `envelope="kombu"`."""
+    """Whether the option applies only with `envelope="kombu"`."""
 
     def is_for_any(self, families: set[str]) -> bool:
-        """Whether it is for a transport of these schemes."""
+        """Return whether the option applies to any of the given scheme families."""
         return self.where == ALL or not families.isdisjoint(self.where.split())
 
 
@@ -125,7 +126,7 @@ OPTIONS = (
     Option("messages_collection", "mongodb", "the collection of messages", envelope=True),
     Option("routing_collection", "mongodb", "the collection of bindings", envelope=True),
 )  # fmt: skip
-"""Those that are read."""
+"""The supported options."""
 
 _BLOCKS = "messages are waited for without polling"
 _VIRTUAL = "redis sqs mongodb azureservicebus"
@@ -189,21 +190,21 @@ KOMBUS = (
     Option("use_lock_renewal", "azureservicebus", _RENEWED),
     Option("max_lock_renewal_duration", "azureservicebus", _RENEWED),
 )  # fmt: skip
-"""Those of Kombu's that are not, and why."""
+"""The Kombu options that are ignored, each with the reason."""
 
 
 class CheckedOptions(dict[str, Any]):
-    """Options that somebody was told about: copies of a connection do not tell again."""
+    """Options that have already been validated, so that cloned connections do not warn again."""
 
 
 _OF_ALL = frozenset(each.name for each in OPTIONS if each.where == ALL)
 
 
 def checked_options(options: Mapping[str, Any] | None, schemes: Iterable[str]) -> dict[str, Any]:
-    """A copy of the transport options of a connection to such URLs.
+    """Validate the transport options for the given URL schemes and return a normalized copy.
 
-    Warns of those that none of the transports reads. What the transports of others read is theirs
-    to say.
+    Strings are converted to numbers and booleans where needed. An option that no transport uses
+    causes a warning. If a third-party transport is involved, only the common options are checked.
     """
     if options is None or isinstance(options, CheckedOptions):
         return CheckedOptions(options or {})
@@ -223,7 +224,9 @@ def checked_options(options: Mapping[str, Any] | None, schemes: Iterable[str]) -
 
 
 def flag_of(name: str, value: object) -> bool:
-    """True or false, also of a text from the environment; else `ValueError`."""
+    """Parse a boolean, which may be a string such as "yes". Raises `ValueError` if it
+    is invalid.
+    """
     word = str(value).strip().lower()
     if word not in {"true", "yes", "on", "1", "false", "no", "off", "0", ""}:
         raise ValueError(f"{name} is {value!r}, not true or false")
@@ -231,7 +234,7 @@ def flag_of(name: str, value: object) -> bool:
 
 
 def number_of(name: str, value: Any) -> Any:
-    """A number of 0 or more, also of a text from the environment; else `ValueError`."""
+    """Parse a non-negative number, which may be a string. Raises `ValueError` if it is invalid."""
     with suppress(TypeError, ValueError):
         if float(value) >= 0:
             return int(value) if str(value).strip().isdecimal() else float(value)
@@ -239,8 +242,10 @@ def number_of(name: str, value: Any) -> Any:
 
 
 def _unread(name: str, families: set[str], has_envelope: bool) -> str:
-    """Why no transport of these schemes reads an option; nothing if one does, or if it is for
-    others: one program goes to many systems.
+    """Return the warning for an ignored option, or an empty string if none is needed.
+
+    Options that belong to other transports cause no warning, because one program may be configured
+    for several backends.
     """
     for option in OPTIONS:
         if option.name == name:
@@ -256,7 +261,7 @@ def _unread(name: str, families: set[str], has_envelope: bool) -> str:
 
 
 def resolved(options: Mapping[str, Any]) -> Mapping[str, Any]:
-    """The options with what Kombu's names for `lease` say."""
+    """Return the options with `lease` derived from Kombu's equivalent options, if it is not set."""
     if "lease" in options:
         return options
     if options.get("visibility_timeout"):

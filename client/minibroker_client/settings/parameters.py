@@ -1,4 +1,4 @@
-"""Where a connection goes: URLs and what they say. Opens nothing and imports no transport."""
+"""Connection parameters and broker URL parsing. Does no I/O and imports no transport."""
 
 from __future__ import annotations
 
@@ -17,17 +17,19 @@ from .options import flag_of, number_of, resolved
 from .paths import file_url, path_of, path_of_url
 
 Password = str | Callable[[], str] | None
-"""A password, or a function that gives the current one each time a connection is made."""
+"""A password, or a function that returns the current password on each connection attempt."""
 
 MASK = "**"
 _QUERY = "connect_timeout", "heartbeat"
-"""The numbers that may follow the `?` of a URL."""
+"""The numeric parameters that a URL's query string may contain."""
 _VERIFY = {"none": 0, "optional": 1, "required": 2}
-"""How `ssl` numbers what `ssl_cert_reqs` says, with `CERT_` in front or without."""
+"""The `ssl` module's constant for each `ssl_cert_reqs` value, without its `CERT_` prefix."""
 
 
 def parse_ssl_cert_reqs(query_value: str) -> int:
-    """What `ssl_cert_reqs` says, as `ssl` numbers it. `KeyError` for what it does not know."""
+    """Convert an `ssl_cert_reqs` value to the `ssl` constant. Raises `KeyError` if it
+    is unknown.
+    """
     return _VERIFY[query_value.lower().removeprefix("cert_")]
 
 
@@ -36,33 +38,36 @@ _TLS_QUERY: dict[str, Callable[[str], Any]] = {
     "ssl_check_hostname": lambda text: text.lower() != "false",
     "ssl_cert_reqs": parse_ssl_cert_reqs,
 }  # fmt: skip
-"""What Kombu reads there of TLS: options as in the argument `ssl`."""
+"""Kombu's TLS query parameters and their parsers. They become keys of the `ssl` argument."""
 URL_PARTS = ("port", "userid", "password", "virtual_host")
-"""What a URL may say besides its scheme, its host and its query."""
+"""The parameters that a URL can set, apart from its scheme, host and query string."""
 QUERY_PARTS = (*_QUERY, "ssl")
-"""The parameters that its query may say."""
+"""The parameters that a URL's query string can set."""
 _AS_OPTIONS = {
     "socket_connect_timeout": "connect_timeout", "connect_timeout": "connect_timeout",
     "heartbeat": "heartbeat", "ssl": "ssl", "is_secure": "ssl",
 }  # fmt: skip
-"""Transport options that are parameters, and which."""
+"""Transport options that set a connection parameter, mapped to the parameter's name."""
 _SOCKETS = frozenset({"socket", "unix"})
-"""What a scheme is, or ends with behind a `+`, whose path is that of a socket file."""
+"""Schemes, or scheme suffixes after a `+`, whose URL path is a Unix socket."""
 _SOCKETS_QUERY = {
     "db": "virtual_host", "virtual_host": "virtual_host", "username": "userid",
     "password": "password",
 }  # fmt: skip
-"""What may follow the `?` there, as the path has no room for it, and which part it is."""
+"""Query parameters of Unix socket URLs, mapped to the connection parameters that they set.
+
+They are needed because the path holds the socket's location.
+"""
 _BY_HOST = frozenset({
     "amqp", "amqps", "minibroker", "minibrokers", "mongodb", "nats", "redis", "rediss", "valkey",
     "sentinel", "valkeys",
 })  # fmt: skip
-"""Transports that go to a host and a port."""
+"""The transports that connect to a host and port."""
 
 
 @dataclass(slots=True)
 class Parameters:
-    """What it takes to connect, with Kombu's names."""
+    """The parameters needed to connect to one broker, named as in Kombu."""
 
     hostname: str | None = "localhost"
     userid: str | None = None
@@ -75,7 +80,7 @@ class Parameters:
     heartbeat: float | None = None
     broker: EmbeddedBroker | None = None
     query: str = ""
-    """What follows the `?` of the URL for the transport alone, encoded as it is there."""
+    """The transport-specific part of the URL's query string, still percent-encoded."""
 
     def __post_init__(self) -> None:
         self.transport = scheme_of(self.transport)
@@ -87,15 +92,13 @@ class Parameters:
                 setattr(self, name, number_of(name, getattr(self, name)))
 
     def with_url(self, url: str) -> Parameters:
-        """These with all that a URL says, or with another host, with its port or without, when it
-        is only that.
-        """
+        """Return a copy updated with the values in a URL, or in a bare `host` or `host:port`."""
         found = parse_url(url) if is_url(url) else self._place(url)
         said: dict[str, Any] = {name: value for name, value in found.items() if value is not None}
         return replace(self, **said)
 
     def with_options(self, options: Mapping[str, Any]) -> Parameters:
-        """These with what transport options say of them: in Kombu they win."""
+        """Return a copy updated from transport options, which override arguments as in Kombu."""
         said = {name: options[each] for each, name in _AS_OPTIONS.items() if each in options}
         return replace(self, **said)
 
@@ -115,14 +118,16 @@ class Parameters:
         return {"hostname": name}
 
     def address(self, options: Mapping[str, Any]) -> Address:
-        """What a transport gets; asks for the password if it is a function."""
+        """Build the `Address` for a transport, calling the password function if there is one."""
         values = {field.name: getattr(self, field.name) for field in fields(self)}
         if callable(self.password):
             values["password"] = self.password()
         return Address(**values, options=resolved(options))
 
     def as_uri(self, include_password: bool = False, mask: str = MASK) -> str:
-        """The URL. The password is masked unless asked for."""
+        """Format the parameters as a URL. The password is masked unless
+        `include_password` is set.
+        """
         if self.broker is not None:
             return f"{self.transport}://<{type(self.broker).__name__}>/{quote(self.virtual_host)}"
         if self.transport == "file":
@@ -143,7 +148,7 @@ class Parameters:
         return quote(secret or "", safe="")
 
     def identity(self) -> tuple[object, ...]:
-        """Equal for those that go to the same place as the same user."""
+        """Return a key that is equal for parameters with the same broker and credentials."""
         return (
             self.transport, self.hostname, self.userid, self.password, self.virtual_host,
             self.port, self.query, id(self.broker) if self.broker is not None else None,
@@ -153,7 +158,7 @@ class Parameters:
 def destinations(
     hostname: str | Sequence[str] | EmbeddedBroker | None,
 ) -> tuple[list[str], EmbeddedBroker | None]:
-    """The URLs in the first argument of a connection, or the broker that it is."""
+    """Split the `hostname` argument of a connection into `(urls, in_process_broker)`."""
     if hasattr(hostname, "connect"):
         return [], cast("EmbeddedBroker", hostname)
     if isinstance(hostname, str):
@@ -164,14 +169,25 @@ def destinations(
 
 
 def parse_url(url: str) -> dict[str, Any]:
-    """The parts of a broker URL by Kombu's names; None for what it does not say.
+    """Parse a broker URL into connection parameters, named as in Kombu.
 
-    The path without its first slash is the virtual host, percent-decoded: `//` and nothing both
-    mean "/". Of `amqp+unix:///path/to/socket`, `redis+socket://` and `unix://` the path is the
-    socket, as a host name that begins with a slash, and `?virtual_host=` says the other. Of
-    `file:///directory` it is the directory. `mongodb://` may name several hosts, with their ports.
-    `ValueError` says what to write for what cannot be read, and names a query parameter that is not
-    known.
+    The virtual host is the percent-decoded path without its leading slash. Both `//` and an empty
+    path select the virtual host `/`.
+
+    In `amqp+unix:///path/to/socket`, `redis+socket://` and `unix://` URLs, the path is the socket
+    and is returned as `hostname`; use `?virtual_host=` to select the virtual host. In
+    `file:///directory`, `hostname` is the data directory. A `mongodb://` URL may list several hosts
+    with their ports.
+
+    Args:
+        url: The broker URL.
+
+    Returns:
+        A dict with the keys `transport`, `hostname`, `port`, `userid`, `password` and
+        `virtual_host`, plus any settings from the query string. Omitted parts are `None`.
+
+    Raises:
+        ValueError: The URL is malformed or has an unknown query parameter.
     """
     if url.lstrip()[:5].lower() == "file:":
         directory, query = path_of_url(url)

@@ -1,4 +1,4 @@
-"""Paths in URLs: `file:///directory`, and how else people write it. Opens nothing."""
+"""Conversion between `file:` URLs, in their various spellings, and directory paths."""
 
 from __future__ import annotations
 
@@ -11,27 +11,29 @@ from minibroker.common.advice import warn_user
 from minibroker.common.userfiles import expanded
 
 _QUERY = re.compile(r"\?(?=$|[A-Za-z_][\w.-]*=)")
-"""Where a query begins: any other `?` is part of the path."""
+"""The start of a query string. Any other `?` is part of the path."""
 _DRIVE = re.compile(r"/?([A-Za-z])[:|](?=[/\\]|$)")
 _WINDOWS = os.name == "nt"
 
 
 def path_of(name: str) -> str:
-    """The whole path, from the root on, of what may begin at home or in the current directory."""
+    """Expand `~` and make a path absolute, relative to the current directory."""
     path = expanded(name)
     if not path or Path(path).is_absolute():
         return path
-    return os.path.join(os.getcwd(), path)  # noqa: PTH109, PTH118 -- `..` stays as it is
+    return os.path.join(os.getcwd(), path)  # noqa: PTH109, PTH118 -- `..` must be preserved
 
 
 def path_of_url(url: str, windows: bool = _WINDOWS) -> tuple[str, list[tuple[str, str]]]:
-    """The directory of a `file:` URL, and what follows its `?` by name.
+    """Parse a `file:` URL into an absolute directory and a list of query parameters.
 
-    `file:///a/b`, `file:/a/b` and `file://localhost/a/b` are the same; `file:a/b` and `file:./a/b`
-    begin in the current directory, `file:~/a` at home, `file:///C:/a` on a drive of Windows. `#`
-    and `?` are part of the path. The directory is empty where the URL names none, or the root.
+    `file:///a/b`, `file:/a/b` and `file://localhost/a/b` are equivalent. `file:a/b` and
+    `file:./a/b` are relative to the current directory, `file:~/a` is in the home directory, and
+    `file:///C:/a` is on a Windows drive. `#` is part of the path, and so is a `?` that does not
+    start a query string. The directory is empty if the URL has no path or names the root.
 
-    `ValueError` for `file://a/b`, which may mean either: it says what to write.
+    Raises:
+        ValueError: The URL is ambiguous, like `file://a/b`, or names a drive outside Windows.
     """
     path, *rest = _QUERY.split(url.strip("\r\n\t").lstrip()[5:], maxsplit=1)
     query = parse_qsl("".join(rest))
@@ -61,14 +63,17 @@ def _without_host(path: str) -> str:
 
 
 def file_url(path: str) -> str:
-    """The URL of a directory."""
+    """Return the `file:` URL of a directory."""
     if _WINDOWS:
         path = path.replace("\\", "/")
     return f"file://{'/' if _DRIVE.match(path) and path[0] != '/' else ''}{quote(path, safe='/:')}"
 
 
 def warn_of_shorter(path: str) -> None:
-    """Warn before a log is begun beside one that URLs cut off at `#`, `?` or `;` have led to."""
+    """Warn if `path` is new but its prefix up to `#`, `?` or `;` is an existing data directory.
+
+    Version 0.1.0 truncated URLs at those characters, so the user's messages may be stored there.
+    """
     shorter = re.split("[#?;]", path, maxsplit=1)[0].rstrip("/")
     if shorter in {"", path} or os.path.lexists(path) or not any(Path(shorter).glob("*.segment")):
         return

@@ -1,6 +1,4 @@
-"""Keyword arguments that there are not: the error says which one was meant, or what to write in the
-place of one that Kombu has.
-"""
+"""Helpful errors for misspelled keyword arguments and for unsupported Kombu arguments."""
 
 from __future__ import annotations
 
@@ -21,9 +19,10 @@ KOMBUS = {
 
 
 def spelled(init: Callable[P, None]) -> Callable[P, None]:
-    """Let a constructor name what an unknown keyword argument was meant to be.
+    """Decorate a constructor so that an unknown keyword argument suggests the intended one.
 
-    Python does not before 3.13. It costs a call more, which what is called per message is spared.
+    Python does this itself only from 3.13. The wrapper adds a call, so it is not used on functions
+    that run for every message.
     """
 
     @wraps(init)

@@ -1,7 +1,6 @@
-"""Small tools by the names that programs import them by from Kombu.
+"""Utilities that Kombu programs import from `kombu.utils`.
 
-The modules say what each is for. The names below are those that Kombu has here, too; each is
-imported when it is asked for.
+This package exports the same top-level names as Kombu's and imports each one on first use.
 """
 
 from __future__ import annotations
@@ -10,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from minibroker.common.lazy_imports import lazy_getattr
 
-from .uuid import uuid  # now, for a module has the same name
+from .uuid import uuid  # Imported eagerly, because a submodule has the same name.
 
 if TYPE_CHECKING:
     from .collections import EqualityDict

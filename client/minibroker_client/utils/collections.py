@@ -1,4 +1,4 @@
-"""A list that is hashed once, and a dict whose keys say themselves what they are equal to."""
+"""A hashable list, and a dict whose keys define their own equality hash."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ __all__ = ["EqualityDict", "HashedSeq", "eqhash"]
 
 
 class HashedSeq(list[Any]):
-    """A list that can be a key; do not change it."""
+    """A list with a precomputed hash, for use as a dict key. Do not modify it."""
 
     __slots__ = ("hashvalue",)
 
@@ -21,13 +21,13 @@ class HashedSeq(list[Any]):
 
 
 def eqhash(o: Any) -> Any:
-    """What its method `__eqhash__` returns; its hash without one."""
+    """Return `o.__eqhash__()` if that method exists, otherwise `hash(o)`."""
     own = getattr(o, "__eqhash__", None)
     return hash(o) if own is None else own()
 
 
 class EqualityDict(dict[Any, Any]):
-    """A dict that keeps only the `eqhash` of its keys. Subclasses may have `__missing__`."""
+    """A dict that stores the `eqhash` of each key instead of the key. Supports `__missing__`."""
 
     def __getitem__(self, key: Any) -> Any:
         hashed = eqhash(key)

@@ -1,4 +1,4 @@
-"""What differs between environments: green threads, forks, files without a descriptor."""
+"""Portability helpers for green threads, forks and file descriptors."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ __all__ = [
 ]
 
 FILENO_ERRORS = (AttributeError, ValueError, UnsupportedOperation)
-"""What `fileno` raises for what has no descriptor."""
+"""The exceptions that `fileno` raises for an object without a file descriptor."""
 
 
 def coro(gen: Callable[..., Any]) -> Callable[..., Any]:
-    """Make a generator function go to its first `yield` when it is called, ready for `send`."""
+    """Decorate a generator function so that it starts at its first `yield`, ready for `send`."""
 
     @wraps(gen)
     def started(*args: Any, **kwargs: Any) -> Any:
@@ -40,8 +40,8 @@ def coro(gen: Callable[..., Any]) -> Callable[..., Any]:
 
 @cache
 def detect_environment() -> str:
-    """`eventlet` or `gevent` if its green sockets are Python's, else `default`."""
-    import socket  # noqa: PLC0415 -- who only wants the names above needs none
+    """Return `eventlet` or `gevent` if that library has patched `socket`, otherwise `default`."""
+    import socket  # noqa: PLC0415 -- only this function needs it
 
     for name, home in (("eventlet", "eventlet.greenio"), ("gevent", "gevent")):
         if name in sys.modules and socket.socket.__module__.startswith(home):
@@ -50,12 +50,12 @@ def detect_environment() -> str:
 
 
 def entrypoints(namespace: str) -> Iterator[tuple[EntryPoint, Any]]:
-    """The entry points of a group, each with what it leads to."""
+    """Iterate over the entry points of a group as `(entry_point, loaded_object)` pairs."""
     return ((point, point.load()) for point in entry_points(group=namespace))
 
 
 def fileno(f: Any) -> int:
-    """The descriptor of a file, or the number itself; one of `FILENO_ERRORS` without any."""
+    """Return the descriptor of a file object or integer, or raise one of `FILENO_ERRORS`."""
     if f is None:
         raise ValueError("None has no file descriptor")
     number: int = f if isinstance(f, int) else f.fileno()
@@ -63,7 +63,7 @@ def fileno(f: Any) -> int:
 
 
 def maybe_fileno(f: Any) -> int | None:
-    """The same, with None for what has none."""
+    """Return the descriptor of a file object or integer, or `None` if it has none."""
     try:
         return fileno(f)
     except FILENO_ERRORS:
@@ -72,6 +72,6 @@ def maybe_fileno(f: Any) -> int | None:
 
 @contextmanager
 def nested(*managers: AbstractContextManager[Any]) -> Iterator[list[Any]]:
-    """Enter context managers in turn, and hand out what each gives: `as [x, y]`."""
+    """Enter several context managers in order and yield a list of their values."""
     with ExitStack() as stack:
         yield [stack.enter_context(manager) for manager in managers]

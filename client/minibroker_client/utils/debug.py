@@ -1,4 +1,4 @@
-"""Seeing what a program does with a connection or channel."""
+"""Debugging helpers that log the client's activity."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ __all__ = ["Logwrapped", "setup_logging"]
 def setup_logging(
     loglevel: int | None = logging.DEBUG, loggers: Iterable[str] | None = None
 ) -> None:
-    """Show what is logged on the terminal: by the whole client, unless loggers are named."""
+    """Send log output to standard error, for the named loggers or else the whole client."""
     for name in loggers or ("minibroker_client",):
         logger = get_logger(name)
         logger.addHandler(logging.StreamHandler())
@@ -25,9 +25,9 @@ def setup_logging(
 
 
 class Logwrapped:
-    """Any object, with each call of its methods logged at the level DEBUG.
+    """A proxy that logs every method call on an object at `DEBUG` level.
 
-    `ident` stands in front of it, with the object in the place of `{0}`.
+    `ident` is a prefix for each log line, in which `{0}` is replaced by the object.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""Keeping what would be lost with the process."""
+"""An emergency dump of state that would be lost when the process exits."""
 
 from __future__ import annotations
 
@@ -21,10 +21,11 @@ def emergency_dump_state(
     dump: Callable[..., object] | None = None,
     stderr: Any = None,
 ) -> str:
-    """Write an object to a new temporary file, and say where: in the log, or to `stderr`.
+    """Write `state` to a new temporary file and return the file's path.
 
-    It is pickled, or written by `dump(object, file, protocol=0)` as text. What cannot be is written
-    as `pprint` shows it. Returns the path.
+    The path is also logged, or written to `stderr` if that is given. The state is pickled, or
+    written in text mode by `dump(state, file, protocol=0)`. If that fails, its `pprint` form is
+    written instead.
     """
     descriptor, path = mkstemp()
     os.close(descriptor)

@@ -1,4 +1,4 @@
-"""Text and bytes, and text of any object that can be shown without an error."""
+"""Conversion between strings and bytes, and a `repr` that never raises."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _file: Any = None
 
 
 def str_to_bytes(s: Any) -> Any:
-    """Text as UTF-8; anything else as it is."""
+    """Encode a `str` as UTF-8. Return any other value unchanged."""
     return s.encode() if isinstance(s, str) else s
 
 
@@ -30,46 +30,46 @@ ensure_bytes = str_to_bytes
 
 
 def bytes_to_str(s: Any) -> Any:
-    """Bytes as text, with a replacement for what is no UTF-8; anything else as it is."""
+    """Decode `bytes` as UTF-8, replacing invalid sequences. Return any other value unchanged."""
     return s.decode(errors="replace") if isinstance(s, bytes) else s
 
 
 def safe_str(s: Any, errors: str = "replace") -> str:
-    """Text as it is, bytes decoded, and the `safe_repr` of anything else."""
+    """Convert any value to `str`, decoding bytes and using `safe_repr` for other objects."""
     if isinstance(s, bytes):
         return s.decode(errors=errors)
     return s if isinstance(s, str) else safe_repr(s)
 
 
 def safe_repr(o: Any, errors: str = "replace") -> str:  # noqa: ARG001 -- Kombu's signature
-    """`repr`, or what kind of object it is and why it has none."""
+    """Return `repr(o)`, or a placeholder with the object's type and the error if that raises."""
     try:
         return repr(o)
-    except Exception as error:  # noqa: BLE001 -- whatever a __repr__ of others does
+    except Exception as error:  # noqa: BLE001 -- a third-party __repr__ may raise anything
         return f"<{type(o).__name__} without a repr: {type(error).__name__}>"
 
 
 def set_default_encoding_file(file: Any) -> None:
-    """Let `default_encoding` be that of a file."""
-    global _file  # noqa: PLW0603 -- a setting of the process, as in Kombu
+    """Set the file whose encoding `default_encoding` returns."""
+    global _file  # noqa: PLW0603 -- process-wide, as in Kombu
     _file = file
 
 
 def get_default_encoding_file() -> Any:
-    """The file that `default_encoding` asks, or None."""
+    """Return the file set by `set_default_encoding_file`, or `None`."""
     return _file
 
 
 def default_encoding(file: Any = None) -> str:
-    """The encoding of a file, or else of names in the file system."""
+    """Return the encoding of `file` or the default file, or else the file system encoding."""
     return getattr(file or _file, "encoding", None) or sys.getfilesystemencoding()
 
 
 def from_utf8(s: Any, *_: Any, **__: Any) -> Any:
-    """What it is given: text is no bytes."""
+    """Return `s` unchanged. This function exists for Kombu compatibility."""
     return s
 
 
 def default_encode(obj: Any) -> Any:
-    """What it is given: text is no bytes."""
+    """Return `obj` unchanged. This function exists for Kombu compatibility."""
     return obj

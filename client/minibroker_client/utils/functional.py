@@ -1,4 +1,4 @@
-"""Functions about functions, and the small things that programs do to arguments."""
+"""Helpers for caching, lazy evaluation, retry intervals and argument handling."""
 
 from __future__ import annotations
 
@@ -35,9 +35,9 @@ __all__ = [
 
 
 class LRUCache(UserDict[Any, Any]):
-    """A dict of at most `limit` keys: a new one takes the place of what was used longest ago.
+    """A thread-safe dict of at most `limit` keys that evicts the least recently used one.
 
-    Thread-safe. What is listed is what was there when the listing began.
+    Iteration works on a snapshot, so the cache may change meanwhile.
     """
 
     def __init__(self, limit: int | None = None) -> None:
@@ -67,27 +67,29 @@ class LRUCache(UserDict[Any, Any]):
         return iter(self._now())
 
     def keys(self) -> Any:
-        """As of any dict."""
+        """Return a snapshot of the keys."""
         return self._now().keys()
 
     def values(self) -> Any:
-        """As of any dict."""
+        """Return a snapshot of the values."""
         return self._now().values()
 
     def items(self) -> Any:
-        """As of any dict."""
+        """Return a snapshot of the `(key, value)` pairs."""
         return self._now().items()
 
     iterkeys, itervalues, iteritems = keys, values, items
 
     def popitem(self, last: bool = True) -> tuple[Any, Any]:
-        """Take out what was used last, or with `last=False` longest ago."""
+        """Remove and return the most recently used item, or the least with `last=False`."""
         with self.mutex:
             item: tuple[Any, Any] = self.data.popitem(last)
             return item
 
     def incr(self, key: Any, delta: int = 1) -> int:
-        """Add to a number, which is kept as text, as memcached has it. Returns the new one."""
+        """Add `delta` to a counter and return the result. As in memcached, it is stored as a
+        string.
+        """
         with self.mutex:
             value = int(self.data[key]) + delta
             self[key] = str(value)
@@ -105,9 +107,10 @@ def memoize(
     keyfun: Callable[[tuple[Any, ...], dict[str, Any]], Hashable] | None = None,
     Cache: Callable[..., Any] = LRUCache,  # noqa: N803 -- Kombu's name
 ) -> Callable[[Callable[..., Any]], Any]:
-    """Make a function remember its last results, by its arguments or what `keyfun` makes of them.
+    """Return a decorator that caches a function's results in an LRU cache.
 
-    It counts its `hits` and `misses`, and has `clear` and the `original_func`.
+    The cache key is built from the arguments, or by `keyfun(args, kwargs)`. The decorated function
+    has the attributes `hits`, `misses`, `clear` and `original_func`.
     """
 
     def remembering(fun: Callable[..., Any]) -> Any:
@@ -115,7 +118,7 @@ def memoize(
 
         @wraps(fun)
         def remembered(*args: Any, **kwargs: Any) -> Any:
-            # The function stands between the two kinds: no argument is equal to it.
+            # `fun` separates positional from keyword arguments, as no argument equals it.
             key = keyfun(args, kwargs) if keyfun else (*args, fun, *sorted(kwargs.items()))
             value = cache.get(key, nothing)
             if value is nothing:
@@ -138,13 +141,13 @@ def memoize(
 
 
 class lazy:  # noqa: N801 -- Kombu's name
-    """A call that is made each time when its result is wanted: by a call, `str` or `==`."""
+    """A deferred call that is evaluated again each time it is called, printed or compared."""
 
     def __init__(self, fun: Callable[..., Any], *args: Any, **kwargs: Any) -> None:
         self._fun, self._args, self._kwargs = fun, args, kwargs
 
     def evaluate(self) -> Any:
-        """Make the call."""
+        """Call the function and return its result."""
         return self._fun(*self._args, **self._kwargs)
 
     __call__ = evaluate
@@ -168,7 +171,7 @@ promise = lazy
 
 
 def maybe_evaluate(value: Any) -> Any:
-    """The result of a `lazy`; anything else as it is."""
+    """Evaluate a `lazy` value. Return any other value unchanged."""
     return value.evaluate() if isinstance(value, lazy) else value
 
 
@@ -180,22 +183,22 @@ def is_list(
     scalars: tuple[type, ...] | None = (Mapping, str),
     iters: tuple[type, ...] = (Iterable,),
 ) -> bool:
-    """Whether it can be iterated over and is no text and no mapping."""
+    """Return whether `obj` is iterable and not one of `scalars` (strings and mappings)."""
     return isinstance(obj, iters) and not isinstance(obj, scalars or ())
 
 
 def maybe_list(obj: Any, scalars: tuple[type, ...] | None = (Mapping, str)) -> Any:
-    """A list with it in it, unless it is a list (see `is_list`) or None."""
+    """Wrap `obj` in a list, unless it is `None` or already list-like (see `is_list`)."""
     return obj if obj is None or is_list(obj, scalars) else [obj]
 
 
 def dictfilter(d: Mapping[str, Any] | None = None, **kw: Any) -> dict[str, Any]:
-    """A dict without what is None."""
+    """Merge `d` and `kw` into a new dict, omitting `None` values."""
     return {name: value for name, value in {**(d or {}), **kw}.items() if value is not None}
 
 
 def shufflecycle(it: Iterable[Any]) -> Iterator[Any]:
-    """One of them by chance, for ever."""
+    """Yield randomly chosen items of `it` indefinitely."""
     among = list(it)
     while True:
         yield random.choice(among)
@@ -204,7 +207,10 @@ def shufflecycle(it: Iterable[Any]) -> Iterator[Any]:
 def fxrange(
     start: float = 1.0, stop: float | None = None, step: float = 1.0, repeatlast: bool = False
 ) -> Iterator[float]:
-    """`range` for floats with `stop` in it, or without an end. `repeatlast` repeats the last."""
+    """Yield floats from `start` to `stop` inclusive, or indefinitely if there is no `stop`.
+
+    With `repeatlast`, repeat the last value indefinitely instead of stopping.
+    """
     last = float(start)
     for number in count(float(start), step):
         if not stop or number <= stop:
@@ -220,7 +226,10 @@ def fxrangemax(
     step: float = 1.0,
     max: float = 100.0,  # noqa: A002 -- Kombu's name
 ) -> Iterator[float]:
-    """Waits that grow by `step` up to `stop`, until all that followed the first are `max`."""
+    """Yield intervals that grow by `step` up to `stop`, until their sum reaches `max`.
+
+    The first interval does not count toward the sum.
+    """
     wait, total = float(start), 0.0
     while total < max:
         yield wait
@@ -229,20 +238,20 @@ def fxrangemax(
 
 
 def reprkwargs(kwargs: Mapping[str, Any], sep: str = ", ", fmt: str = "{0}={1}") -> str:
-    """Keyword arguments as they stand in a call."""
+    """Format keyword arguments as they would appear in a call, such as `a=1, b=2`."""
     return sep.join(fmt.format(name, safe_repr(value)) for name, value in kwargs.items())
 
 
 def reprcall(
     name: str, args: Sequence[Any] = (), kwargs: Mapping[str, Any] | None = None, sep: str = ", "
 ) -> str:
-    """A call as it stands in a program."""
+    """Format a function call as source code, such as `name(1, b=2)`."""
     given = [*map(safe_repr, args or ()), *([reprkwargs(kwargs, sep)] if kwargs else ())]
     return f"{name}({sep.join(given)})"
 
 
 def accepts_argument(func: Callable[..., Any], argument_name: str) -> bool:
-    """Whether a function has a parameter of that name."""
+    """Return whether a function has a parameter of that name that can be passed by keyword."""
     parameter = inspect.signature(func).parameters.get(argument_name)
     return parameter is not None and parameter.kind in {
         parameter.POSITIONAL_OR_KEYWORD,

@@ -1,4 +1,4 @@
-"""Objects by the names of their modules and their own."""
+"""Importing objects by their dotted names."""
 
 from __future__ import annotations
 
@@ -18,10 +18,11 @@ def symbol_by_name(
     default: Any = None,
     **kwargs: Any,
 ) -> Any:
-    """What `package.module:Name` or `package.module.Name` names. What is no text is returned.
+    """Import and return the object named `package.module:Name` or `package.module.Name`.
 
-    `aliases` are other names for names. `default` is returned, if there is one, for what cannot be
-    imported. `imp(module, package=…, **kwargs)` imports instead of `importlib.import_module`.
+    A `name` that is not a string is returned unchanged. `aliases` maps short names to full ones. If
+    the import fails, `default` is returned unless it is `None`. `imp(module, package=…, **kwargs)`
+    replaces `importlib.import_module`.
     """
     if not isinstance(name, str):
         return name

@@ -1,4 +1,4 @@
-"""json as the serializer of that name writes and reads it, for other uses than messages."""
+"""The JSON serializer's encoding and decoding functions, for use outside messages."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ __all__ = ["JSONEncoder", "dumps", "loads", "object_hook", "register_type"]
 
 
 class JSONEncoder(json.JSONEncoder):
-    """Python's encoder with dates, decimals, UUIDs, bytes and what `register_type` adds."""
+    """A JSON encoder for dates, decimals, UUIDs, bytes and types added with `register_type`."""
 
     def default(self, o: Any) -> Any:
-        """For `json`, and for subclasses that know more types."""
+        """Convert `o` to a JSON-serializable value. Subclasses may override this for more types."""
         return known_form(o)
 
 
@@ -25,15 +25,15 @@ def dumps(
     default_kwargs: Mapping[str, Any] | None = None,
     **kwargs: Any,
 ) -> str:
-    """The value as json text. `kwargs` are those of `json.dumps`, and win over `default_kwargs`."""
+    """Serialize `s` to JSON. `kwargs` go to `json.dumps` and override `default_kwargs`."""
     return json.dumps(s, cls=cls, **{**(default_kwargs or {}), **kwargs})
 
 
 def loads(
     s: str | bytes | bytearray | memoryview,
-    decode_bytes: bool = True,  # noqa: ARG001 -- Kombu's: bytes are decoded in any case
+    decode_bytes: bool = True,  # noqa: ARG001 -- Kombu's signature; bytes are always decoded
     object_hook: Callable[[dict[str, Any]], Any] = object_hook,
 ) -> Any:
-    """The value of a json text, which may be bytes in UTF-8, -16 or -32."""
+    """Deserialize JSON from a string, or from bytes in UTF-8, UTF-16 or UTF-32."""
     text = s if isinstance(s, str | bytes | bytearray) else bytes(s)
     return json.loads(text, object_hook=object_hook)

@@ -1,4 +1,4 @@
-"""A limit for how often something happens."""
+"""Rate limiting."""
 
 from __future__ import annotations
 
@@ -11,9 +11,10 @@ __all__ = ["TokenBucket"]
 
 
 class TokenBucket:
-    """Gives `fill_rate` tokens a second, and up to `capacity` at once after a pause.
+    """A token bucket that gains `fill_rate` tokens per second and holds at most `capacity`.
 
-    It starts full. What waits for a token can be kept in it: `add` and `pop`. One thread at a time.
+    The bucket starts full. `add` and `pop` manage a queue of items that are waiting for a token. It
+    is not thread-safe.
     """
 
     def __init__(
@@ -22,37 +23,37 @@ class TokenBucket:
         capacity: float = 1,
         monotonic: Callable[[], float] = time.monotonic,
     ) -> None:
-        """`monotonic` says what time it is, in seconds."""
+        """Create a full bucket. `monotonic` returns the current time in seconds."""
         self._monotonic = monotonic
         self.fill_rate = float(fill_rate)
         self.capacity = float(capacity)
         self.timestamp = monotonic()
-        """When it was looked at last."""
+        """The time of the last refill."""
         self.contents: deque[Any] = deque()
-        """What waits."""
+        """The items that are waiting for a token."""
         self._tokens = self.capacity
 
     def can_consume(self, tokens: float = 1) -> bool:
-        """Use so many tokens if they are all there; whether they were."""
+        """Consume `tokens` and return `True`, or return `False` if too few are available."""
         there = self._refilled() >= tokens
         if there:
             self._tokens -= tokens
         return there
 
     def expected_time(self, tokens: float = 1) -> float:
-        """Seconds until so many tokens are there."""
+        """Return the number of seconds until `tokens` tokens are available."""
         return max(0.0, tokens - self._refilled()) / self.fill_rate
 
     def add(self, item: Any) -> None:
-        """Keep something that waits."""
+        """Append an item to the queue of waiting items."""
         self.contents.append(item)
 
     def pop(self) -> Any:
-        """What has waited longest; `IndexError` if nothing does."""
+        """Remove and return the oldest waiting item. Raises `IndexError` if there is none."""
         return self.contents.popleft()
 
     def clear_pending(self) -> None:
-        """Forget what waits."""
+        """Discard all waiting items."""
         self.contents.clear()
 
     def _refilled(self) -> float:

@@ -1,4 +1,4 @@
-"""A property that is computed once."""
+"""A cached property with setter and deleter hooks."""
 
 from __future__ import annotations
 
@@ -12,10 +12,11 @@ T = TypeVar("T")
 
 
 class cached_property(Generic[T]):  # noqa: N801 -- Kombu's name, and Python's
-    """As `functools.cached_property`, and it can say what happens when it is set or deleted.
+    """A thread-safe `functools.cached_property` with hooks for setting and deleting the value.
 
-    `fset(object, value)`, or a function under `@name.setter`, returns what is kept. `fdel(object,
-    value)`, or one under `@name.deleter`, gets what was kept. One thread computes it.
+    `fset(instance, value)`, or a function decorated with `@name.setter`, returns the value to
+    store. `fdel(instance, value)`, or a function decorated with `@name.deleter`, receives the value
+    that was stored.
     """
 
     def __init__(
@@ -63,9 +64,9 @@ class cached_property(Generic[T]):  # noqa: N801 -- Kombu's name, and Python's
                     self._delete(instance, value)
 
     def setter(self, fset: Callable[[Any, Any], T]) -> cached_property[T]:
-        """The same with this `fset`."""
+        """Return a copy of the property that uses `fset` as its setter hook."""
         return type(self)(self.func, fset, self._delete)
 
     def deleter(self, fdel: Callable[[Any, T], object]) -> cached_property[T]:
-        """The same with this `fdel`."""
+        """Return a copy of the property that uses `fdel` as its deleter hook."""
         return type(self)(self.func, self._set, fdel)

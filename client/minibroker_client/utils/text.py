@@ -1,4 +1,4 @@
-"""Names that are alike, versions, and text inside of regular expressions."""
+"""String helpers: fuzzy matching, version parsing and regular expression escaping."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ _VERSION = re.compile(r"(\d+)(?:\.(\d+))?(?:\.(\d+))?[.]?([^-]*)(?:-(.*))?")
 
 
 def escape_regex(p: str, white: str = "") -> str:
-    """Text as a regular expression that matches it; the characters of `white` stay as they are."""
+    """Escape `p` for use in a regular expression, except for the characters in `white`."""
     return "".join(each if each in white else re.escape(each) for each in p)
 
 
 def fmatch_iter(
     needle: str, haystack: Iterable[str], min_ratio: float = 0.6
 ) -> Iterator[tuple[float, str]]:
-    """The names that are like another one, each behind how much: 0 to 1."""
+    """Yield `(ratio, name)` for each name whose similarity to `needle` is at least `min_ratio`."""
     for name in haystack:
         ratio = SequenceMatcher(None, needle, name).ratio()
         if ratio >= min_ratio:
@@ -29,12 +29,12 @@ def fmatch_iter(
 
 
 def fmatch_best(needle: str, haystack: Iterable[str], min_ratio: float = 0.6) -> str | None:
-    """The name that is most like another one; None if none is."""
+    """Return the name most similar to `needle`, or `None` if none reaches `min_ratio`."""
     return max(fmatch_iter(needle, haystack, min_ratio), default=(0.0, None))[1]
 
 
 def version_string_as_tuple(s: str) -> version_info_t:
-    """`5.3.0rc1` as `(5, 3, 0, "rc1", "")`."""
+    """Parse a version string, for example `5.3.0rc1` into `(5, 3, 0, "rc1", "")`."""
     found = _VERSION.match(s)
     if found is None:
         raise ValueError(f"{s!r} is no version such as 5.3.0")

@@ -1,4 +1,4 @@
-"""Seconds and milliseconds."""
+"""Time unit conversion."""
 
 from __future__ import annotations
 
@@ -6,5 +6,5 @@ __all__ = ["maybe_s_to_ms"]
 
 
 def maybe_s_to_ms(v: float | None) -> int | None:
-    """Seconds as whole milliseconds; None stays None."""
+    """Convert seconds to integer milliseconds. Return `None` unchanged."""
     return None if v is None else int(float(v) * 1000)

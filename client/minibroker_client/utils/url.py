@@ -1,4 +1,4 @@
-"""Broker URLs, their parts, and how to show them."""
+"""Helpers for splitting, building and sanitizing broker URLs."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ __all__ = [
 ]
 
 safequote = partial(quote, safe="")
-"""Text as it may stand in any part of a URL."""
+"""Percent-encode a string for use in any part of a URL."""
 
 
 class urlparts(NamedTuple):  # noqa: N801 -- Kombu's name
-    """The parts of a URL; None for what it does not say."""
+    """The components of a URL. Omitted components are `None`."""
 
     scheme: str
     hostname: str | None
@@ -34,12 +34,12 @@ class urlparts(NamedTuple):  # noqa: N801 -- Kombu's name
     username: str | None
     password: str | None
     path: str | None
-    """Without its first slash."""
+    """The path, without its leading slash."""
     query: dict[str, str]
 
 
 def url_to_parts(url: str) -> urlparts:
-    """The parts of a URL as they stand there: `parse_url` knows what they mean."""
+    """Split a URL into its components. Use `parse_url` to interpret them as broker settings."""
     parts = read_url(url)
     return urlparts(
         parts.scheme, parts.host or None, parts.port, parts.user, parts.password,
@@ -54,20 +54,20 @@ def as_url(  # noqa: PLR0913 -- the parts of a URL
     user: str | None = None,
     password: str | None = None,
     path: str | None = None,
-    query: Any = None,  # noqa: ARG001 -- Kombu's: not shown there, either
+    query: Any = None,  # noqa: ARG001 -- Kombu's signature; Kombu omits it too
     sanitize: bool = False,
     mask: str = MASK,
 ) -> str:
-    """The URL of these parts, with `sanitize` without the password."""
+    """Build a URL from its components. With `sanitize`, replace the password with `mask`."""
     shown = password and (mask if sanitize else safequote(password))
     return write_url(scheme, host or "", port, path or "", user, shown or "")
 
 
 def sanitize_url(url: str, mask: str = MASK) -> str:
-    """A URL without its password."""
+    """Return the URL with its password masked."""
     return as_url(*url_to_parts(url), sanitize=True, mask=mask)
 
 
 def maybe_sanitize_url(url: Any, mask: str = MASK) -> Any:
-    """A URL without its password; anything else as it is."""
+    """Mask the password if `url` is a URL. Return any other value unchanged."""
     return sanitize_url(url, mask) if isinstance(url, str) and is_url(url) else url

@@ -1,4 +1,4 @@
-"""New unique ids."""
+"""Unique ID generation."""
 
 from __future__ import annotations
 
@@ -8,5 +8,5 @@ __all__ = ["uuid"]
 
 
 def uuid() -> str:
-    """A new unique id, 36 characters."""
+    """Return a new random UUID as a 36-character string."""
     return str(uuid4())
