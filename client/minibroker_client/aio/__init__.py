@@ -1,4 +1,4 @@
-"""The client for asyncio, for the same URLs as `minibroker_client`.
+"""The asyncio client. It supports the same URLs as `minibroker_client`.
 
     async with aio.connect("amqp://localhost") as connection:
         channel = await connection.channel()
@@ -10,7 +10,7 @@
             message.ack()
             break
 
-Objects belong to the event loop in which they were made.
+Each object belongs to the event loop in which it was created.
 """
 
 from __future__ import annotations
@@ -49,15 +49,33 @@ def connect(  # noqa: PLR0913 -- as minibroker_client.Connection
     accept: Iterable[str] | None = None,
     transport_options: Mapping[str, Any] | None = None,
 ) -> PendingConnection:
-    """A connection, to be awaited or entered: `async with aio.connect(url) as connection`.
+    """Connect to a broker. Await the result, or use it in `async with` to close it afterwards.
 
-    The arguments are those of `minibroker_client.Connection`; of several URLs (a list, or separated
-    by `;`) the first that answers is used. With `recover` a lost connection is made again by
-    itself, with its channels, consumers and what was declared, as `transport_options` say
-    (`max_retries`, `interval_start`, `interval_step`, `interval_max`). `accept` is as for
-    `Consumer`.
+    Connection errors are raised when the result is awaited. Values in the URL take precedence over
+    the other arguments.
 
-    `ValueError` for a URL that there is no transport for; awaiting it raises as connecting does.
+    Args:
+        hostname: A broker URL; several URLs (a list, or a string separated by `;`), of which the
+            first reachable one is used; or an in-process `Broker`.
+        userid: The user name.
+        password: The password, or a function that returns it on each connection attempt.
+        virtual_host: The virtual host. Defaults to `/`.
+        port: The port. Defaults to the transport's standard port.
+        ssl: `True` to use TLS, or a dict of TLS settings such as `ca_certs`.
+        connect_timeout: The timeout for one connection attempt, in seconds.
+        heartbeat: The heartbeat interval, in seconds. `None` accepts the broker's proposal and 0
+            disables heartbeats.
+        recover: Reconnect automatically, and restore declarations, channels and consumers.
+        accept: The content types or serializer names that messages may decode. By default,
+            everything except pickle and YAML is decoded.
+        transport_options: See docs/transport-options.md. `max_retries`, `interval_start`,
+            `interval_step` and `interval_max` control reconnection.
+
+    Returns:
+        An awaitable and async context manager that produces the open `Connection`.
+
+    Raises:
+        ValueError: No URL was given, a URL is invalid, or no transport supports its scheme.
     """
     urls, broker = destinations(hostname)
     if not urls and broker is None:

@@ -1,6 +1,7 @@
-"""A channel for an event loop, with the calls of `minibroker_client.Channel`.
+"""The channel of the asyncio client, with the same operations as `minibroker_client.Channel`.
 
-What needs an answer from the broker is awaited; acks are not.
+Methods that need a reply from the broker are coroutines. `ack`, `nack` and `reject` are plain
+methods.
 """
 
 from __future__ import annotations
@@ -58,11 +59,17 @@ LOST = (RecoverableConnectionError, OSError)
 
 
 class Channel(ChannelState):
-    """One channel, of one event loop. `async with` closes it.
+    """An AMQP channel for asyncio. Open one with `Connection.channel`.
 
-    An error closes the channel that caused it, as in AMQP. When the connection is lost and was made
-    with `recover`, it comes back with its consumers, prefetch and confirms; calls wait for that.
-    Then a channel that an error has closed is opened again by the next call, without its consumers.
+    Use it in `async with` to close it. As in AMQP, an error closes the channel that caused it.
+
+    If the connection uses `recover`, the channel is restored after a reconnect with its consumers,
+    prefetch limit and confirm mode, and calls wait until that is done. With `recover`, the next
+    call also reopens a channel that an error has closed, but without its consumers.
+
+    Args:
+        connection: The connection that owns the channel.
+        confirm: Enable publisher confirms.
     """
 
     raw: TransportChannel
@@ -70,11 +77,12 @@ class Channel(ChannelState):
     """The connection's shell that `raw` was opened on."""
 
     def __init__(self, connection: Connection, confirm: bool) -> None:
-        """Use `Connection.channel`."""
         super().__init__(connection.topology, confirm)
         self.connection = connection
         self.on_return: Callable[[MessageReturned], object] | None = None
-        """Told of a mandatory message that came back, instead of `publish` raising it."""
+        """A callback for unroutable mandatory messages. If it is set, it receives the
+        `MessageReturned` error and `publish` does not raise it.
+        """
         self.iterators: set[QueueIterator] = set()
         self.paused: dict[str, StartedConsumer] = {}
         """Consumers that are cancelled at the broker until their backlogs have room again."""
@@ -123,7 +131,7 @@ class Channel(ChannelState):
 
     @property
     def closed(self) -> bool:
-        """Whether it was closed, from either side."""
+        """Whether the channel has been closed, by the application or by the broker."""
         return self.raw.closed
 
     # -- calling
@@ -217,7 +225,25 @@ class Channel(ChannelState):
         auto_delete: bool = False,
         arguments: Arguments = None,
     ) -> Queue:
-        """Create a queue, or check that it is there and the same: an object to iterate over."""
+        """Create a queue, or check that an equivalent one exists.
+
+        Args:
+            name: The queue name. If it is empty, the broker generates one.
+            passive: Only check that the queue exists.
+            durable: Make the queue survive a broker restart.
+            exclusive: Restrict the queue to this connection, and delete it when the connection
+                closes.
+            auto_delete: Delete the queue when its last consumer is cancelled.
+            arguments: Optional arguments, such as `x-message-ttl`.
+
+        Returns:
+            A `Queue` to bind, consume from or iterate over.
+
+        Raises:
+            NotFound: `passive` is set and the queue does not exist.
+            PreconditionFailed: The queue exists with different properties.
+            ResourceLocked: The queue is exclusive to another connection.
+        """
         declared: Declared = await self.call(spec.QueueDeclare(
             name, passive, durable, exclusive, auto_delete, arguments=table_of(arguments)
         ))  # fmt: skip
@@ -234,7 +260,24 @@ class Channel(ChannelState):
         internal: bool = False,
         arguments: Arguments = None,
     ) -> Exchange:
-        """Create an exchange, or check that it is there and the same: an object to publish to."""
+        """Create an exchange, or check that an equivalent one exists.
+
+        Args:
+            name: The exchange name.
+            type: The exchange type, such as `direct`, `topic`, `fanout` or `headers`.
+            passive: Only check that the exchange exists.
+            durable: Make the exchange survive a broker restart.
+            auto_delete: Delete the exchange when its last binding is removed.
+            internal: Accept messages only from other exchanges, not from publishers.
+            arguments: Optional arguments, such as `alternate-exchange`.
+
+        Returns:
+            An `Exchange` to publish to.
+
+        Raises:
+            NotFound: `passive` is set and the exchange does not exist.
+            PreconditionFailed: The exchange exists with different properties.
+        """
         await self.call(spec.ExchangeDeclare(
             name, type, passive, durable, auto_delete, internal, arguments=table_of(arguments)
         ))  # fmt: skip
@@ -242,47 +285,111 @@ class Channel(ChannelState):
 
     @property
     def default_exchange(self) -> Exchange:
-        """The one without a name: a routing key is the name of a queue there."""
+        """The default exchange, which routes each message to the queue named by its routing key."""
         return Exchange(self, "")
 
     async def bind_queue(
         self, queue: str, exchange: str, routing_key: str = "", arguments: Arguments = None
     ) -> None:
-        """Route from an exchange to a queue."""
+        """Bind a queue to an exchange.
+
+        Args:
+            queue: The queue name.
+            exchange: The exchange name.
+            routing_key: The binding key.
+            arguments: Binding arguments, for example for a headers exchange.
+
+        Raises:
+            NotFound: The queue or the exchange does not exist.
+        """
         table = table_of(arguments)
         await self.call(spec.QueueBind(queue, exchange, routing_key, arguments=table))
 
     async def unbind_queue(
         self, queue: str, exchange: str, routing_key: str = "", arguments: Arguments = None
     ) -> None:
-        """Undo `bind_queue`."""
+        """Remove a binding between a queue and an exchange.
+
+        Args:
+            queue: The queue name.
+            exchange: The exchange name.
+            routing_key: The key that the binding was created with.
+            arguments: The arguments that the binding was created with.
+        """
         await self.call(spec.QueueUnbind(queue, exchange, routing_key, table_of(arguments)))
 
     async def bind_exchange(
         self, destination: str, source: str, routing_key: str = "", arguments: Arguments = None
     ) -> None:
-        """Route from exchange `source` to exchange `destination`."""
+        """Bind one exchange to another.
+
+        Args:
+            destination: The exchange that receives the messages.
+            source: The exchange that the messages are routed from.
+            routing_key: The binding key.
+            arguments: Binding arguments, for example for a headers exchange.
+
+        Raises:
+            NotFound: One of the exchanges does not exist.
+        """
         table = table_of(arguments)
         await self.call(spec.ExchangeBind(destination, source, routing_key, arguments=table))
 
     async def unbind_exchange(
         self, destination: str, source: str, routing_key: str = "", arguments: Arguments = None
     ) -> None:
-        """Undo `bind_exchange`."""
+        """Remove a binding between two exchanges.
+
+        Args:
+            destination: The exchange that receives the messages.
+            source: The exchange that the messages are routed from.
+            routing_key: The key that the binding was created with.
+            arguments: The arguments that the binding was created with.
+        """
         table = table_of(arguments)
         await self.call(spec.ExchangeUnbind(destination, source, routing_key, arguments=table))
 
     async def delete_exchange(self, name: str, if_unused: bool = False) -> None:
-        """Delete an exchange; with `if_unused` not when it has bindings."""
+        """Delete an exchange.
+
+        Args:
+            name: The exchange name.
+            if_unused: Delete the exchange only if it has no bindings.
+
+        Raises:
+            PreconditionFailed: `if_unused` is set and the exchange has bindings.
+        """
         await self.call(spec.ExchangeDelete(name, if_unused))
 
     async def purge_queue(self, name: str) -> int:
-        """Remove all ready messages of a queue; returns how many."""
+        """Remove all ready messages from a queue.
+
+        Args:
+            name: The queue name.
+
+        Returns:
+            The number of messages removed.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
         purged: spec.QueuePurgeOk = await self.call(spec.QueuePurge(name))
         return purged.message_count
 
     async def delete_queue(self, name: str, if_unused: bool = False, if_empty: bool = False) -> int:
-        """Delete a queue and return how many messages it held."""
+        """Delete a queue.
+
+        Args:
+            name: The queue name.
+            if_unused: Delete the queue only if it has no consumers.
+            if_empty: Delete the queue only if it has no messages.
+
+        Returns:
+            The number of messages deleted with the queue.
+
+        Raises:
+            PreconditionFailed: The `if_unused` or `if_empty` condition is not met.
+        """
         deleted: spec.QueueDeleteOk = await self.call(spec.QueueDelete(name, if_unused, if_empty))
         return deleted.message_count
 
@@ -297,13 +404,25 @@ class Channel(ChannelState):
         mandatory: bool = False,
         timeout: float | None = None,  # noqa: ASYNC109 -- not for the whole call
     ) -> None:
-        """Publish bytes, and return when the broker has confirmed them (`confirm` of the channel).
+        """Publish a message without serializing its body. In confirm mode, wait for the confirm.
 
-        `timeout` in seconds is for the broker to take messages again, if it is blocked
-        (`PublisherBlocked`). `MessageNacked` when it refused the message, `MessageReturned` when a
-        mandatory one came back and there is no `on_return`. With `recover` a message whose confirm
-        was lost with the connection, or by an error of somebody else on the channel, is published
-        again, with the same `message_id`.
+        With `recover`, a message is published again with the same `message_id` if its confirm was
+        lost with the connection, or because another call's error closed the channel.
+
+        Args:
+            exchange: The exchange name. An empty string is the default exchange.
+            routing_key: The routing key.
+            body: The message body.
+            properties: Message properties by their AMQP names, including `headers`.
+            mandatory: Ask the broker to return the message if it is unroutable.
+            timeout: Maximum time to wait while the broker blocks publishers, in seconds. It does
+                not limit the wait for the confirm.
+
+        Raises:
+            PublisherBlocked: The broker was still blocking publishers after `timeout`.
+            MessageNacked: In confirm mode, the broker rejected the message.
+            MessageReturned: In confirm mode, a mandatory message was unroutable and `on_return` is
+                not set.
         """
         if type(body) is not bytes:
             body = content(body)
@@ -413,13 +532,29 @@ class Channel(ChannelState):
         on_cancel: Callable[[str], object] | None = None,
         limit: int | None = None,
     ) -> str:
-        """Start a consumer and return its tag; `callback` gets messages, in the loop.
+        """Start a consumer that passes each message to a callback in the event loop.
 
-        It may be a coroutine function: it runs as a task for each message, no more than `limit` at
-        a time. What waits for its turn when the consumer is cancelled goes back to the queue.
+        If this call is cancelled, no consumer remains and any delivered messages are requeued.
 
-        `on_cancel` is called with the tag when the broker ends the consumer. If this is cancelled
-        there is none, and what came for it goes back to the queue.
+        Args:
+            queue: The queue name.
+            callback: Called with each `IncomingMessage`. A coroutine function runs as one task per
+                message.
+            tag: The consumer tag. If it is empty, one is generated.
+            no_ack: Use auto-ack mode: the broker treats messages as acked once it delivers them.
+            exclusive: Require this to be the queue's only consumer.
+            arguments: Consumer arguments, such as `x-priority` or `x-stream-offset`.
+            on_cancel: Called with the consumer tag if the broker ends the consumer.
+            limit: The maximum number of concurrent callback tasks. Messages that are still waiting
+                for a task when the consumer is cancelled are requeued.
+
+        Returns:
+            The consumer tag.
+
+        Raises:
+            NotFound: The queue does not exist.
+            TypeError: `callback` is not callable.
+            ValueError: `limit` is less than 1.
         """
         if not callable(callback):
             raise TypeError(f"the callback is {callback!r}, which cannot be called")
@@ -496,10 +631,14 @@ class Channel(ChannelState):
         return given
 
     async def cancel(self, tag: str) -> None:
-        """Stop a consumer. What it has not settled yet stays unacked.
+        """Cancel a consumer. Messages that its callback has not settled stay unacked.
 
-        Its callback gets what came before the broker answered; if it raises, the rest is back in
-        its queue when this returns.
+        Messages that arrived before the broker confirmed the cancel are still passed to the
+        callback. If the callback raises, the remaining messages are requeued before this method
+        returns.
+
+        Args:
+            tag: The consumer tag.
         """
         backlog = self._backlogs.pop(tag, None)
         held = nothing if backlog is None else backlog.take_unacked
@@ -549,9 +688,19 @@ class Channel(ChannelState):
             self._backlogs.pop(tag, None)
 
     async def get(self, queue: str, no_ack: bool = False) -> IncomingMessage | None:
-        """Fetch the first ready message of a queue, None when there is none.
+        """Fetch one message from a queue without waiting for one to arrive.
 
-        If this is cancelled the message is there for the next one who asks.
+        If this call is cancelled, the message is requeued.
+
+        Args:
+            queue: The queue name.
+            no_ack: Return a message that needs no ack.
+
+        Returns:
+            The first ready message, or `None` if the queue is empty.
+
+        Raises:
+            NotFound: The queue does not exist.
         """
         if no_ack and self.transactional and not (await self._ready()).closed:
             apart = await self.connection.channel(confirm=False)  # here the ack would be held up
@@ -581,7 +730,12 @@ class Channel(ChannelState):
             self._went_back([fetched.delivery.tag])
 
     def ack(self, tag: int, multiple: bool = False) -> None:
-        """Settle a delivery; what a message calls. A thread without a loop may do so, too."""
+        """Acknowledge a delivery. This may also be called from a thread without an event loop.
+
+        Args:
+            tag: The delivery tag.
+            multiple: Also acknowledge all earlier deliveries on this channel.
+        """
         raw = self.raw
         if asyncio._get_running_loop() is not self.connection.loop:
             self.connection.hand_over(self.ack, tag, multiple)
@@ -593,11 +747,22 @@ class Channel(ChannelState):
             raise
 
     def nack(self, tag: int, multiple: bool = False, requeue: bool = True) -> None:
-        """Refuse a delivery, or all up to it."""
+        """Reject one or more deliveries (`basic.nack`).
+
+        Args:
+            tag: The delivery tag.
+            multiple: Also reject all earlier deliveries on this channel.
+            requeue: Requeue the messages. If false, the broker dead-letters or drops them.
+        """
         self._settle(self.raw.nack, tag, multiple, requeue)
 
     def reject(self, tag: int, requeue: bool = True) -> None:
-        """Refuse a delivery; what a message calls."""
+        """Reject a delivery (`basic.reject`).
+
+        Args:
+            tag: The delivery tag.
+            requeue: Requeue the message. If false, the broker dead-letters or drops it.
+        """
         self._settle(self.raw.reject, tag, requeue)
 
     def _settle(self, call: Callable[..., None], *args: Any) -> None:
@@ -612,31 +777,44 @@ class Channel(ChannelState):
             raise
 
     async def qos(self, prefetch_count: int, global_: bool = False) -> None:
-        """Limit unacked deliveries, per consumer started later or for the channel; 0: no limit."""
+        """Set the prefetch limit.
+
+        Args:
+            prefetch_count: The maximum number of unacked deliveries. 0 means no limit.
+            global_: Apply the limit to the channel as a whole. By default it applies separately to
+                each consumer that is started afterwards.
+        """
         qos = spec.BasicQos(0, prefetch_count, global_)
         await self.call(qos)
         self._note_qos(qos)
 
     async def recover(self, requeue: bool = True) -> None:
-        """Put all unacked deliveries of the channel back in their places."""
+        """Requeue the channel's unacked messages at their original positions.
+
+        Args:
+            requeue: Must be true. RabbitMQ closes the connection otherwise.
+        """
         await self.call(spec.BasicRecover(requeue))
 
     async def tx_select(self) -> None:
-        """Put the channel in transaction mode; it must have been opened without `confirm`."""
+        """Put the channel in transaction mode. It must have been opened with `confirm=False`."""
         await self.call(spec.TxSelect())
         self.transactional = True
 
     async def tx_commit(self) -> None:
-        """Publish and settle what was held since the last commit.
+        """Commit the publishes and acknowledgements of the current transaction.
 
-        With `recover`, `ConnectionLost` when its publishes went with the connection, or the answer
-        to the commit did, and `PreconditionFailed` when an error has closed their channel. What was
-        held since then is rolled back.
+        With `recover`, a transaction that is incomplete is rolled back instead.
+
+        Raises:
+            ConnectionLost: Some publishes, or the reply to the commit, were lost with the
+                connection.
+            PreconditionFailed: An error closed the channel after some of the publishes.
         """
         await self._end_transaction(self._ask, commit=True)
 
     async def tx_rollback(self) -> None:
-        """Forget what was held since the last commit."""
+        """Discard the publishes and acknowledgements of the current transaction."""
         await self._end_transaction(self._ask, commit=False)
 
     # -- consumers that get nothing for a while
@@ -712,9 +890,9 @@ class Channel(ChannelState):
     # -- the end
 
     async def close(self) -> None:
-        """Close it; its unacked messages go back to their queues. Twice does nothing.
+        """Close the channel and requeue its unacked messages. Closing it again has no effect.
 
-        It goes on to its end if it is cancelled.
+        Closing completes even if the calling task is cancelled.
         """
         self.connection.check_loop()
         self.closed_here = True

@@ -1,4 +1,4 @@
-"""A connection for an event loop: it opens channels, and reconnects after a loss if asked to."""
+"""The connection of the asyncio client, which opens channels and can reconnect automatically."""
 
 from __future__ import annotations
 
@@ -31,7 +31,32 @@ WRONG_LOOP = (
 
 
 class Connection:
-    """An open connection, of one event loop. Made by `aio.connect`."""
+    """An open connection that belongs to one event loop. Create one with `aio.connect`.
+
+    Args:
+        urls: The parsed broker URLs, in failover order.
+        options: The transport options.
+        recover: Reconnect automatically after a connection loss.
+        accept: The content types or serializer names that messages may decode.
+
+    Example:
+        ```python
+        import asyncio
+
+        from minibroker_client import aio
+
+        async def main():
+            async with aio.connect("memory://") as connection:
+                channel = await connection.channel()
+                queue = await channel.declare_queue("jobs", durable=True)
+                await channel.default_exchange.publish({"id": 1}, routing_key="jobs")
+                async for message in queue:
+                    async with message.process():
+                        return message.payload
+
+        assert asyncio.run(main()) == {"id": 1}
+        ```
+    """
 
     shell: Shell
     """The connection to the broker; a new one after each reconnect."""
@@ -67,16 +92,30 @@ class Connection:
         self._process = os.getpid()
 
     def as_uri(self, mask: str = MASK) -> str:
-        """The URL in use, its password masked."""
+        """Format the connection's URL with its password masked.
+
+        Args:
+            mask: The string to show in place of the password.
+
+        Returns:
+            The URL currently in use.
+        """
         return self._urls[0].as_uri(mask=mask)
 
     @property
     def connected(self) -> bool:
-        """Whether it is open at present."""
+        """Whether the connection is currently open."""
         return not self.shell.closed
 
     async def channel(self, confirm: bool = True) -> Channel:
-        """Open a channel; with `confirm`, `publish` returns when the broker has the message."""
+        """Open a channel.
+
+        Args:
+            confirm: Enable publisher confirms, so that `publish` waits for the broker's confirm.
+
+        Returns:
+            The new channel.
+        """
         while True:
             await self.available()
             channel = Channel(self, confirm)
@@ -94,7 +133,17 @@ class Connection:
         serializer: str | None = None,
         compression: str | None = None,
     ) -> Producer:
-        """A `Producer` on a new channel; arguments as there."""
+        """Create a producer on a new channel with publisher confirms.
+
+        Args:
+            exchange: The name of the exchange to publish to by default.
+            routing_key: The default routing key.
+            serializer: The default serializer.
+            compression: The default compression codec.
+
+        Returns:
+            The new producer.
+        """
         return Producer(await self.channel(), exchange, routing_key, serializer, compression)
 
     def new_id(self) -> str:
@@ -260,9 +309,9 @@ class Connection:
     # -- the end
 
     async def close(self) -> None:
-        """Close it and its channels; what was published before is sent. Twice does nothing.
+        """Send any pending publishes, then close the connection and its channels.
 
-        It goes on to its end if it is cancelled.
+        Closing completes even if the calling task is cancelled. Closing again has no effect.
         """
         self.check_loop()
         self._closed_here = True
@@ -288,7 +337,7 @@ class Connection:
 
 
 class PendingConnection(Coroutine[Any, Any, Connection]):
-    """What `aio.connect` returns: await it, make a task of it, or enter it with `async with`."""
+    """The result of `aio.connect`. Await it, wrap it in a task, or use it in `async with`."""
 
     _connection: Connection
 

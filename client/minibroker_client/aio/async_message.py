@@ -1,4 +1,4 @@
-"""A message as an event loop gets it: AMQP's properties as attributes, and `process`."""
+"""Received messages for asyncio, with AMQP properties as attributes and a `process` block."""
 
 from __future__ import annotations
 
@@ -42,56 +42,92 @@ class PropertyField(Generic[T]):
 
 
 class IncomingMessage(ReceivedMessage):
-    """A message that is to be settled: by `ack`, `reject`, `requeue`, or `process`."""
+    """A received message. Settle it with `ack`, `reject`, `requeue` or `process`.
+
+    It has the attributes of `minibroker_client.Message`, such as `body`, `payload` and `headers`.
+    AMQP properties that the publisher did not set are `None`.
+
+    Args:
+        delivery: The transport's delivery.
+        channel: The channel that the message was received on.
+        accept: The content types that `payload` may decode.
+    """
 
     @property
     def exchange(self) -> str:
-        """Where it was published."""
+        """The exchange that the message was published to."""
         return self._delivery.message.exchange
 
     @property
     def routing_key(self) -> str:
-        """With which key."""
+        """The routing key that the message was published with."""
         return self._delivery.message.routing_key
 
     @property
     def redelivered(self) -> bool:
-        """Whether it was delivered before, perhaps to somebody else."""
+        """Whether the message was delivered before, possibly to another consumer."""
         return self._delivery.redelivered
 
     reply_to = PropertyField[str]()
-    """The queue for the answer."""
+    """The queue to send the reply to."""
     correlation_id = PropertyField[str]()
-    """What the answer has to have, too."""
+    """The ID that links a reply to its request."""
     message_id = PropertyField[str]()
-    """Its own name."""
+    """The message ID."""
     priority = PropertyField[int]()
-    """The higher, the sooner, in a queue that knows priorities."""
+    """The message priority. A priority queue delivers higher values first."""
     delivery_mode = PropertyField[int]()
-    """2 for one that outlives the broker."""
+    """The delivery mode: 1 for transient, 2 for persistent."""
     expiration = PropertyField[str]()
-    """Milliseconds that it could wait in its queue."""
+    """The message TTL in milliseconds, as a string."""
     timestamp = PropertyField[datetime | int]()
-    """When it was published, as its publisher says."""
+    """The timestamp that the publisher set."""
     type = PropertyField[str]()
-    """What kind of message it is."""
+    """The application-defined message type."""
     user_id = PropertyField[str]()
-    """Who published it; the broker has checked that."""
+    """The user that published the message, as verified by the broker."""
     app_id = PropertyField[str]()
-    """The program that published it."""
+    """The name of the application that published the message."""
 
     def ack(self, multiple: bool = False) -> CompletedCall:  # type: ignore[override]  # awaitable
-        """Settle it; with `multiple` also all before it. Need not be awaited."""
+        """Acknowledge the message.
+
+        Args:
+            multiple: Also acknowledge all earlier deliveries on the channel.
+
+        Returns:
+            An already completed awaitable, so `await` is optional.
+
+        Raises:
+            MessageStateError: The message is already settled.
+        """
         super().ack(multiple)
         return COMPLETED
 
     def reject(self, requeue: bool = False) -> CompletedCall:  # type: ignore[override]  # awaitable
-        """Refuse it: dead-lettered, or with `requeue` back in its place. Need not be awaited."""
+        """Reject the message.
+
+        Args:
+            requeue: Requeue the message. By default the broker dead-letters or drops it.
+
+        Returns:
+            An already completed awaitable, so `await` is optional.
+
+        Raises:
+            MessageStateError: The message is already settled.
+        """
         super().reject(requeue)
         return COMPLETED
 
     def requeue(self) -> CompletedCall:  # type: ignore[override]  # awaitable
-        """Put it back into its place. Need not be awaited."""
+        """Return the message to its original position in the queue.
+
+        Returns:
+            An already completed awaitable, so `await` is optional.
+
+        Raises:
+            MessageStateError: The message is already settled.
+        """
         return self.reject(requeue=True)
 
     def process(
@@ -100,11 +136,19 @@ class IncomingMessage(ReceivedMessage):
         reject_on_redelivered: bool = False,
         ignore_processed: bool = False,
     ) -> ProcessBlock:
-        """`async with message.process()`: acks it at the end of the block.
+        """Create an async context manager that settles the message when its block ends.
 
-        It is refused when the block raises: dead-lettered or dropped, or with `requeue` back in its
-        queue, but with `reject_on_redelivered` not a second time. A block that is cancelled puts it
-        back. With `ignore_processed` the block may settle it itself.
+        The message is acked if the block succeeds, rejected if it raises, and requeued if it is
+        cancelled.
+
+        Args:
+            requeue: Requeue the message if the block raises. By default the broker dead-letters or
+                drops it.
+            reject_on_redelivered: With `requeue`, do not requeue a message that was redelivered.
+            ignore_processed: Allow the block to settle the message itself.
+
+        Returns:
+            A context manager for `async with`, which yields the message.
         """
         ignore_processed = ignore_processed or isinstance(self, SettledMessage)
         return ProcessBlock(self, requeue, reject_on_redelivered, ignore_processed)

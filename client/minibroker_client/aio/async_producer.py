@@ -1,4 +1,4 @@
-"""Publishing for an event loop, with the bodies and properties of `minibroker_client.Producer`."""
+"""Publishing for asyncio, with the same message encoding as `minibroker_client.Producer`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,16 @@ if TYPE_CHECKING:
 
 
 class Producer:
-    """Publishes to an exchange through a channel. Declares nothing."""
+    """A publisher for asyncio that serializes and compresses bodies. It declares nothing.
+
+    Args:
+        channel: The channel to publish on.
+        exchange: The name of the exchange to publish to by default.
+        routing_key: The default routing key.
+        serializer: The default serializer. Without one, `bytes` and `str` are sent as they are and
+            other values as JSON.
+        compression: The default compression codec.
+    """
 
     def __init__(
         self,
@@ -25,7 +34,6 @@ class Producer:
         serializer: str | None = None,
         compression: str | None = None,
     ) -> None:
-        """The arguments are the defaults of `publish`."""
         self.channel = channel
         self._encoder = BlockingProducer(
             None, exchange, routing_key, serializer, auto_declare=False, compression=compression
@@ -55,11 +63,37 @@ class Producer:
         user_id: str | None = None,
         app_id: str | None = None,
     ) -> None:
-        """Publish a message, and return when it is confirmed, if the channel does confirms.
+        """Serialize and publish a message. In confirm mode, wait for the broker's confirm.
 
-        The arguments are those of `minibroker_client.Producer.publish`; `exchange` and `reply_to`
-        may be names or objects, `expiration` is in seconds. Raises as `Channel.publish`, and
-        `EncodeError`.
+        Args:
+            body: The value to send.
+            routing_key: The routing key. Defaults to the producer's.
+            exchange: The exchange or its name. Defaults to the producer's.
+            mandatory: Ask the broker to return the message if it is unroutable.
+            timeout: Maximum time to wait while the broker blocks publishers, in seconds.
+            serializer: The serializer name. Defaults to the producer's.
+            compression: The compression codec. Defaults to the producer's.
+            content_type: The MIME type. If it is given, `body` must be bytes or a string and is not
+                serialized.
+            content_encoding: The body's encoding, used with `content_type`.
+            headers: Application headers.
+            delivery_mode: 1 or `"transient"`, or 2 or `"persistent"` (the default).
+            priority: The message priority, from 0 to 255.
+            expiration: The message TTL, in seconds or as a `timedelta`.
+            correlation_id: An ID that links a reply to its request.
+            reply_to: The reply queue or its name.
+            message_id: An application-defined message ID.
+            type: An application-defined message type.
+            timestamp: The creation time, as a `datetime` or Unix time.
+            user_id: The publishing user, which the broker verifies.
+            app_id: The name of the publishing application.
+
+        Raises:
+            EncodeError: The body cannot be serialized or compressed.
+            PublisherBlocked: The broker was still blocking publishers after `timeout`.
+            MessageNacked: In confirm mode, the broker rejected the message.
+            MessageReturned: In confirm mode, a mandatory message was unroutable and the channel has
+                no `on_return` callback.
         """
         outgoing = self._encoder.prepare(
             body, routing_key, exchange=exchange, mandatory=mandatory, timeout=timeout,
@@ -81,7 +115,12 @@ class Producer:
 
 
 class Exchange(Producer):
-    """One that was declared, or the default one. `publish` is that of `Producer`."""
+    """An exchange to publish to, from `Channel.declare_exchange` or `Channel.default_exchange`.
+
+    Args:
+        channel: The channel to use.
+        name: The exchange name.
+    """
 
     def __init__(self, channel: Channel, name: str) -> None:
         super().__init__(channel, name)
@@ -90,17 +129,36 @@ class Exchange(Producer):
     async def bind(
         self, source: Exchange | str, routing_key: str = "", arguments: Arguments = None
     ) -> None:
-        """Route from another exchange to this one."""
+        """Bind this exchange to a source exchange, so that it receives matching messages.
+
+        Args:
+            source: The source exchange or its name.
+            routing_key: The binding key.
+            arguments: Binding arguments.
+        """
         await self.channel.bind_exchange(self.name, name_of(source), routing_key, arguments)
 
     async def unbind(
         self, source: Exchange | str, routing_key: str = "", arguments: Arguments = None
     ) -> None:
-        """Undo `bind`."""
+        """Remove a binding created by `bind`.
+
+        Args:
+            source: The source exchange or its name.
+            routing_key: The key that the binding was created with.
+            arguments: The arguments that the binding was created with.
+        """
         await self.channel.unbind_exchange(self.name, name_of(source), routing_key, arguments)
 
     async def delete(self, if_unused: bool = False) -> None:
-        """Delete it; with `if_unused` not when it has bindings."""
+        """Delete the exchange.
+
+        Args:
+            if_unused: Delete the exchange only if it has no bindings.
+
+        Raises:
+            PreconditionFailed: `if_unused` is set and the exchange has bindings.
+        """
         await self.channel.delete_exchange(self.name, if_unused)
 
     def __repr__(self) -> str:

@@ -1,4 +1,4 @@
-"""A queue to iterate over."""
+"""Queues and queue iterators for asyncio."""
 
 from __future__ import annotations
 
@@ -20,13 +20,20 @@ TURN = 100
 
 
 class Queue:
-    """A declared queue: `async for message in queue`."""
+    """A queue returned by `Channel.declare_queue`. Consume it with `async for message in queue`.
+
+    Args:
+        channel: The channel to use.
+        declared: The broker's reply to the declaration.
+    """
 
     def __init__(self, channel: Channel, declared: Declared) -> None:
         self.channel = channel
         self.name = declared.queue
         self.declared = declared
-        """The broker's answer, with the counts of messages and consumers at that time."""
+        """The broker's reply to the declaration, with the message and consumer counts
+        at that time.
+        """
 
     def __aiter__(self) -> AsyncIterator[IncomingMessage]:
         return ForLoopIterator(self.iterator())
@@ -34,23 +41,43 @@ class Queue:
     def iterator(
         self, *, no_ack: bool = False, exclusive: bool = False, arguments: Arguments = None
     ) -> QueueIterator:
-        """The messages of this queue as they come, for `async with` and `async for`.
+        """Create an iterator over the queue's messages, for `async with` and `async for`.
 
-        At the end of the block the consumer is cancelled, and what came and was not asked for is
-        back in the queue, in order. How many come ahead is for `Channel.qos`.
+        When the `async with` block ends, the consumer is cancelled and unread prefetched messages
+        are requeued in order. Set the prefetch limit with `Channel.qos`.
+
+        Args:
+            no_ack: Yield messages that need no ack.
+            exclusive: Require this to be the queue's only consumer.
+            arguments: Consumer arguments, such as `x-priority` or `x-stream-offset`.
+
+        Returns:
+            The iterator. Its consumer starts on first use.
         """
         return QueueIterator(self, no_ack, exclusive, arguments)
 
     async def bind(
         self, exchange: Exchange | str, routing_key: str = "", arguments: Arguments = None
     ) -> None:
-        """Route from an exchange to this queue."""
+        """Bind the queue to an exchange.
+
+        Args:
+            exchange: The exchange or its name.
+            routing_key: The binding key.
+            arguments: Binding arguments.
+        """
         await self.channel.bind_queue(self.name, name_of(exchange), routing_key, arguments)
 
     async def unbind(
         self, exchange: Exchange | str, routing_key: str = "", arguments: Arguments = None
     ) -> None:
-        """Undo `bind`."""
+        """Remove a binding between the queue and an exchange.
+
+        Args:
+            exchange: The exchange or its name.
+            routing_key: The key that the binding was created with.
+            arguments: The arguments that the binding was created with.
+        """
         await self.channel.unbind_queue(self.name, name_of(exchange), routing_key, arguments)
 
     async def consume(  # noqa: PLR0913 -- as Channel.consume
@@ -64,26 +91,51 @@ class Queue:
         on_cancel: Callable[[str], object] | None = None,
         limit: int | None = None,
     ) -> str:
-        """Let a function, or a coroutine function, have the messages; see `Channel.consume`."""
+        """Start a consumer that passes each message to a callback. See `Channel.consume`.
+
+        Args:
+            callback: Called with each `IncomingMessage`. A coroutine function runs as one task per
+                message.
+            tag: The consumer tag. If it is empty, one is generated.
+            no_ack: Use auto-ack mode.
+            exclusive: Require this to be the queue's only consumer.
+            arguments: Consumer arguments.
+            on_cancel: Called with the consumer tag if the broker ends the consumer.
+            limit: The maximum number of concurrent callback tasks.
+
+        Returns:
+            The consumer tag.
+        """
         return await self.channel.consume(
             self.name, callback, tag=tag, no_ack=no_ack, exclusive=exclusive,
             arguments=arguments, on_cancel=on_cancel, limit=limit,
         )  # fmt: skip
 
     async def cancel(self, tag: str) -> None:
-        """Stop a consumer that `consume` has started."""
+        """Cancel a consumer.
+
+        Args:
+            tag: The tag that `consume` returned.
+        """
         await self.channel.cancel(tag)
 
     async def get(self, no_ack: bool = False) -> IncomingMessage | None:
-        """The first ready message, None when there is none."""
+        """Fetch one message without waiting for one to arrive.
+
+        Args:
+            no_ack: Return a message that needs no ack.
+
+        Returns:
+            The first ready message, or `None` if the queue is empty.
+        """
         return await self.channel.get(self.name, no_ack)
 
     async def purge(self) -> int:
-        """Remove all ready messages; returns how many."""
+        """Remove all ready messages from the queue and return the number removed."""
         return await self.channel.purge_queue(self.name)
 
     async def delete(self) -> int:
-        """Delete it; returns how many messages it held."""
+        """Delete the queue and return the number of messages deleted with it."""
         return await self.channel.delete_queue(self.name)
 
     def __repr__(self) -> str:
@@ -91,9 +143,16 @@ class Queue:
 
 
 class QueueIterator:
-    """One consumer of a queue. Awaiting a message may be cancelled without losing one.
+    """An async iterator over the messages of one consumer. Create one with `Queue.iterator`.
 
-    Several tasks may ask for messages; each gets its own, in turn.
+    Cancelling a wait for the next message loses no message. Several tasks may share the iterator;
+    each message goes to one of them, in the order in which they started waiting.
+
+    Args:
+        queue: The queue to consume from.
+        no_ack: Yield messages that need no ack.
+        exclusive: Require this to be the queue's only consumer.
+        arguments: Consumer arguments.
     """
 
     def __init__(self, queue: Queue, no_ack: bool, exclusive: bool, arguments: Arguments) -> None:
@@ -139,13 +198,13 @@ class QueueIterator:
         await self.close()
 
     async def close(self) -> None:
-        """Cancel the consumer. What was not asked for is back in the queue when this returns."""
+        """Cancel the consumer and wait until unread prefetched messages have been requeued."""
         leaving = self._start_leaving()
         if leaving is not None:
             await self.channel.connection.undoing.end_of(leaving)
 
     async def aclose(self) -> None:
-        """`close`, by the name that `contextlib.aclosing` calls."""
+        """Close the iterator. This is the name for `close` that `contextlib.aclosing` calls."""
         await self.close()
 
     def abandon(self) -> None:
@@ -172,9 +231,9 @@ class QueueIterator:
         return self if self._begun else ForLoopIterator(self)
 
     async def __anext__(self) -> IncomingMessage:
-        """The next message. Ends when the broker cancels the consumer.
+        """Return the next message. Iteration stops when the broker cancels the consumer.
 
-        Raises what closed the channel, or the connection if that does not come back by itself.
+        Raises the error that closed the channel, or the connection if it is not being recovered.
         """
         if asyncio._get_running_loop() is not self._loop:
             self.channel.connection.check_loop()

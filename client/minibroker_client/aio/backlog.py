@@ -1,4 +1,4 @@
-"""Messages that have arrived for a consumer and wait until its application is ready for them."""
+"""Per-consumer backlogs of messages that have arrived but not yet reached the application."""
 
 from __future__ import annotations
 

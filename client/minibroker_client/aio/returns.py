@@ -1,4 +1,4 @@
-"""Matches returned messages to their publishes by content: AMQP gives a return no number."""
+"""Matching of returned messages to publishes by content, as a return has no sequence number."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Work that goes on when the task that awaited it is cancelled."""
+"""Background tasks that finish or undo an operation after the awaiting task is cancelled."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""What outlives a lost connection: retries, other brokers, what was declared, what waits to go."""
+"""Recovery from connection loss: retries, failover, topology recovery and publish buffering."""

@@ -1,6 +1,6 @@
-"""What a channel of either client remembers: modes, prefetch, consumers, the open transaction.
+"""Channel state shared by both clients: modes, prefetch, consumers and the open transaction.
 
-`recovery` puts it in place again on a new transport's channel.
+`recovery` restores this state on a new transport channel.
 """
 
 from __future__ import annotations

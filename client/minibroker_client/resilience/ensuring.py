@@ -1,4 +1,6 @@
-"""A call that is tried again on a new connection or channel: see `Connection.ensure`."""
+"""The retry loop behind `Connection.ensure`, which repeats a call on a new connection
+or channel.
+"""
 
 from __future__ import annotations
 

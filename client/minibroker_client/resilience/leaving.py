@@ -1,4 +1,4 @@
-"""Stopping a consumer without losing a message, in `steps` for both clients."""
+"""Cancelling a consumer without losing messages. Both clients share this code through `steps`."""
 
 from __future__ import annotations
 

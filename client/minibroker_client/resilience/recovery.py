@@ -1,8 +1,8 @@
-"""Restoring a connection after a loss, in `steps` for both clients.
+"""Restoring a connection's state after a reconnect. Both clients share this code through `steps`.
 
-A new connection gets the exchanges, queues and bindings that were declared on the old one, and its
-open channels with their modes, prefetch and consumers. The channels stay the same objects; unacked
-messages come again, and settling the old ones raises `LeaseLost`.
+Exchanges, queues and bindings are declared again on the new connection. Open channels are restored
+with their modes, prefetch limits and consumers, and remain the same objects. Unacked messages are
+redelivered, and settling an old delivery raises `LeaseLost`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Trying again: how often, how many seconds in between, and at which URL. Thread-safe."""
+"""Retry policies, backoff intervals and failover strategies. Thread-safe."""
 
 from __future__ import annotations
 
@@ -100,13 +100,15 @@ def retry_over_time(  # noqa: PLR0913 -- Kombu's signature, and the injected tim
     sleep: Callable[[float], object] = time.sleep,
     monotonic: Callable[[], float] = time.monotonic,
 ) -> T:
-    """Call `fun(*args, **kwargs)` until it does not raise `catch`; return what it returns.
+    """Call `fun(*args, **kwargs)` until it does not raise `catch`, and return its result.
 
-    An error is raised as it is once `max_retries` attempts after the first have failed (None: no
-    limit), or `timeout` seconds have gone (None or 0: no limit); the last wait is cut to end then.
-    `errback(error, intervals, retries)` is told of every failure that is retried and returns the
-    seconds to wait; without it, `next(intervals)` decides. No wait exceeds `interval_max` seconds.
-    `callback` is called after each such failure and before every second of a wait; it may raise.
+    The last error is raised after `max_retries` retries (`None` means no limit) or after `timeout`
+    seconds (`None` or 0 means no limit). The last delay is shortened to end at the timeout.
+
+    `errback(error, intervals, retries)` is called for each failure that is retried and returns the
+    delay in seconds. Without it, the delay is `next(intervals)`. No delay exceeds `interval_max`.
+    `callback` is called after each such failure and before each second of a delay; it may raise to
+    stop retrying.
     """
     waits = intervals(interval_start, interval_step, interval_max, jitter)
     end = monotonic() + timeout if timeout else inf
@@ -152,8 +154,11 @@ FAILOVER_STRATEGIES: dict[str, Callable[[list[str]], Iterator[str]]] = {
 
 
 def register_failover_strategy(name: str, strategy: Callable[[list[str]], Iterator[str]]) -> None:
-    """Let connections use a strategy by its name, in place of any that has that name.
+    """Register a named failover strategy, replacing any strategy with the same name.
 
-    A strategy takes the list of URLs and returns an endless iterator of those to be tried.
+    Args:
+        name: The name to pass as `failover_strategy` to `Connection`.
+        strategy: A function that takes the list of URLs and returns an infinite iterator over the
+            URLs to try.
     """
     FAILOVER_STRATEGIES[name] = strategy

@@ -1,7 +1,7 @@
-"""Rules that both clients follow are written once, as coroutines.
+"""Support for logic that is written once, as coroutines, and shared by both clients.
 
-The asyncio client awaits them. The blocking client calls them through `run`: its transports return
-answers, not awaitables, so the coroutine never suspends.
+The asyncio client awaits the coroutines. The blocking client calls them through `run`. Its
+transports return results instead of awaitables, so the coroutines never suspend.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""What was declared on a connection, to be declared again on a new one.
+"""A record of a connection's declarations, which are replayed after a reconnect.
 
-The methods are kept as they were called. What is deleted is forgotten with its bindings. So is an
-auto-delete queue when its last consumer here is cancelled, because the broker deletes it then.
+The AMQP methods are stored as they were called. A deleted queue or exchange is removed with its
+bindings. An auto-delete queue is removed when its last consumer on this connection is cancelled,
+because the broker then deletes it.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""How a transport runs in an event loop: on a socket, in this process, or on threads.
+"""Shells, which adapt a transport to the event loop: socket, in-process or threaded.
 
-The three shells have the same methods. `at_once` says whether the calls of their channels return
-the answer itself, or something to await.
+The three shells have the same methods. `at_once` is true if calls on a shell's channels return
+their result directly, and false if they return an awaitable.
 """
 
 from __future__ import annotations

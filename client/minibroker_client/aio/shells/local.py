@@ -1,7 +1,7 @@
-"""A broker in this process for an event loop: calls are made at once, only events are awaited.
+"""The asyncio shell for an in-process broker. Calls are synchronous; only events are awaited.
 
-A call takes the broker's lock, which nobody holds for longer than a call. With `file://` a confirm
-comes from the thread that commits.
+Each call takes the broker's lock, which is never held for longer than one call. With `file://`,
+confirms come from the commit thread.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""A protocol of `minibroker_client.protocol` on an asyncio transport: the shell that is awaited.
+"""The asyncio shell that runs a `minibroker_client.protocol` connection over a socket.
 
-Acks, and publishes that are not confirmed, go to the system at once. What is awaited until the
-broker answers goes out together at the end of a turn of the loop.
+Acks and publishes without confirms are written to the socket immediately. Requests that await a
+reply from the broker are written together at the end of the event-loop iteration.
 """
 
 from __future__ import annotations

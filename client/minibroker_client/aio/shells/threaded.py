@@ -1,7 +1,7 @@
-"""A connection to another system for an event loop: its library is called on threads.
+"""The asyncio shell for a backend (Redis, SQS and so on), whose blocking driver runs on threads.
 
-One thread makes the calls, in their order; another one leases messages while there are consumers.
-What came is dealt with in the loop.
+One thread makes the calls in order. A second thread leases messages while there are consumers.
+Deliveries are dispatched in the event loop.
 """
 
 from __future__ import annotations

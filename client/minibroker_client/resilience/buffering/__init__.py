@@ -1,1 +1,3 @@
-"""Keeps publishes until the broker has confirmed them, and sends them again after a loss."""
+"""Publish buffering: stores messages until they are confirmed and resends them after
+a reconnect.
+"""

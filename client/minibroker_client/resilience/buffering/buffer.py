@@ -1,12 +1,12 @@
-"""Sends publishes, keeps them until they are confirmed, and sends them again after a reconnect.
+"""The publish buffer, which stores messages until they are confirmed and resends them as needed.
 
-All publishes of a connection go through one channel of its transport, in order. Source of the
-rules: RabbitMQ documentation, "Reliability Guide": a publish that was not confirmed when the
-connection was lost may have arrived, so it is sent again with the same `message_id`.
+All publishes of a connection go through one transport channel, in order. The rules follow
+RabbitMQ's "Reliability Guide": a message that was unconfirmed when the connection was lost may have
+arrived, so it is resent with the same `message_id`.
 
-A buffer in memory hands on what the broker says: what it refuses is raised and not kept. One with a
-directory, an outbox, owns a message until a queue has it: what is refused, or comes back because no
-queue takes it, stays and is tried again (see `refused`).
+An in-memory buffer reports a rejected message to the application and discards it. A buffer with a
+directory (an outbox) is responsible for a message until it reaches a queue. Rejected and unroutable
+messages stay in the outbox and are retried; see `Buffer.refused`.
 """
 
 from __future__ import annotations
@@ -132,12 +132,12 @@ class Buffer:
 
     @property
     def refused(self) -> list[RefusedMessage]:
-        """The messages in an outbox that the broker does not take at present, with its reasons."""
+        """The messages in the outbox that the broker rejects or cannot route, with the reasons."""
         self.settle()
         return list(self._refusals.by_key.values())
 
     def discard(self, refused: RefusedMessage) -> None:
-        """Give up a message that the broker does not take."""
+        """Delete a message listed in `refused` from the outbox."""
         with self._connection.lock:
             self._done(refused.key)
 

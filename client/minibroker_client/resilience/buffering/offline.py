@@ -1,7 +1,7 @@
-"""A transport's channel for the time without a connection, while publishes are kept.
+"""A stand-in transport channel for a buffering connection while the broker is unreachable.
 
-Declarations and consumers are accepted and take effect with the connection, as after a reconnect.
-What needs an answer from the broker raises `RecoverableConnectionError`.
+Declarations and consumers are accepted and applied once the client connects, as after any
+reconnect. Operations that need a reply from the broker raise `RecoverableConnectionError`.
 """
 
 from __future__ import annotations

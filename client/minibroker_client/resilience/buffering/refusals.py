@@ -1,4 +1,4 @@
-"""The messages in an outbox that the broker does not take, why, and when they are tried again."""
+"""Tracking of outbox messages that the broker rejects or cannot route, and their retry schedule."""
 
 from __future__ import annotations
 
@@ -17,23 +17,28 @@ MOST_LOGGED = 1000
 
 @dataclass(slots=True, eq=False)
 class RefusedMessage:
-    """A refused message, as `Connection.buffer.refused` shows it. Do not change it."""
+    """An outbox message that the broker did not accept, as listed in `Connection.buffer.refused`.
+
+    Treat it as read-only.
+    """
 
     key: int
-    """What it is called in the outbox."""
+    """The message's key in the outbox."""
     exchange: str
     routing_key: str
     properties: dict[str, Any]
-    """By AMQP's names, `message_id` among them."""
+    """The message properties by their AMQP names, including `message_id`."""
     body: bytes
     reason: str
-    """What the broker said."""
+    """The reason why the broker did not accept the message."""
     closes: bool
-    """Whether the broker closes the channel for it."""
+    """Whether publishing the message makes the broker close the channel."""
     optional: bool
-    """Whether it may be given up to make room: it went to an exchange, and was not mandatory."""
+    """Whether a full outbox may drop it: true if non-mandatory and unroutable or nacked, except on
+    the default exchange.
+    """
     changes: int
-    """`Topology.changes` of the connection when it was tried last."""
+    """The connection's `Topology.changes` at the last attempt."""
 
 
 class Refusals:

@@ -1,12 +1,12 @@
-"""An outbox: an embedded broker with two durable queues, so they outlive the process.
+"""Outbox storage: an in-process broker with two durable queues that survive a restart.
 
-What is taken from the queues stays unacked until the broker elsewhere has it; whoever opens the
-directory next finds it there again, in order.
+Stored messages are held unacked until the remote broker has confirmed them. The next process that
+opens the directory finds any remaining messages in order.
 
-`unconfirmed` has the messages: the body as it was published, and in the headers `exchange`,
-`routing_key`, `mandatory`, `properties`, and `since` of one that expires. `declared` has what they
-need to be routed, each declaration once: a `Record` in the headers. `version` there is
-that of this format; messages without one are of the first, which had no declarations.
+The queue `unconfirmed` holds the messages. Each has its original body and the headers `exchange`,
+`routing_key`, `mandatory`, `properties` and, if it expires, `since`. The queue `declared` holds the
+declarations needed to route them, each stored once as a `Record` in the headers. The `version`
+header is the format version. Messages without it are from version 1, which stored no declarations.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The unconfirmed messages of one connection: in memory, and in an outbox also on the disk."""
+"""The store for a connection's unconfirmed messages: in memory and, for an outbox, also on disk."""
 
 from __future__ import annotations
 
