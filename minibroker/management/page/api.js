@@ -1,8 +1,8 @@
-// Asks the broker: RabbitMQ's HTTP API, and what is only ours. No view talks to the network itself.
+// The client for RabbitMQ's HTTP API and MiniBroker's extensions. All views use the network through it.
 
 const KEY = "minibroker-login";
-const PAUSE = 1000; // between two looks at a broker that does not tell by itself
-const LONGEST = 5000; // between two tries to reach a broker that is gone
+const PAUSE = 1000; // milliseconds between polls of a broker that has no event stream
+const LONGEST = 5000; // the longest wait between reconnect attempts, in milliseconds
 
 let login = sessionStorage.getItem(KEY);
 
@@ -26,13 +26,13 @@ export function logOut() {
 
 export const hasLogin = () => login !== null;
 
-// A path below /api, of names that may have a slash: path("queues", "/", "a/b").
+// Builds a path under /api from names that may contain slashes: path("queues", "/", "a/b").
 export const path = (...names) => names.map(encodeURIComponent).join("/");
 
 function ask(where, options = {}) {
   const headers = { accept: "application/json", ...options.headers };
   if (login !== null) headers.authorization = `Basic ${login}`;
-  // Without a mode for credentials a browser would ask for a password in a window of its own.
+  // Without `credentials: "omit"`, the browser would show its own password dialog on a 401.
   return fetch(`api/${where}`, { credentials: "omit", cache: "no-store", ...options, headers });
 }
 
@@ -43,7 +43,7 @@ async function reasonOf(response) {
     if (reason === "Not_Authorized") return "Login failed";
     return typeof reason === "string" ? reason : JSON.stringify(reason ?? error);
   } catch {
-    return text || `the broker answers ${response.status}`;
+    return text || `The broker responded with HTTP status ${response.status}`;
   }
 }
 
@@ -65,17 +65,17 @@ const wait = (milliseconds, signal) =>
     signal.addEventListener("abort", () => (clearTimeout(timer), resolve()), { once: true });
   });
 
-// Keeps the answers to some paths of the API up to date.
+// Keeps the responses for a set of API paths up to date, by event stream or by polling.
 export class Watch {
-  // `changed(path)` is called when an answer is another one, `state("live" | "lost" | "login")`
-  // when the connection is.
+  // `changed(path)` is called when a response changes, and `state("live" | "lost" | "login")`
+  // when the connection state changes.
   constructor(changed, state) {
     this.changed = changed;
     this.state = state;
     this.answers = new Map();
     this.paths = [];
     this.stopped = new AbortController();
-    this.tells = true; // whether the broker tells by itself what has changed
+    this.tells = true; // whether the broker supports the event stream at /api/live
     document.addEventListener("visibilitychange", () => this.begin());
   }
 
@@ -90,7 +90,7 @@ export class Watch {
     return this.answers.get(where);
   }
 
-  // A browser has six connections to a server for all its tabs: those that nobody sees need none.
+  // A browser allows six connections per server across all tabs, so hidden tabs release theirs.
   begin() {
     this.stopped.abort();
     if (document.hidden || this.paths.length === 0) return;
@@ -123,7 +123,7 @@ export class Watch {
     const query = this.paths.map((each) => `path=${encodeURIComponent(each)}`).join("&");
     const response = await ask(`live?${query}`, { signal });
     if (response.status === 404 || response.status === 405) {
-      this.tells = false; // a RabbitMQ
+      this.tells = false; // RabbitMQ has no event stream
       return;
     }
     if (!response.ok) throw new Refusal(response.status, await reasonOf(response));

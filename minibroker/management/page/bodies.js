@@ -1,12 +1,12 @@
-// Shows a body as what it is. Nothing of it is ever run or loaded: it becomes text, or the pixels
-// of an image.
+// Renders a message body according to its content type. A body is never executed or parsed as
+// markup: it is displayed as text or as a raster image.
 
 import { h, size } from "./dom.js";
 import { unpack } from "./msgpack.js";
 
-const MOST_NODES = 3000; // of a tree, as a browser draws them at once
-const MOST_BYTES = 4096; // in hexadecimal
-const LARGEST = 8 << 20; // what a compressed body may grow to
+const MOST_NODES = 3000; // in a tree, because the browser renders them all at once
+const MOST_BYTES = 4096; // in a hex dump
+const LARGEST = 8 << 20; // the maximum size of a decompressed body
 const IMAGES = new Set(["image/png", "image/jpeg", "image/gif", "image/webp", "image/bmp", "image/avif"]);
 const PICKLE = new Set(["application/x-python-serialize", "application/x-python", "application/pickle"]);
 const PACKED = new Set(["application/x-msgpack", "application/msgpack", "application/vnd.msgpack"]);
@@ -27,13 +27,13 @@ async function unzipped(bytes, format) {
     length += value.length;
     if (length > LARGEST) {
       await reader.cancel();
-      throw new RangeError(`it is larger than ${size(LARGEST)} when it is unpacked`);
+      throw new RangeError(`the decompressed size exceeds ${size(LARGEST)}`);
     }
   }
   return new Uint8Array(await new Blob(parts).arrayBuffer());
 }
 
-// A value of JSON, with what is inside folded.
+// Renders a JSON value as a collapsible tree.
 export function tree(value, open = true) {
   let left = MOST_NODES;
   const leaf = (name, content) =>
@@ -52,7 +52,7 @@ export function tree(value, open = true) {
       { open: open && depth < 2 },
       h("summary", null, name !== null && h("span", { class: "key" }, `${name} `), kind),
       inside.map(([inner, found]) => build(found, inner, depth + 1)),
-      left < 0 && depth === 0 && leaf(null, "… more than can be shown"),
+      left < 0 && depth === 0 && leaf(null, "… truncated"),
     );
   };
   return h("div", { class: "tree mono" }, build(value, null, 0));
@@ -66,13 +66,13 @@ function hex(bytes) {
     const letters = part.map((each) => (each > 31 && each < 127 ? String.fromCharCode(each) : "·"));
     lines.push(`${start.toString(16).padStart(6, "0")}  ${codes.padEnd(48)} ${letters.join("")}`);
   }
-  if (bytes.length > MOST_BYTES) lines.push(`… ${size(bytes.length)} in all`);
+  if (bytes.length > MOST_BYTES) lines.push(`… ${size(bytes.length)} in total`);
   return h("pre", { class: "hex" }, lines.join("\n"));
 }
 
 function image(bytes, type) {
   const url = URL.createObjectURL(new Blob([bytes], { type }));
-  return h("img", { src: url, alt: `an image, ${size(bytes.length)}`, onload: () => URL.revokeObjectURL(url) });
+  return h("img", { src: url, alt: `Image, ${size(bytes.length)}`, onload: () => URL.revokeObjectURL(url) });
 }
 
 function plain(bytes) {
@@ -87,14 +87,14 @@ function read(bytes, type) {
   if (bytes.length === 0) return ["empty", h("p", { class: "quiet" }, "The body is empty.")];
   if (IMAGES.has(type)) return ["image", image(bytes, type)];
   if (PICKLE.has(type)) {
-    const text = "A Python object (pickle). To load it would run what is in it, so it stays closed.";
+    const text = "Pickled Python object. It is not decoded, because unpickling can execute code.";
     return ["pickle", h("p", null, text)];
   }
   if (PACKED.has(type)) {
     try {
       return ["MessagePack", tree(unpack(bytes))];
     } catch (error) {
-      return ["bytes", h("p", { class: "notable" }, `It should be MessagePack: ${error.message}.`), hex(bytes)];
+      return ["bytes", h("p", { class: "notable" }, `Invalid MessagePack: ${error.message}.`), hex(bytes)];
     }
   }
   const text = plain(bytes);
@@ -104,14 +104,14 @@ function read(bytes, type) {
       return ["JSON", tree(JSON.parse(text))];
     } catch {
       if (type.endsWith("json")) {
-        return ["text", h("p", { class: "notable" }, "It says that it is JSON, and is not, or not all of it."), h("pre", null, text)];
+        return ["text", h("p", { class: "notable" }, "The content type is JSON, but the body is invalid or truncated."), h("pre", null, text)];
       }
     }
   }
   return ["text", h("pre", null, text)];
 }
 
-// An element that shows what a message holds.
+// Returns an element that displays a message's body.
 export async function shownBody(message) {
   const properties = Array.isArray(message.properties) ? {} : (message.properties ?? {});
   const type = (properties.content_type ?? "").split(";")[0].trim().toLowerCase();
@@ -123,13 +123,13 @@ export async function shownBody(message) {
   }[compression || (properties.content_encoding ?? "").toLowerCase()];
   const notes = [];
   if (bytes.length < message.payload_bytes) {
-    notes.push(h("p", { class: "quiet" }, `The first ${size(bytes.length)} of ${size(message.payload_bytes)}.`));
+    notes.push(h("p", { class: "quiet" }, `Showing the first ${size(bytes.length)} of ${size(message.payload_bytes)}.`));
   } else if (format) {
     try {
       bytes = await unzipped(bytes, format);
-      notes.push(h("p", { class: "quiet" }, `Unpacked (${format}).`));
+      notes.push(h("p", { class: "quiet" }, `Decompressed (${format}).`));
     } catch (error) {
-      notes.push(h("p", { class: "notable" }, `It cannot be unpacked: ${error.message}.`));
+      notes.push(h("p", { class: "notable" }, `Cannot decompress the body: ${error.message}.`));
     }
   }
   const [kind, ...content] = read(bytes, type);

@@ -4,7 +4,7 @@ import { count, h, rate } from "./dom.js";
 
 const SPAN = 600_000;
 
-// Numbers that were counted up, as how many came in a second; oldest first.
+// Converts samples of a counter to rates per second, oldest first.
 export function rates(samples) {
   const ordered = [...(samples ?? [])].sort((one, other) => one.timestamp - other.timestamp);
   return ordered.slice(1).map((each, place) => {
@@ -31,7 +31,7 @@ export function chart(title, points, current, isRate) {
       const x = 100 - ((end - each.at) / SPAN) * 100;
       return `${x.toFixed(2)},${(38 - (each.value / most) * 34).toFixed(2)}`;
     });
-  const about = points.length ? `at most ${shown(most < 1e-6 ? 0 : most)} in ten minutes` : "";
+  const about = points.length ? `peak of ${shown(most < 1e-6 ? 0 : most)} in the last ten minutes` : "";
   return h(
     "div",
     { class: "chart" },

@@ -1,4 +1,4 @@
-// Who is connected: the connections, and one of them with its channels.
+// The connection list, and the detail view of a connection with its channels.
 
 import { call, path } from "./api.js";
 import { count, h, place, rate, size } from "./dom.js";
@@ -11,7 +11,7 @@ const client = (each) => {
 };
 
 function close(page, name) {
-  confirm(`Close the connection ${name}?`, "Close", async () => {
+  confirm(`Close connection ${name}?`, "Close", async () => {
     await call("DELETE", path("connections", name));
     page.go("#/connections");
   });
@@ -45,17 +45,17 @@ export const connection = {
     const [name] = page.names;
     const [first, second] = connection.paths(page.names);
     const found = page.answer(first);
-    if (!found) return page.missing(first, "This connection has ended.");
+    if (!found) return page.missing(first, "This connection is closed.");
     return [
-      h("div", { class: "bar" }, button("Close it …", () => close(page, name), "danger")),
+      h("div", { class: "bar" }, button("Close connection …", () => close(page, name), "danger")),
       facts([
         ["Client", client(found)],
-        ["User", `${found.user} in ${found.vhost}`],
+        ["User", `${found.user} in virtual host ${found.vhost}`],
         ["Protocol", found.protocol],
         ["State", found.state],
         found.connected_at ? ["Connected", new Date(found.connected_at).toLocaleString()] : null,
         found.timeout === undefined ? null : ["Heartbeat", `${found.timeout} s`],
-        found.recv_oct === undefined ? null : ["Traffic", `${size(found.recv_oct)} from it, ${size(found.send_oct)} to it`],
+        found.recv_oct === undefined ? null : ["Traffic", `${size(found.recv_oct)} from the client, ${size(found.send_oct)} to the client`],
         found.ssl ? ["TLS", `${found.ssl_protocol ?? ""} ${found.ssl_cipher ?? ""}`] : null,
       ]),
       table({
@@ -69,7 +69,7 @@ export const connection = {
           { title: "Prefetch", cell: (each) => count(each.prefetch_count), number: true },
           { title: "Unacked", cell: (each) => count(each.messages_unacknowledged), number: true },
           { title: "Unconfirmed", cell: (each) => count(each.messages_unconfirmed), number: true },
-          { title: "Published", cell: (each) => rate(each.message_stats?.publish_details?.rate), number: true, less: true },
+          { title: "Publish rate", cell: (each) => rate(each.message_stats?.publish_details?.rate), number: true, less: true },
         ],
       }),
     ];

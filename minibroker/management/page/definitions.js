@@ -1,4 +1,4 @@
-// Everything that is declared as one file: out of this broker, or into it.
+// Exports and imports the broker's definitions as a JSON file.
 
 import { call } from "./api.js";
 import { count, h } from "./dom.js";
@@ -20,18 +20,18 @@ async function take(page, file) {
   try {
     found = JSON.parse(await file.text());
   } catch (error) {
-    page.tell(`${file.name} is no JSON: ${error.message}`);
+    page.tell(`${file.name} is not valid JSON: ${error.message}`);
     return;
   }
   const parts = LISTS.filter((name) => found[name]?.length).map((name) => `${count(found[name].length)} ${name}`);
   if (parts.length === 0) {
-    page.tell(`${file.name} holds no definitions.`);
+    page.tell(`${file.name} contains no definitions.`);
     return;
   }
   confirm(`Import ${parts.join(", ")} from ${file.name}?`, "Import", async () => {
     const answer = await call("POST", "definitions", file);
     page.set({ told: answer });
-    page.tell(`${file.name} is imported.`);
+    page.tell(`Imported ${file.name}.`);
   });
 }
 
@@ -44,8 +44,8 @@ export const definitions = {
       page.set({ over: on });
     };
     return [
-      h("p", null, "Virtual hosts, users, exchanges, queues, bindings and policies in one file, as RabbitMQ writes and reads it. Messages are not in it."),
-      h("div", { class: "bar" }, button("Download", () => download().catch((error) => page.tell(error.message)), "main")),
+      h("p", null, "Export or import virtual hosts, users, exchanges, queues, bindings and policies as one file in RabbitMQ's format. Messages are not included."),
+      h("div", { class: "bar" }, button("Download definitions", () => download().catch((error) => page.tell(error.message)), "main")),
       h(
         "div",
         {
@@ -57,7 +57,7 @@ export const definitions = {
             take(page, event.dataTransfer.files[0]);
           },
         },
-        h("label", { for: "file" }, "Drop a file here, or choose one: "),
+        h("label", { for: "file" }, "Drop a file here to import it, or choose one: "),
         h("input", { id: "file", type: "file", accept: ".json,application/json", onchange: (event) => take(page, event.target.files[0]) }),
       ),
       page.state.told && h("pre", null, JSON.stringify(page.state.told, null, 2)),

@@ -1,5 +1,5 @@
-// Builds elements, and brings those that are shown up to date. A text is always a text: nothing
-// here, or in any other module, reads markup.
+// Creates DOM elements and updates the displayed ones in place. Strings always become text nodes:
+// no module of the web UI parses markup.
 
 const SVG = "http://www.w3.org/2000/svg";
 const DRAWN = new Set(["svg", "svg:a", "g", "path", "rect", "circle", "line", "polyline", "text", "title"]);
@@ -13,8 +13,8 @@ function listen(node, handlers) {
   for (const type of Object.keys(handlers)) node.addEventListener(type, dispatch);
 }
 
-// h("a", {href: "#/", onclick: f, key: "a"}, "text", [more]): `key` tells siblings apart, `own` is
-// for an element that looks after what is in it itself.
+// Creates an element: h("a", {href: "#/", onclick: f, key: "a"}, "text", [more]). `key` identifies
+// it among its siblings. `own` marks an element that manages its own children, which `morph` skips.
 export function h(tag, props, ...children) {
   const node = DRAWN.has(tag)
     ? document.createElementNS(SVG, tag.replace("svg:", ""))
@@ -31,8 +31,8 @@ export function h(tag, props, ...children) {
   return node;
 }
 
-// Makes `old` look like `fresh`, and returns what is in the document then. What somebody has typed,
-// opened, scrolled to or selected stays.
+// Updates `old` to match `fresh`, and returns the node that ends up in the document. Typed input,
+// open details, scroll positions and selections are preserved.
 export function morph(old, fresh) {
   if (old.nodeName !== fresh.nodeName || old.key !== fresh.key) {
     old.replaceWith(fresh);
@@ -79,7 +79,7 @@ export function morphChildren(old, fresh) {
   }
 }
 
-// An element that was made once and stays as it is: what stands for it in a fresh tree.
+// Returns a placeholder for an element that is already displayed, so that `morph` leaves it as is.
 export function kept(node) {
   return node.isConnected ? h(node.nodeName.toLowerCase(), { key: node.key, own: true }) : node;
 }
@@ -88,7 +88,7 @@ export function show(place, ...children) {
   morphChildren(place, h("div", null, children));
 }
 
-// -- texts that many views have
+// -- Formatting helpers
 
 const NUMBER = new Intl.NumberFormat("en");
 
@@ -122,7 +122,7 @@ export function duration(milliseconds) {
   return `${Math.round(seconds / 86400)} days`;
 }
 
-// The address of a view: names may have anything in them.
+// Builds the URL fragment of a view. Names may contain any character.
 export function place(...names) {
   return `#/${names.map(encodeURIComponent).join("/")}`;
 }

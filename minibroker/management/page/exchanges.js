@@ -1,4 +1,4 @@
-// The exchanges, and one of them with its bindings.
+// The exchange list, and the detail view of an exchange with its bindings.
 
 import { call, path } from "./api.js";
 import { count, exchangeName, h, place } from "./dom.js";
@@ -16,7 +16,7 @@ function declare(page) {
       { name: "name", title: "Name", wanted: true },
       { name: "type", title: "Type", choices: TYPES },
       { name: "durable", title: "Durable", kind: "checkbox", value: true },
-      { name: "arguments", title: "Arguments", kind: "long", hint: "such as alternate-exchange = lost" },
+      { name: "arguments", title: "Arguments", kind: "long", hint: "Example: alternate-exchange = unrouted" },
     ],
     action: "Declare",
     async act({ vhost, name, type, durable, arguments: said }) {
@@ -46,14 +46,14 @@ export const exchanges = {
   show: (page) => list.show(page),
 };
 
-// -- one exchange
+// -- Exchange details
 
 const known = (name) => (name === "" ? "amq.default" : name);
 
 function unbind(page, vhost, each) {
   const kind = each.destination_type === "queue" ? "q" : "e";
   const where = path("bindings", vhost, "e", each.source, kind, each.destination, each.properties_key);
-  confirm(`Remove the binding to ${each.destination} by “${each.routing_key}”?`, "Remove", async () => {
+  confirm(`Remove the binding to ${each.destination} with routing key “${each.routing_key}”?`, "Remove", async () => {
     await call("DELETE", where);
     page.refresh();
   });
@@ -61,10 +61,10 @@ function unbind(page, vhost, each) {
 
 function bind(page, vhost, name) {
   ask({
-    title: `Bind to ${name}`,
+    title: `Add a binding from ${name}`,
     fields: [
-      { name: "kind", title: "Lead to", choices: [["q", "a queue"], ["e", "an exchange"]] },
-      { name: "to", title: "called", wanted: true },
+      { name: "kind", title: "Destination type", choices: [["q", "Queue"], ["e", "Exchange"]] },
+      { name: "to", title: "Destination name", wanted: true },
       { name: "key", title: "Routing key" },
       { name: "arguments", title: "Arguments", kind: "long" },
     ],
@@ -84,7 +84,7 @@ export const exchange = {
     const [vhost, name] = page.names;
     const [first, second] = exchange.paths(page.names);
     const found = page.answer(first);
-    if (!found) return page.missing(first, `There is no exchange ${name} in ${vhost}.`);
+    if (!found) return page.missing(first, `Exchange ${name} does not exist in virtual host ${vhost}.`);
     const bindings = page.answer(second) ?? [];
     const own = name !== "" && !name.startsWith("amq.");
     return [
@@ -92,13 +92,13 @@ export const exchange = {
         "div",
         { class: "bar" },
         button("Publish …", () => publishForm(page, vhost, { exchange: name }), "main"),
-        h("a", { class: "button", href: `#/try?vhost=${encodeURIComponent(vhost)}&exchange=${encodeURIComponent(name)}` }, "Try a message"),
-        name !== "" && button("Bind …", () => bind(page, vhost, name)),
+        h("a", { class: "button", href: `#/try?vhost=${encodeURIComponent(vhost)}&exchange=${encodeURIComponent(name)}` }, "Test routing"),
+        name !== "" && button("Add binding …", () => bind(page, vhost, name)),
         own &&
           button(
-            "Delete the exchange …",
+            "Delete exchange …",
             () =>
-              confirm(`Delete the exchange ${name} with ${count(bindings.length, "binding")}?`, "Delete", async () => {
+              confirm(`Delete exchange ${name} and its ${count(bindings.length, "binding")}?`, "Delete", async () => {
                 await call("DELETE", path("exchanges", vhost, name));
                 page.go("#/exchanges");
               }),
@@ -106,7 +106,7 @@ export const exchange = {
           ),
       ),
       facts([
-        ["Type", `${found.type}${found.durable ? ", durable" : ""}${found.internal ? ", internal" : ""}${found.auto_delete ? ", deleted with its last binding" : ""}`],
+        ["Type", `${found.type}${found.durable ? ", durable" : ""}${found.internal ? ", internal" : ""}${found.auto_delete ? ", auto-delete" : ""}`],
         Object.keys(found.arguments).length ? ["Arguments", h("code", null, JSON.stringify(found.arguments))] : null,
         found.policy ? ["Policy", found.policy] : null,
       ]),
@@ -114,16 +114,16 @@ export const exchange = {
       table({
         rows: bindings,
         key: (each) => `${each.destination_type} ${each.destination} ${each.properties_key}`,
-        empty: "Nothing is bound to it: what is published here is lost, or returned.",
+        empty: "No bindings: messages published to this exchange are unroutable.",
         columns: [
           {
-            title: "To",
+            title: "Destination",
             cell: (each) => [
               each.destination_type === "exchange" && "exchange ",
               h("a", { href: place(`${each.destination_type}s`, vhost, each.destination) }, each.destination),
             ],
           },
-          { title: "Key", cell: (each) => h("code", null, each.routing_key) },
+          { title: "Routing key", cell: (each) => h("code", null, each.routing_key) },
           { title: "Arguments", cell: (each) => h("code", null, JSON.stringify(each.arguments)), less: true },
           { title: "", cell: (each) => name !== "" && button("Remove …", () => unbind(page, vhost, each)) },
         ],

@@ -1,7 +1,7 @@
-// What moves, and what does not: the broker tells numbers, and this remembers how they changed.
+// Tracks how each queue's counters change, to detect traffic, growth and stalled consumers.
 
-const RECENT = 2500; // milliseconds for which something counts as moving
-const LONG = 30000; // milliseconds without an ack that are worth a word
+const RECENT = 2500; // milliseconds for which a queue counts as active after a change
+const LONG = 30000; // milliseconds without an ack before a warning is shown
 
 export class Flow {
   constructor() {
@@ -10,7 +10,7 @@ export class Flow {
     this.lostAt = -Infinity;
   }
 
-  // Take in queues as the API lists them.
+  // Records the current counters from the API's queue list.
   look(queues, now) {
     const seen = new Map();
     for (const queue of queues) {

@@ -1,4 +1,4 @@
-// Long lists: a page of them, found by name, in the order of a column. The broker does the work.
+// A list with pagination, a name filter and sortable columns, all applied by the broker.
 
 import { count, h } from "./dom.js";
 import { button, table } from "./parts.js";
@@ -6,8 +6,8 @@ import { button, table } from "./parts.js";
 const SIZE = 100;
 
 export class List {
-  // `where` is a path of the API that has pages, `only` the fields that are needed, `what` how its
-  // things are called.
+  // `where` is a paginated API path, `only` lists the fields to request, and `what` is the
+  // singular name of an item.
   constructor({ where, only, what, sort, columns, key, above }) {
     Object.assign(this, { where, only, what, sort, columns, key, above });
   }
@@ -26,7 +26,7 @@ export class List {
     const by = (column) =>
       page.set({ sort: column, reverse: column === sort ? !reverse : column !== "name", number: 1 });
     const failed = page.failure(this.path(page));
-    if (failed && number > 1) page.set({ number: 1 }); // there are fewer than there were
+    if (failed && number > 1) page.set({ number: 1 }); // the list has shrunk, so this page no longer exists
     return [
       this.above?.(page),
       h(
@@ -36,8 +36,8 @@ export class List {
           id: "search",
           type: "search",
           value: search,
-          placeholder: "Find by name  ( / )",
-          "aria-label": `Find ${this.what}s by name`,
+          placeholder: "Filter by name  ( / )",
+          "aria-label": `Filter ${this.what}s by name`,
           oninput: (event) => page.set({ search: event.target.value, number: 1 }),
         }),
         found && h("span", { class: "quiet", role: "status" }, count(found.filtered_count, this.what)),
@@ -48,15 +48,15 @@ export class List {
           rows: found.items,
           key: this.key,
           order: { column: sort, reverse, by },
-          empty: search ? "Nothing has such a name." : `There is no ${this.what}.`,
+          empty: search ? `No ${this.what}s match the filter.` : `No ${this.what}s.`,
         }),
       found &&
         found.page_count > 1 &&
         h(
           "div",
           { class: "bar" },
-          number > 1 && button("Back", () => page.set({ number: number - 1 })),
-          h("span", { class: "quiet" }, `page ${number} of ${found.page_count}`),
+          number > 1 && button("Previous", () => page.set({ number: number - 1 })),
+          h("span", { class: "quiet" }, `Page ${number} of ${found.page_count}`),
           number < found.page_count && button("Next", () => page.set({ number: number + 1 })),
         ),
     ];

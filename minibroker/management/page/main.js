@@ -1,4 +1,4 @@
-// Which view is shown, and what all of them have: addresses, answers, notices, the login.
+// The entry point: routing between views, and their shared API responses, notices and login.
 
 import { call, hasLogin, logIn, logOut, Watch } from "./api.js";
 import { connection, connections } from "./connections.js";
@@ -16,7 +16,7 @@ const VIEWS = {
   "": { all: overview, title: "Overview" },
   queues: { all: queues, one: queue, title: "Queues" },
   exchanges: { all: exchanges, one: exchange, title: "Exchanges" },
-  try: { all: trying, title: "Try a message" },
+  try: { all: trying, title: "Test routing" },
   connections: { all: connections, one: connection, title: "Connections" },
   users: { all: users, title: "Users", within: "users" },
   permissions: { all: permissions, title: "Permissions", within: "users" },
@@ -31,13 +31,13 @@ const main = document.getElementById("main");
 const head = document.getElementById("head");
 const notices = document.getElementById("notices");
 
-let about = null; // what the broker says of itself, once it is known
+let about = null; // the content of page/about.json, once it has loaded
 let state = "connecting";
 let page;
-let refused; // why a login did not hold
-let asked = false; // whether the page will be drawn anyway
+let refused; // the reason why the broker rejected the login
+let asked = false; // whether a redraw is already scheduled
 
-// What a view sees of everything else.
+// The context that is passed to a view: its URL, its state and the API responses.
 class Page {
   constructor() {
     const [where, query] = location.hash.replace(/^#\/?/, "").split("?");
@@ -60,7 +60,7 @@ class Page {
 
   failure(path) {
     const found = watch.answer(path);
-    return found && found.status !== 200 ? (found.body?.reason ?? `error ${found.status}`) : null;
+    return found && found.status !== 200 ? (found.body?.reason ?? `HTTP status ${found.status}`) : null;
   }
 
   missing(path, text) {
@@ -95,7 +95,7 @@ function tell(text) {
 function draw() {
   if (asked || about === null) return;
   asked = true;
-  // Not `requestAnimationFrame`: it stands still in a tab that is in the background.
+  // Not `requestAnimationFrame`: it is paused in background tabs.
   setTimeout(() => {
     asked = false;
     if (state === "login") return drawLogin();
@@ -119,7 +119,7 @@ function drawHead() {
     .map(([kind, { title }]) => [kind, title]);
   const link = (current) => ([kind, title]) =>
     h("a", { href: `#/${kind}`, "aria-current": kind === current && "page" }, title);
-  const told = { live: "live", lost: "The broker is not there. Trying again …", connecting: "" }[state];
+  const told = { live: "live", lost: "Cannot reach the broker. Reconnecting …", connecting: "" }[state];
   show(
     head,
     h("strong", null, "MiniBroker"),
@@ -180,7 +180,7 @@ async function begin() {
     setTimeout(begin, 1000);
     return;
   }
-  // On a laptop everybody knows this password, and only who sits there can use it.
+  // The broker has the well-known default password and is reachable only from this machine.
   if (about.open && !hasLogin()) logIn("guest", "guest");
   state = hasLogin() ? "connecting" : "login";
   draw();

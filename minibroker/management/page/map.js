@@ -1,10 +1,10 @@
-// The picture: exchanges, bindings, queues and consumers of one virtual host.
+// The topology diagram: exchanges, bindings, queues and consumers of one virtual host.
 //
-// What is drawn follows from names alone, so it stands still while numbers change.
+// The layout depends only on names, so it stays stable while the counters change.
 
 import { count, exchangeName, h, place } from "./dom.js";
 
-const READABLE = 40; // queues that are drawn one by one
+const READABLE = 40; // the maximum number of queue rows, and of exchanges
 const ROW = 46;
 const BOX = 34;
 const SEPARATOR = /[.\-_:/]/;
@@ -15,7 +15,7 @@ function common(names) {
   return start;
 }
 
-// Queues as they are drawn: each for itself, or those with the same beginning as one.
+// Returns the rows to draw: one per queue or, if there are too many, one per name prefix.
 export function folded(queues) {
   if (queues.length <= READABLE) return queues.map((each) => ({ name: each.name, queues: [each] }));
   const start = common(queues.map((each) => each.name)).length;
@@ -37,7 +37,7 @@ export function folded(queues) {
   return [...kept.sort((one, other) => (one.name < other.name ? -1 : 1)), { queues: rest }];
 }
 
-// How many exchanges a message has passed at most when it comes to one.
+// Returns each exchange's column: the longest chain of exchange bindings that leads to it.
 function depths(exchanges, bindings) {
   const found = new Map(exchanges.map((each) => [each.name, 0]));
   for (let turn = 0; turn < Math.min(exchanges.length, 5); turn += 1) {
@@ -51,7 +51,7 @@ function depths(exchanges, bindings) {
   return found;
 }
 
-// Puts boxes into one column, each as near as it can be to what it leads to.
+// Stacks boxes in one column without overlap, each as close as possible to its destinations.
 function stack(boxes) {
   boxes.sort((one, other) => one.y - other.y || (one.name < other.name ? -1 : 1));
   let free = 0;
@@ -66,7 +66,7 @@ function mean(numbers) {
   return numbers.length ? numbers.reduce((one, other) => one + other, 0) / numbers.length : 0;
 }
 
-// The exchanges and queues with a word in their names, and what they are bound to.
+// Returns the exchanges and queues whose names contain the search text, and their direct neighbors.
 function found({ exchanges, bindings, queues }, wanted) {
   const named = (each) => each.name.toLowerCase().includes(wanted);
   const names = (some) => new Set(some.filter(named).map((each) => each.name));
@@ -117,7 +117,7 @@ export function layout({ exchanges, bindings, queues, search, width }) {
     if (!edges.has(id)) edges.set(id, { id, from, to, keys: [] });
     edges.get(id).keys.push(each.routing_key || (Object.keys(each.arguments ?? {}).length ? "headers" : ""));
   }
-  // Queues stand beside those of the same exchange, in the order of names.
+  // Group the queues by source exchange, then sort them by name.
   const order = [...boxes.keys()].sort();
   for (const row of rows) {
     const sources = [...edges.values()].filter((each) => each.to === row).map((each) => order.indexOf(each.from.name));
@@ -164,7 +164,7 @@ function drawnBox({ x, y, width, href, onclick, title, name, about, alone, extra
 
 function exchangeBox(each, edges, vhost) {
   const alone = !edges.some((edge) => edge.from === each || edge.to === each);
-  const about = alone ? `${each.exchange.type}, leads nowhere` : each.exchange.type;
+  const about = alone ? `${each.exchange.type}, no bindings` : each.exchange.type;
   const title = `exchange ${each.name}, ${about}`;
   const href = place("exchanges", vhost, each.name);
   return drawnBox({ ...each, href, title, about, alone });
@@ -174,7 +174,7 @@ function rowBox(row, vhost, search) {
   const messages = row.queues.reduce((sum, each) => sum + (each.messages ?? 0), 0);
   const one = row.queues.length === 1 && row.name !== undefined;
   const consumers = row.queues.reduce((sum, each) => sum + (each.consumers ?? 0), 0);
-  const name = one ? row.name : row.name === undefined ? "others" : `${row.name}…`;
+  const name = one ? row.name : row.name === undefined ? "other queues" : `${row.name}…`;
   const about = one ? count(messages, "message") : `${count(row.queues.length, "queue")}, ${count(messages)}`;
   const alone = consumers === 0;
   const full = Math.min(Math.log10(messages + 1) / 6, 1) * row.width;
@@ -195,7 +195,7 @@ function rowBox(row, vhost, search) {
   });
 }
 
-// Draws what `layout` has laid out. `moves(queue)` says whether messages come to it, and leave it.
+// Draws the result of `layout`. `moves(queue)` returns whether messages are entering and leaving it.
 export function map({ laid, vhost, moves, search, zoom }) {
   const { boxes, rows, edges, step, box, height, width } = laid;
   const flows = new Map(
@@ -204,7 +204,7 @@ export function map({ laid, vhost, moves, search, zoom }) {
       return [row, { come: found.some((each) => each.come), go: found.some((each) => each.go) }];
     }),
   );
-  // What moves on from an exchange has come to it.
+  // If messages flow out of an exchange, also animate the bindings that lead to it.
   const through = new Set();
   for (let turn = 0; turn < 5; turn += 1) {
     for (const { from, to } of edges) if (through.has(to) || flows.get(to)?.come) through.add(from);
@@ -220,7 +220,7 @@ export function map({ laid, vhost, moves, search, zoom }) {
     return h(
       "g",
       { key: each.id },
-      h("title", null, keys.join("\n") || "no key"),
+      h("title", null, keys.join("\n") || "no routing key"),
       h("path", { class: moving ? "edge flows" : "edge", d: curve(x1, y1, x2, y2) }),
       edges.length < 80 &&
         h("text", { class: "small", x: x2 - 5, y: y2 - 4, "text-anchor": "end" }, fit(label, step - box + 44)),
@@ -255,4 +255,4 @@ export function map({ laid, vhost, moves, search, zoom }) {
 }
 
 export const nothing = (vhost) =>
-  h("p", { class: "quiet" }, `Nothing is declared in ${exchangeName(vhost)} yet. What your program declares appears here at once.`);
+  h("p", { class: "quiet" }, `No exchanges or queues in virtual host ${exchangeName(vhost)} yet. They appear here as soon as a client declares them.`);

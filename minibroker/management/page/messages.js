@@ -1,4 +1,4 @@
-// The messages of a queue, page by page, and what one can do with them.
+// The paginated message list of a queue, and the actions on messages.
 
 import { call, path, Refusal } from "./api.js";
 import { shownBody } from "./bodies.js";
@@ -10,13 +10,13 @@ const PAGE = 25;
 const TRUNCATE = 64 << 10;
 const SHOWN = ["content_type", "message_id", "correlation_id", "reply_to", "type", "app_id", "user_id", "expiration", "priority", "delivery_mode", "timestamp", "content_encoding"];
 
-// What happened to a dead letter, oldest first.
+// Renders a message's x-death history, oldest first.
 function journey(deaths) {
   const reasons = {
-    rejected: "a consumer rejected it in",
-    expired: "it expired in",
-    maxlen: "there was no room for it in",
-    delivery_limit: "it was delivered too often from",
+    rejected: "Rejected by a consumer of",
+    expired: "Expired in",
+    maxlen: "Exceeded the length limit of",
+    delivery_limit: "Exceeded the delivery limit of",
   };
   return h(
     "ol",
@@ -25,7 +25,7 @@ function journey(deaths) {
       const times = each.count > 1 ? `, ${each.count} times` : "";
       const keys = (each["routing-keys"] ?? []).join(", ");
       const when = typeof each.time === "number" ? `, first at ${new Date(each.time * 1000).toLocaleString()}` : "";
-      const from = `; it had come by ${exchangeName(each.exchange ?? "")} with “${keys}”`;
+      const from = `; published to ${exchangeName(each.exchange ?? "")} with routing key “${keys}”`;
       return h("li", null, reasons[each.reason] ?? `${each.reason} in`, " ", h("b", null, each.queue), times, when, from);
     }),
   );
@@ -42,7 +42,7 @@ function details(message, shown) {
     "div",
     { class: "message" },
     shown ? kept(shown) : h("p", { class: "quiet" }, "…"),
-    deaths && [h("h2", null, "How it came here"), journey(deaths)],
+    deaths && [h("h2", null, "Dead-letter history"), journey(deaths)],
     facts([
       ["Published to", exchangeName(message.exchange)],
       ["Routing key", h("code", null, message.routing_key)],
@@ -50,15 +50,15 @@ function details(message, shown) {
       message.delivery_count ? ["Delivered", count(message.delivery_count, "time")] : null,
       message.expires_in !== undefined ? ["Expires in", duration(message.expires_in)] : null,
       message.due_in !== undefined ? ["Due in", duration(message.due_in)] : null,
-      message.consumer_tag ? ["With consumer", message.consumer_tag] : null,
+      message.consumer_tag ? ["Consumer", message.consumer_tag] : null,
     ]),
     Object.keys(headers).length > 0 && [h("h2", null, "Headers"), h("pre", null, writeTable(headers))],
   );
 }
 
 function told({ count: done, left = [] }, what) {
-  const rest = left.map((each) => `${each.count}: ${each.reason}`).join("; ");
-  return `${count(done, "message")} ${what}.${rest ? ` Left where they were: ${rest}.` : ""}`;
+  const rest = left.map((each) => `${each.count} (${each.reason})`).join("; ");
+  return `${count(done, "message")} ${what}.${rest ? ` Not ${what}: ${rest}.` : ""}`;
 }
 
 export class Messages {
@@ -66,7 +66,7 @@ export class Messages {
     Object.assign(this, { page, vhost, queue });
     this.where = path("queues", vhost, queue);
     this.found = null;
-    this.starts = [null]; // where each page up to this one begins
+    this.starts = [null]; // the cursor of each page, up to the current one
     this.next = null;
     this.stamp = null;
     this.chosen = new Set();
@@ -76,7 +76,7 @@ export class Messages {
     this.error = null;
   }
 
-  // Look again when something has happened in the queue.
+  // Reloads the list when the queue's counters have changed.
   follow(stamp) {
     if (stamp === this.stamp || this.looking || !this.peeks) return;
     this.stamp = stamp;
@@ -120,19 +120,19 @@ export class Messages {
     this.page.refresh();
   }
 
-  // -- what one can do
+  // -- Actions
 
   get about() {
     return this.chosen.size ? { numbers: [...this.chosen] } : {};
   }
 
-  // A button that asks a question about so many messages: as many as are ready at that moment.
+  // A button that opens a dialog about the selected messages, or all that are ready at that moment.
   asking(title, question, kind) {
     const amount = async () => {
       if (this.chosen.size) return count(this.chosen.size, "message");
       return `all ${count((await call("GET", this.where)).messages_ready, "message")}`;
     };
-    const once = (said) => document.querySelector("dialog[open]") || question(said); // a double click
+    const once = (said) => document.querySelector("dialog[open]") || question(said); // ignore a double click
     return button(title, () => amount().then(once, (error) => this.page.tell(error.message)), kind);
   }
 
@@ -146,15 +146,15 @@ export class Messages {
   send(verb, amount) {
     const stays = verb === "copy";
     ask({
-      title: `${stays ? "Copy" : "Move"} ${amount} of ${this.queue}`,
+      title: `${stays ? "Copy" : "Move"} ${amount} from ${this.queue}`,
       fields: [
-        { name: "to", title: "To the queue" },
-        { name: "exchange", title: "or exchange" },
-        { name: "routing_key", title: "with the key", hint: "empty: the key that each message has" },
+        { name: "to", title: "Target queue" },
+        { name: "exchange", title: "Or target exchange" },
+        { name: "routing_key", title: "Routing key", hint: "For an exchange. Leave empty to keep each message's routing key." },
       ],
       action: stays ? "Copy" : "Move",
       act: ({ to, exchange, routing_key: key }) => {
-        if (!to === !exchange) throw new Error("one of both is wanted: a queue or an exchange");
+        if (!to === !exchange) throw new Error("Enter either a queue or an exchange.");
         const target = to ? { to } : { exchange, ...(key && { routing_key: key }) };
         return this.act(verb, stays ? "copied" : "moved", target);
       },
@@ -162,20 +162,20 @@ export class Messages {
   }
 
   remove(amount) {
-    const text = `Delete ${amount} of ${this.queue}?`;
+    const text = `Delete ${amount} from ${this.queue}?`;
     confirm(text, "Delete", async () => {
       if (this.chosen.size) await this.act("delete", "deleted");
       else {
         await call("DELETE", `${this.where}/contents`);
-        this.page.tell(`${this.queue} is empty.`);
+        this.page.tell(`Purged ${this.queue}.`);
         this.look();
       }
     });
   }
 
   requeue(amount) {
-    const text = `Send ${amount} back where they came from?`;
-    confirm(text, "Send back", () => this.act("requeue", "sent back"));
+    const text = `Requeue ${amount} to the original queue?`;
+    confirm(text, "Requeue", () => this.act("requeue", "requeued"));
   }
 
   again(message) {
@@ -188,13 +188,13 @@ export class Messages {
     });
   }
 
-  // -- what is seen
+  // -- Rendering
 
   columns() {
     const mark = (message) =>
       h("input", {
         type: "checkbox",
-        "aria-label": `choose message ${message.number}`,
+        "aria-label": `Select message ${message.number}`,
         onchange: (event) => {
           if (event.target.checked) this.chosen.add(message.number);
           else this.chosen.delete(message.number);
@@ -209,7 +209,7 @@ export class Messages {
         " ",
         h("span", { class: "mono" }, text || "(empty)"),
         open && details(message, this.bodies.get(message.number)),
-        open && h("div", { class: "bar" }, button("Publish again …", () => this.again(message))),
+        open && h("div", { class: "bar" }, button("Republish …", () => this.again(message))),
       ];
     };
     const state = (message) => {
@@ -219,7 +219,7 @@ export class Messages {
     return [
       this.peeks && { title: "", cell: mark },
       { title: "Message", cell: line },
-      { title: "Key", cell: (each) => h("code", null, each.routing_key), less: true },
+      { title: "Routing key", cell: (each) => h("code", null, each.routing_key), less: true },
       { title: "State", cell: state, less: true },
       { title: "Size", cell: (each) => size(each.payload_bytes), number: true, less: true },
     ].filter(Boolean);
@@ -242,15 +242,15 @@ export class Messages {
             this.asking("Copy …", (amount) => this.send("copy", amount)),
             this.asking("Move …", (amount) => this.send("move", amount)),
             (this.found ?? []).some((each) => each.origin) &&
-              this.asking("Send back …", (amount) => this.requeue(amount)),
+              this.asking("Requeue …", (amount) => this.requeue(amount)),
             this.asking(this.chosen.size ? "Delete …" : "Purge …", (amount) => this.remove(amount), "danger"),
-            h("span", { class: "quiet" }, this.chosen.size ? `${this.chosen.size} chosen` : "None chosen: all are meant."),
+            h("span", { class: "quiet" }, this.chosen.size ? `${this.chosen.size} selected` : "No selection: actions apply to all messages."),
           )
         : h(
             "div",
             { class: "bar" },
-            button("Look at the first messages", () => this.take().catch((error) => this.page.tell(error.message))),
-            h("span", { class: "quiet" }, "RabbitMQ takes them out and puts them back: they are marked as redelivered, and it counts towards the delivery limit of a quorum queue."),
+            button("Get the first messages", () => this.take().catch((error) => this.page.tell(error.message))),
+            h("span", { class: "quiet" }, "RabbitMQ fetches and requeues them. This marks them as redelivered and counts toward a quorum queue's delivery limit."),
             this.asking("Purge …", (amount) => this.remove(amount), "danger"),
           ),
       (this.found || !this.peeks) &&
@@ -258,15 +258,15 @@ export class Messages {
           columns: this.columns(),
           rows: this.found ?? [],
           key: (each) => each.number,
-          empty: none ? "No messages." : "No message is ready here.",
+          empty: none ? "No messages." : "No messages to show.",
         }),
       (this.next !== null || number > 1) &&
         h(
           "div",
           { class: "bar" },
-          number > 1 && button("Earlier", turn(this.starts.slice(0, -1))),
-          h("span", { class: "quiet" }, `page ${number}`),
-          this.next !== null && button("Later", turn([...this.starts, this.next])),
+          number > 1 && button("Previous", turn(this.starts.slice(0, -1))),
+          h("span", { class: "quiet" }, `Page ${number}`),
+          this.next !== null && button("Next", turn([...this.starts, this.next])),
         ),
     ];
   }

@@ -1,11 +1,11 @@
-// Reads MessagePack (https://github.com/msgpack/msgpack/blob/master/spec.md) as values of JSON.
+// Decodes MessagePack (https://github.com/msgpack/msgpack/blob/master/spec.md) to JSON-like values.
 
 export function unpack(bytes) {
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength);
   const text = new TextDecoder("utf-8", { fatal: true });
   let at = 0;
   const take = (length) => {
-    if (at + length > bytes.length) throw new RangeError("the message ends too early");
+    if (at + length > bytes.length) throw new RangeError("unexpected end of data");
     at += length;
     return at - length;
   };
@@ -22,7 +22,7 @@ export function unpack(bytes) {
   const object = (length, depth) =>
     Object.fromEntries(Array.from({ length: safe(length) }, () => [String(read(depth)), read(depth)]));
   const safe = (length) => {
-    if (length > bytes.length - at) throw new RangeError("the message ends too early");
+    if (length > bytes.length - at) throw new RangeError("unexpected end of data");
     return length;
   };
   const extension = (length) => `(extension ${number("getInt8", 1)}, ${binary(length)})`;
@@ -34,7 +34,7 @@ export function unpack(bytes) {
   };
 
   function read(above) {
-    if (above > 100) throw new RangeError("too deep");
+    if (above > 100) throw new RangeError("values are nested too deeply");
     const depth = above + 1;
     const code = number("getUint8", 1);
     if (code < 0x80) return code;
@@ -51,10 +51,10 @@ export function unpack(bytes) {
     if (code === 0xdc || code === 0xdd) return list(size(code, 0xdb), depth);
     if (code === 0xde || code === 0xdf) return object(size(code, 0xdd), depth);
     if (code >= 0xe0) return code - 256;
-    throw new RangeError("this is no MessagePack");
+    throw new RangeError("unknown type code");
   }
 
   const found = read(0);
-  if (at !== bytes.length) throw new RangeError("there is more behind the value");
+  if (at !== bytes.length) throw new RangeError("extra data after the value");
   return found;
 }

@@ -1,4 +1,4 @@
-// The first view: what is wrong, how much moves, and what there is as a picture.
+// The overview: warnings, message rate charts and the topology diagram.
 
 import { chart, levels, rates } from "./chart.js";
 import { h } from "./dom.js";
@@ -35,7 +35,7 @@ function charts(overview) {
     "div",
     { class: "charts" },
     moving,
-    chart("In queues", levels(samples), totals.messages ?? 0, false),
+    chart("Queued messages", levels(samples), totals.messages ?? 0, false),
   );
 }
 
@@ -73,8 +73,8 @@ function picture(page, queues, now) {
         ),
       h("input", {
         type: "search",
-        placeholder: "Find by name  ( / )",
-        "aria-label": "Find exchanges and queues by name",
+        placeholder: "Filter by name  ( / )",
+        "aria-label": "Filter exchanges and queues by name",
         id: "search",
         key: `search ${page.state.found ?? ""}`,
         value: search,
@@ -82,18 +82,18 @@ function picture(page, queues, now) {
       }),
       button("−", () => page.set({ zoom: Math.max(zoom / 1.25, 0.4) }), null),
       button("+", () => page.set({ zoom: Math.min(zoom * 1.25, 3) }), null),
-      button(large ? "Back to the page" : "Enlarge", () => page.set({ large: !large })),
+      button(large ? "Exit full screen" : "Full screen", () => page.set({ large: !large })),
     ),
     h(
       "div",
-      { class: large ? "map large" : "map", tabindex: "0", role: "region", "aria-label": "Picture" },
-      large && h("div", { class: "bar" }, button("Back to the page", () => page.set({ large: false }))),
+      { class: large ? "map large" : "map", tabindex: "0", role: "region", "aria-label": "Topology diagram" },
+      large && h("div", { class: "bar" }, button("Exit full screen", () => page.set({ large: false }))),
       empty
         ? search
-          ? h("p", { class: "quiet" }, "Nothing has such a name.")
+          ? h("p", { class: "quiet" }, "No exchanges or queues match the filter.")
           : nothing(vhost)
         : map({ laid, vhost, moves, zoom, search: (name) => page.set({ search: name, found: name }) }),
-      laid.left > 0 && h("p", { class: "quiet" }, `${laid.left} more exchanges are found by their names.`),
+      laid.left > 0 && h("p", { class: "quiet" }, `${laid.left} more exchanges are not shown. Filter by name to find them.`),
     ),
   ];
 }
@@ -113,7 +113,7 @@ export const overview = {
     return [
       troubles({ overview: about, nodes: page.answer(NODES), queues, flow, now }),
       charts(about),
-      h("h2", null, "What there is"),
+      h("h2", null, "Topology"),
       picture(page, queues, now),
     ];
   },

@@ -1,10 +1,10 @@
-// What several views are made of: tables, forms in dialogs, questions before something is lost.
+// Components shared by the views: tables, forms, dialogs and confirmation prompts.
 
 import { h, show } from "./dom.js";
 
-// A table. Columns are {title, cell(row), number, sort, less}: `less` leaves it out on small
-// screens. `order` is {column, reverse, by(column)}, for those that can be sorted.
-export function table({ caption, columns, rows, key, order, empty = "nothing there" }) {
+// A table. A column is {title, cell(row), number, sort, less}; `less` hides it on small
+// screens. For a sortable table, `order` is {column, reverse, by(column)}.
+export function table({ caption, columns, rows, key, order, empty = "none" }) {
   if (rows.length === 0) return h("p", { class: "quiet" }, caption ? `${caption}: ` : "", empty);
   const kind = (each) => [each.number && "number", each.less && "less"].filter(Boolean).join(" ");
   return h(
@@ -58,8 +58,8 @@ export function button(text, onclick, kind) {
 
 let number = 0;
 
-// A field of a form: {name, title, value, kind, choices, hint, wanted}. Kinds are those of HTML,
-// and "long" for a text of several lines.
+// A form field: {name, title, value, kind, choices, hint, wanted}. `kind` is an HTML input type,
+// or "long" for a textarea.
 function field(each) {
   const id = `field-${(number += 1)}`;
   const common = {
@@ -101,7 +101,7 @@ function values(form, fields) {
   return found;
 }
 
-// A form that stays on the page. `act(values)` may be a promise; what it throws is shown below.
+// An inline form. `act(values)` may be async; if it throws, the error is shown below the form.
 export function form({ fields, action, act, danger, key, extra }) {
   return h(
     "form",
@@ -111,7 +111,7 @@ export function form({ fields, action, act, danger, key, extra }) {
       own: true,
       onsubmit: async (event) => {
         event.preventDefault();
-        const here = event.currentTarget; // which may have been made before
+        const here = event.currentTarget; // may be the element from an earlier render
         const told = here.lastChild;
         show(told);
         try {
@@ -144,7 +144,7 @@ function open(title, ...content) {
   return dialog;
 }
 
-// A form in a window of its own, which closes when `act` has done its work.
+// A form in a modal dialog, which closes when `act` succeeds.
 export function ask({ title, text, ...rest }) {
   const cancel = button("Cancel", () => dialog.close());
   const act = async (found) => {
@@ -155,12 +155,12 @@ export function ask({ title, text, ...rest }) {
   dialog.querySelector("input, select, textarea")?.focus();
 }
 
-// Asks once before something is lost.
+// Asks for confirmation before a destructive action.
 export function confirm(text, action, act) {
   ask({ title: text, fields: [], action, act, danger: true });
 }
 
-// "a=1" or JSON, one on each line, as people type headers and arguments.
+// Parses headers or arguments, given as a JSON object or as one "name = value" per line.
 export function readTable(text) {
   const trimmed = text.trim();
   if (trimmed === "") return {};
@@ -168,13 +168,13 @@ export function readTable(text) {
     try {
       return JSON.parse(trimmed);
     } catch (error) {
-      throw new Error(`this is no JSON: ${error.message}`);
+      throw new Error(`Invalid JSON: ${error.message}`);
     }
   }
   const found = {};
   for (const line of trimmed.split("\n").filter((each) => each.trim())) {
     const [, name, value] = /^\s*([^=:]+?)\s*[=:]\s*(.*?)\s*$/.exec(line) ?? [];
-    if (name === undefined) throw new Error(`"${line.trim()}": name = value is wanted`);
+    if (name === undefined) throw new Error(`Expected name = value, not "${line.trim()}"`);
     try {
       found[name] = JSON.parse(value);
     } catch {
@@ -184,7 +184,7 @@ export function readTable(text) {
   return found;
 }
 
-// What `readTable` reads as the same again.
+// Formats a table so that `readTable` parses it back to the same values.
 export function writeTable(table) {
   const written = (value) => {
     if (typeof value !== "string" || value !== value.trim() || value.includes("\n")) {
@@ -192,7 +192,7 @@ export function writeTable(table) {
     }
     try {
       JSON.parse(value);
-      return JSON.stringify(value); // a text that looks like a number
+      return JSON.stringify(value); // quote a string that would parse as JSON, such as a number
     } catch {
       return value;
     }

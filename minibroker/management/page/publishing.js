@@ -1,4 +1,4 @@
-// Publishing a message by hand.
+// The dialog for publishing a message.
 
 import { call, path } from "./api.js";
 import { exchangeName } from "./dom.js";
@@ -12,11 +12,11 @@ export function publishForm(page, vhost, { exchange = "", key = "", properties =
     title: `Publish to ${exchangeName(exchange)}`,
     fields: [
       { name: "key", title: "Routing key", value: key },
-      { name: "payload", title: encoding === "base64" ? "Body, base64" : "Body", value: payload, kind: "long" },
+      { name: "payload", title: encoding === "base64" ? "Body (base64)" : "Body", value: payload, kind: "long" },
       { name: "type", title: "Content type", value: properties.content_type ?? "" },
       { name: "persistent", title: "Persistent", kind: "checkbox", value: properties.delivery_mode !== 1 },
-      { name: "headers", title: "Headers", value: writeTable(properties.headers), kind: "long", hint: "name = value, one a line, or JSON" },
-      { name: "others", title: "Properties", value: writeTable(others), kind: "long", hint: "such as correlation_id = 7" },
+      { name: "headers", title: "Headers", value: writeTable(properties.headers), kind: "long", hint: "One name = value per line, or a JSON object" },
+      { name: "others", title: "Properties", value: writeTable(others), kind: "long", hint: "Example: correlation_id = 7" },
     ],
     action: "Publish",
     async act(found) {
@@ -30,7 +30,7 @@ export function publishForm(page, vhost, { exchange = "", key = "", properties =
       const where = path("exchanges", vhost, exchange || "amq.default");
       const body = { routing_key: found.key, payload: found.payload, payload_encoding: encoding, properties: said };
       const { routed } = await call("POST", `${where}/publish`, body);
-      page.tell(routed ? "Published." : "Published, and it went to no queue.");
+      page.tell(routed ? "Published." : "Published, but not routed to any queue.");
     },
   });
 }

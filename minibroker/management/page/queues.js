@@ -1,4 +1,4 @@
-// The queues, and one of them with what is in it.
+// The queue list, and the detail view of a queue with its messages.
 
 import { call, path } from "./api.js";
 import { count, h, place, rate, size } from "./dom.js";
@@ -21,7 +21,7 @@ function declare(page) {
       { name: "name", title: "Name", wanted: true },
       { name: "type", title: "Type", choices: ["classic", "quorum", "stream"] },
       { name: "durable", title: "Durable", kind: "checkbox", value: true },
-      { name: "arguments", title: "Arguments", kind: "long", hint: "such as x-message-ttl = 60000" },
+      { name: "arguments", title: "Arguments", kind: "long", hint: "Example: x-message-ttl = 60000" },
     ],
     action: "Declare",
     async act({ vhost, name, type, durable, arguments: said }) {
@@ -46,8 +46,8 @@ const list = new List({
     { title: "Ready", sort: "messages_ready", cell: (each) => count(each.messages_ready), number: true },
     { title: "Unacked", sort: "messages_unacknowledged", cell: (each) => count(each.messages_unacknowledged), number: true },
     { title: "Consumers", sort: "consumers", cell: (each) => count(each.consumers), number: true },
-    { title: "In", sort: "message_stats.publish_details.rate", cell: speed("publish"), number: true, less: true },
-    { title: "Out", sort: "message_stats.deliver_get_details.rate", cell: speed("deliver_get"), number: true, less: true },
+    { title: "Publish rate", sort: "message_stats.publish_details.rate", cell: speed("publish"), number: true, less: true },
+    { title: "Delivery rate", sort: "message_stats.deliver_get_details.rate", cell: speed("deliver_get"), number: true, less: true },
   ],
 });
 
@@ -57,19 +57,19 @@ export const queues = {
   show: (page) => list.show(page),
 };
 
-// -- one queue
+// -- Queue details
 
 function consumersOf(queue) {
   return table({
     caption: "Consumers",
     rows: queue.consumer_details ?? [],
     key: (each) => each.consumer_tag,
-    empty: "none: nobody takes messages from here",
+    empty: "none",
     columns: [
       { title: "Tag", cell: (each) => each.consumer_tag },
       { title: "Connection", cell: (each) => each.channel_details?.connection_name ?? "" },
       { title: "Prefetch", cell: (each) => count(each.prefetch_count), number: true },
-      { title: "Acks", cell: (each) => (each.ack_required ? "yes" : "no"), less: true },
+      { title: "Manual ack", cell: (each) => (each.ack_required ? "yes" : "no"), less: true },
     ],
   });
 }
@@ -79,17 +79,17 @@ function bindingsOf(bindings, vhost) {
     caption: "Bindings",
     rows: bindings.filter((each) => each.source !== ""),
     key: (each) => `${each.source} ${each.properties_key}`,
-    empty: "none: only the default exchange leads here, by the queue's name",
+    empty: "none (only the default exchange routes to this queue, by its name)",
     columns: [
-      { title: "From", cell: (each) => h("a", { href: place("exchanges", vhost, each.source) }, each.source) },
-      { title: "Key", cell: (each) => h("code", null, each.routing_key) },
+      { title: "Exchange", cell: (each) => h("a", { href: place("exchanges", vhost, each.source) }, each.source) },
+      { title: "Routing key", cell: (each) => h("code", null, each.routing_key) },
       { title: "Arguments", cell: (each) => h("code", null, JSON.stringify(each.arguments)), less: true },
     ],
   });
 }
 
 function remove(page, vhost, queue) {
-  const text = `Delete the queue ${queue.name} with ${count(queue.messages, "message")}?`;
+  const text = `Delete queue ${queue.name} and its ${count(queue.messages, "message")}?`;
   confirm(text, "Delete", async () => {
     await call("DELETE", path("queues", vhost, queue.name));
     page.go("#/queues");
@@ -103,7 +103,7 @@ export const queue = {
     const [vhost, name] = page.names;
     const [first, second] = queue.paths(page.names);
     const found = page.answer(first);
-    if (!found) return page.missing(first, `There is no queue ${name} in ${vhost}.`);
+    if (!found) return page.missing(first, `Queue ${name} does not exist in virtual host ${vhost}.`);
     const stats = found.message_stats ?? {};
     page.state.messages ??= new Messages(page, vhost, name);
     page.state.messages.follow(JSON.stringify([found.messages, stats.publish, stats.deliver_get, stats.ack]));
@@ -113,17 +113,17 @@ export const queue = {
         "div",
         { class: "bar" },
         button("Publish …", () => publishForm(page, vhost, { key: name }), "main"),
-        button("Delete the queue …", () => remove(page, vhost, found), "danger"),
+        button("Delete queue …", () => remove(page, vhost, found), "danger"),
       ),
       facts([
         ["Messages", `${count(found.messages_ready)} ready, ${count(found.messages_unacknowledged)} unacked, ${size(found.message_bytes)}`],
-        ["Rates", `${speed("publish")(found)} in, ${speed("deliver_get")(found)} out, ${speed("ack")(found)} acked`],
-        ["Type", `${found.type}${found.durable ? ", durable" : ""}${found.exclusive ? ", exclusive" : ""}${found.auto_delete ? ", deleted with its last consumer" : ""}`],
+        ["Rates", `${speed("publish")(found)} published, ${speed("deliver_get")(found)} delivered, ${speed("ack")(found)} acked`],
+        ["Type", `${found.type}${found.durable ? ", durable" : ""}${found.exclusive ? ", exclusive" : ""}${found.auto_delete ? ", auto-delete" : ""}`],
         Object.keys(found.arguments).length ? ["Arguments", h("code", null, JSON.stringify(found.arguments))] : null,
         found.policy ? ["Policy", found.policy] : null,
       ]),
       page.state.messages.show(found.messages),
-      h("h2", null, "Who reads, and what leads here"),
+      h("h2", null, "Consumers and bindings"),
       consumersOf(found),
       bindingsOf(bindings, vhost),
     ];

@@ -1,5 +1,5 @@
-// Users, permissions, virtual hosts and policies: four lists that look and work alike. A form below
-// the list adds one, and the same form changes the one that was chosen.
+// The administration views for users, permissions, virtual hosts and policies. Each is a list with
+// a form below it, which adds an item or edits the selected one.
 
 import { call, path } from "./api.js";
 import { h } from "./dom.js";
@@ -15,8 +15,8 @@ const KINDS = {
     columns: [["Name", "name"], ["Tags", (each) => listOf(each.tags)]],
     fields: (each) => [
       { name: "name", title: "Name", value: each?.name, wanted: true },
-      { name: "password", title: "Password", kind: "password", hint: each ? "empty: it stays" : "empty: no login by password" },
-      { name: "tags", title: "Tags", value: listOf(each?.tags), hint: "administrator, monitoring, policymaker, management" },
+      { name: "password", title: "Password", kind: "password", hint: each ? "Leave empty to keep the current password" : "Leave empty to disable password login" },
+      { name: "tags", title: "Tags", value: listOf(each?.tags), hint: "Comma-separated: administrator, monitoring, policymaker, management" },
     ],
     body: ({ password, tags }, each) => {
       const old = each && { password_hash: each.password_hash, hashing_algorithm: each.hashing_algorithm };
@@ -31,7 +31,7 @@ const KINDS = {
     fields: (each) => [
       { name: "user", title: "User", value: each?.user, wanted: true },
       { name: "vhost", title: "Virtual host", value: each?.vhost ?? "/", wanted: true },
-      { name: "configure", title: "Configure", value: each?.configure ?? ".*", hint: "patterns of names; empty: none" },
+      { name: "configure", title: "Configure", value: each?.configure ?? ".*", hint: "Regular expressions for queue and exchange names; empty denies access" },
       { name: "write", title: "Write", value: each?.write ?? ".*" },
       { name: "read", title: "Read", value: each?.read ?? ".*" },
     ],
@@ -46,7 +46,7 @@ const KINDS = {
       { name: "name", title: "Name", value: each?.name, wanted: true },
       { name: "description", title: "Description", value: each?.description },
     ],
-    // What is not said again would be lost.
+    // A PUT resets the fields that it omits, so send the current values again.
     body: ({ description }, each) => ({ description, tags: each?.tags, default_queue_type: each?.default_queue_type }),
   },
   policies: {
@@ -60,9 +60,9 @@ const KINDS = {
     fields: (each) => [
       { name: "name", title: "Name", value: each?.name, wanted: true },
       { name: "vhost", title: "Virtual host", value: each?.vhost ?? "/", wanted: true },
-      { name: "pattern", title: "Pattern", value: each?.pattern, wanted: true, hint: "such as ^orders\\." },
+      { name: "pattern", title: "Pattern", value: each?.pattern, wanted: true, hint: "Example: ^orders\\." },
       { name: "apply", title: "Applies to", value: each?.["apply-to"] ?? "all", choices: ["all", "queues", "exchanges"] },
-      { name: "definition", title: "Definition", value: writeTable(each?.definition), kind: "long", hint: "such as message-ttl = 60000" },
+      { name: "definition", title: "Definition", value: writeTable(each?.definition), kind: "long", hint: "Example: message-ttl = 60000" },
       { name: "priority", title: "Priority", value: each?.priority ?? 0, kind: "number" },
     ],
     body: ({ pattern, apply, definition, priority }) => ({
@@ -82,18 +82,18 @@ function view(name) {
     paths: () => [name],
     show(page) {
       const found = page.answer(name);
-      if (!found) return page.missing(name, "You may not see this.");
+      if (!found) return page.missing(name, "You do not have permission to view this.");
       const { chosen = null, turn = 0 } = page.state;
       const change = (each) => page.set({ chosen: each, turn: turn + 1 });
       const remove = (each) =>
-        confirm(`Delete the ${kind.one} ${each.name ?? `of ${each.user} in ${each.vhost}`}?`, "Delete", () => call("DELETE", kind.where(each)));
+        confirm(`Delete ${kind.one} ${each.name ?? `of ${each.user} in ${each.vhost}`}?`, "Delete", () => call("DELETE", kind.where(each)));
       const acts = {
         title: "",
-        cell: (each) => h("div", { class: "bar" }, button("Change", () => change(each)), button("Delete …", () => remove(each), "danger")),
+        cell: (each) => h("div", { class: "bar" }, button("Edit", () => change(each)), button("Delete …", () => remove(each), "danger")),
       };
       return [
         table({ columns: [...columns, acts], rows: found, key: kind.where, empty: "none" }),
-        h("h2", null, chosen ? `Change the ${kind.one}` : `Add a ${kind.one}`),
+        h("h2", null, chosen ? `Edit ${kind.one}` : `Add a ${kind.one}`),
         form({
           key: `${name} ${turn}`,
           fields: kind.fields(chosen),

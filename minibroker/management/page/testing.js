@@ -1,4 +1,4 @@
-// For a broker under test: move its clock, and let it fail on purpose.
+// Controls for a test broker (`minibroker serve --test`): advance the clock and inject faults.
 
 import { call } from "./api.js";
 import { count, duration, h } from "./dom.js";
@@ -10,14 +10,14 @@ const FAULTS = "test/faults";
 const CONNECTIONS = "connections?columns=name,user_provided_name";
 
 const NOW = [
-  ["close_connection", "Close a connection"],
-  ["abort", "Cut a connection"],
-  ["half_open", "Let a connection fall silent"],
+  ["close_connection", "Close the connection"],
+  ["abort", "Abort the connection"],
+  ["half_open", "Make the connection half-open (no traffic)"],
 ];
 const NEXT = [
-  [{ at: "publish", do: "nack" }, "Refuse the next publish (nack)"],
+  [{ at: "publish", do: "nack" }, "Nack the next publish"],
   [{ at: "publish", do: "lose_confirm" }, "Lose the next confirm"],
-  [{ at: "publish", do: "close_connection" }, "Close the connection at the next publish"],
+  [{ at: "publish", do: "close_connection" }, "Close the connection on the next publish"],
   [{ at: "delivery", do: "deliver_twice" }, "Deliver the next message twice"],
   [{ at: "ack", do: "lose_ack" }, "Lose the next ack"],
 ];
@@ -27,51 +27,51 @@ export const testing = {
   paths: () => [CLOCK, FAULTS, CONNECTIONS],
   show(page) {
     const clock = page.answer(CLOCK);
-    if (!clock) return page.missing(CLOCK, "This broker is not under test: start it with minibroker serve --test.");
+    if (!clock) return page.missing(CLOCK, "This is not a test broker. Start it with minibroker serve --test.");
     const act = (where, body) => () =>
       call("POST", where, body).then(
-        (answer) => page.tell(answer.happened ? `${answer.happened.length || "No"} connection was there to fail.` : "Done."),
+        (answer) => page.tell(answer.happened ? `Fault applied to ${count(answer.happened.length, "connection")}.` : "Done."),
         (error) => page.tell(error.message),
       );
     const left = clock.next_deadline === null ? null : clock.next_deadline - clock.now;
     const { waiting = [], happened = [] } = page.answer(FAULTS) ?? {};
     return [
       h("h2", null, "Clock"),
-      h("p", null, "It is ", h("b", null, clock.iso), " for this broker. ", left === null ? "Nothing falls due." : `The next thing falls due in ${duration(left)}.`),
+      h("p", null, "The broker's time is ", h("b", null, clock.iso), ". ", left === null ? "No deadline is pending." : `The next deadline is in ${duration(left)}.`),
       h(
         "div",
         { class: "bar" },
         STEPS.map((by) => button(`+ ${by}`, act("test/clock/advance", { by }))),
-        left !== null && button("To what falls due next", act("test/clock/advance_to_next", {})),
+        left !== null && button("Advance to the next deadline", act("test/clock/advance_to_next", {})),
       ),
       h("h2", null, "Faults"),
       h("div", { class: "bar" }, NEXT.map(([body, text]) => button(text, act(FAULTS, body)))),
       form({
         key: "now",
         fields: [
-          { name: "do", title: "Now", choices: NOW },
-          { name: "connection", title: "Whose", hint: "the name of a connection; empty: all of them" },
+          { name: "do", title: "Immediate fault", choices: NOW },
+          { name: "connection", title: "Connection", hint: "A connection name; leave empty for all connections" },
         ],
-        action: "Do it",
+        action: "Inject",
         act: (said) => act("test/faults/now", { do: said.do, ...(said.connection && { connection: said.connection }) })(),
       }),
       table({
-        caption: "Waiting for their moment",
+        caption: "Pending faults",
         rows: waiting,
         empty: "none",
         columns: [
-          { title: "At", cell: (each) => each.at },
-          { title: "What", cell: (each) => each.do.join(", ") },
-          { title: "Still to come", cell: (each) => (each.left === null ? "always" : count(each.left, "time")) },
+          { title: "Trigger", cell: (each) => each.at },
+          { title: "Action", cell: (each) => each.do.join(", ") },
+          { title: "Remaining", cell: (each) => (each.left === null ? "unlimited" : count(each.left, "time")) },
         ],
       }),
       table({
-        caption: "What has failed",
+        caption: "Injected faults",
         rows: [...happened].reverse().slice(0, 20),
-        empty: "nothing",
+        empty: "none",
         columns: [
-          { title: "When", cell: (each) => each.iso },
-          { title: "What", cell: (each) => each.text || each.what },
+          { title: "Time", cell: (each) => each.iso },
+          { title: "Fault", cell: (each) => each.text || each.what },
         ],
       }),
     ];

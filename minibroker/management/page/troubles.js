@@ -1,4 +1,4 @@
-// What is wrong, in words, the worst first.
+// The warnings on the overview, most severe first.
 
 import { count, duration, h, place } from "./dom.js";
 
@@ -9,8 +9,8 @@ const link = (queue) => h("a", { href: place("queues", queue.vhost, queue.name) 
 function alarms(nodes) {
   const found = [];
   for (const node of nodes ?? []) {
-    if (node.mem_alarm) found.push("The memory is used up: publishers wait.");
-    if (node.disk_free_alarm) found.push("The disk is nearly full: publishers wait.");
+    if (node.mem_alarm) found.push("Memory alarm: publishers are blocked.");
+    if (node.disk_free_alarm) found.push("Disk alarm: publishers are blocked.");
   }
   return found.map((text) => ({ weight: Infinity, content: [text] }));
 }
@@ -19,7 +19,7 @@ function ofQueue(queue, flow, now) {
   const grew = flow.grew(queue);
   if (!queue.consumers && grew > 0) {
     const content = [
-      link(queue), ` grows and has no consumer: ${count(queue.messages, "message")}.`,
+      link(queue), ` is growing and has no consumer: ${count(queue.messages, "message")}.`,
     ];
     return { weight: 1e9 + queue.messages, content };
   }
@@ -42,10 +42,10 @@ function unrouted(stats) {
   const dropped = stats?.drop_unroutable ?? 0;
   if (!returned && !dropped) return [];
   const went = [
-    dropped && `${count(dropped, "message")} went to no queue and ${dropped === 1 ? "is" : "are"} lost`,
-    returned && `${count(returned, "message")} went to no queue and came back to the publisher`,
+    dropped && `${count(dropped, "message")} ${dropped === 1 ? "was" : "were"} unroutable and dropped`,
+    returned && `${count(returned, "message")} ${returned === 1 ? "was" : "were"} unroutable and returned to the publisher`,
   ].filter(Boolean);
-  const content = [`${went.join("; ")}. `, h("a", { href: "#/try" }, "See where a message goes")];
+  const content = [`${went.join("; ")}. `, h("a", { href: "#/try" }, "Test routing")];
   return [{ weight: dropped ? 1e8 : 1e3, content, notable: !dropped }];
 }
 
@@ -59,7 +59,7 @@ export function troubles({ overview, nodes, queues, flow, now }) {
   const more = found.length - MOST;
   return h(
     "ul",
-    { class: "troubles", "aria-label": "What needs a look" },
+    { class: "troubles", "aria-label": "Warnings" },
     found
       .slice(0, MOST)
       .map(({ content, notable }) => h("li", { class: notable && "notable" }, content)),

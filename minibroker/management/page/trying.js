@@ -1,4 +1,4 @@
-// Where a message would go, and why not elsewhere. Nothing is published.
+// The routing test: shows which bindings would match a message, and why. Nothing is published.
 
 import { call, path, Refusal } from "./api.js";
 import { exchangeName, h, place } from "./dom.js";
@@ -13,7 +13,7 @@ function binding(each, vhost) {
     each.matched ? "✓ " : "✗ ",
     `${kind} `,
     href ? h("a", { href }, each.destination) : each.destination,
-    each.routing_key && [" by ", h("code", null, each.routing_key)],
+    each.routing_key && [" with routing key ", h("code", null, each.routing_key)],
     `: ${each.because}`,
   );
 }
@@ -32,20 +32,20 @@ function hop(each, vhost) {
       alternate &&
         h("li", { class: alternate.taken ? "yes" : "no" }, `${alternate.taken ? "✓" : "✗"} alternate exchange ${alternate.exchange}: ${alternate.because}`),
       each.notes.map((note) => h("li", { class: "quiet" }, note)),
-      each.held_for !== null && h("li", null, `It is held here for ${each.held_for} ms, and then:`, h("ul", { class: "walk" }, each.later.map((one) => hop(one, vhost)))),
+      each.held_for !== null && h("li", null, `The message is delayed here for ${each.held_for} ms, then routed:`, h("ul", { class: "walk" }, each.later.map((one) => hop(one, vhost)))),
     ),
   );
 }
 
 function outcome(found, vhost) {
-  if (found.refused) return h("p", { class: "wrong" }, `It is refused: ${found.refused}`);
+  if (found.refused) return h("p", { class: "wrong" }, `The message would be rejected: ${found.refused}`);
   if (found.unroutable) {
-    return h("p", { class: "wrong" }, "It goes to no queue: it is lost, or returned if it is mandatory.");
+    return h("p", { class: "wrong" }, "The message is unroutable: it would be dropped, or returned if it is mandatory.");
   }
   return h(
     "p",
     null,
-    "It goes to ",
+    "The message would be routed to ",
     found.queues.map((each, number) => [
       number > 0 && ", ",
       h("a", { href: place("queues", vhost, each.name) }, each.name),
@@ -57,7 +57,7 @@ function outcome(found, vhost) {
 }
 
 export const trying = {
-  title: () => "Where would a message go?",
+  title: () => "Test routing",
   paths: () => ["whoami"],
   show(page) {
     const { found, vhost } = page.state;
@@ -66,11 +66,11 @@ export const trying = {
         key: "try",
         fields: [
           { name: "vhost", title: "Virtual host", value: page.query.get("vhost") ?? "/", wanted: true },
-          { name: "exchange", title: "Exchange", value: page.query.get("exchange") ?? "", hint: "empty: the default exchange" },
+          { name: "exchange", title: "Exchange", value: page.query.get("exchange") ?? "", hint: "Leave empty for the default exchange" },
           { name: "routing_key", title: "Routing key" },
-          { name: "headers", title: "Headers", kind: "long", hint: "name = value, one a line, or JSON" },
+          { name: "headers", title: "Headers", kind: "long", hint: "One name = value per line, or a JSON object" },
         ],
-        action: "Show the way",
+        action: "Show routing",
         async act(said) {
           const where = path("exchanges", said.vhost, said.exchange || "amq.default", "explain");
           const properties = { headers: readTable(said.headers) };
@@ -79,7 +79,7 @@ export const trying = {
             page.set({ found: answer, vhost: said.vhost });
           } catch (error) {
             if (error instanceof Refusal && error.status === 405) {
-              throw new Error("A RabbitMQ does not tell this; a MiniBroker does.");
+              throw new Error("Routing tests require MiniBroker; RabbitMQ does not support them.");
             }
             throw error;
           }

@@ -33,7 +33,7 @@ def test_the_page_shows_a_rabbitmq(
             page = opened(process.stdout.readline().split()[1])
             expect(page.get_by_role("link", name="queue jobs, 1 message")).to_be_visible()
             page.get_by_role("link", name="queue jobs").click()
-            page.get_by_role("button", name="Look at the first messages").click()
+            page.get_by_role("button", name="Get the first messages").click()
             expect(page.get_by_text("hello")).to_be_visible()
         finally:
             process.terminate()

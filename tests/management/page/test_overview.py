@@ -44,7 +44,7 @@ def test_what_happens_is_seen_without_loading_again_and_nothing_moves_its_place(
         publish("jobs", b"%d" % number)
     expect(box(page, "queue jobs, 3 messages")).to_be_visible()
     assert box(page, "queue jobs").bounding_box()["x"] == before["x"]
-    expect(page.get_by_text("jobs grows and has no consumer: 3 messages.")).to_be_visible()
+    expect(page.get_by_text("jobs is growing and has no consumer: 3 messages.")).to_be_visible()
 
 
 def test_messages_that_went_to_no_queue_are_told(
@@ -52,7 +52,7 @@ def test_messages_that_went_to_no_queue_are_told(
 ) -> None:
     channel.declare_exchange("orders", "direct")
     publish("nowhere", b"x", "orders")
-    expect(opened(url).get_by_text("1 message went to no queue and is lost")).to_be_visible()
+    expect(opened(url).get_by_text("1 message was unroutable and dropped")).to_be_visible()
 
 
 def test_hundreds_of_queues_are_folded_by_their_beginnings_and_found_by_name(
@@ -62,9 +62,9 @@ def test_hundreds_of_queues_are_folded_by_their_beginnings_and_found_by_name(
         channel.declare_queue(f"{'orders' if number % 2 else 'mails'}.{number:03}")
     page = opened(url)
     box(page, "queues orders.…, 75 queues").click()
-    expect(page.get_by_label("Find exchanges and queues")).to_have_value("orders.")
+    expect(page.get_by_label("Filter exchanges and queues")).to_have_value("orders.")
     expect(box(page, "mails")).to_have_count(0)
-    page.get_by_label("Find exchanges and queues").fill("orders.007")
+    page.get_by_label("Filter exchanges and queues").fill("orders.007")
     expect(box(page, "queue orders.007")).to_be_visible()
 
 
@@ -75,10 +75,10 @@ def test_ten_thousand_queues_leave_it_usable(
         channel.declare_queue(f"{number % 20}.{number}")
     page = opened(url)
     expect(box(page, "queues 7.…, 500 queues")).to_be_visible()
-    page.get_by_label("Find exchanges and queues").fill("7.9907")
+    page.get_by_label("Filter exchanges and queues").fill("7.9907")
     expect(box(page, "queue 7.9907")).to_be_visible()
     page.goto(f"{url}/#/queues")
-    expect(page.get_by_text("page 1 of 100")).to_be_visible()
+    expect(page.get_by_text("Page 1 of 100")).to_be_visible()
 
 
 CONTRAST = """() => {
@@ -145,7 +145,7 @@ def test_a_broker_that_is_gone_is_told_and_its_page_comes_back(
         url = server.management_url
         page = opened(url)
         expect(page.get_by_text("live", exact=True)).to_be_visible()
-    expect(page.get_by_text("The broker is not there")).to_be_visible()
+    expect(page.get_by_text("Cannot reach the broker")).to_be_visible()
     port = int(url.rpartition(":")[2])
     with broker.listen(management=port):
         expect(page.get_by_text("live", exact=True)).to_be_visible()

@@ -19,8 +19,8 @@ expect: Any = pytest.importorskip("playwright.sync_api").expect
 PICTURES = Path(__file__).parents[3] / "docs" / "images"
 VIEWS = {
     "page-overview": ("#/", "queue mails, 0 messages"),
-    "page-message": ("#/queues/%2F/dead", "a consumer rejected it in"),
-    "page-try": ("#/try?vhost=%2F&exchange=orders", "It goes to"),
+    "page-message": ("#/queues/%2F/dead", "Rejected by a consumer of"),
+    "page-try": ("#/try?vhost=%2F&exchange=orders", "would be routed to"),
 }
 
 
@@ -60,7 +60,7 @@ def test_the_manual_shows_what_there_is(
         page.get_by_role("button", name="Open").click()
     if name == "page-try":
         page.get_by_label("Routing key").fill("eu.new")
-        page.get_by_role("button", name="Show the way").click()
+        page.get_by_role("button", name="Show routing").click()
     if name == "page-overview":
         expect(page.get_by_role("link", name=seen)).to_be_visible()
     else:

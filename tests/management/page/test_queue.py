@@ -27,7 +27,7 @@ def queue(opened: Callable[..., Any], url: str, channel: Any) -> Any:
 
 
 def choose(page: Any, number: int) -> None:
-    page.get_by_role("checkbox", name="choose message").nth(number).check()
+    page.get_by_role("checkbox", name="Select message").nth(number).check()
 
 
 @pytest.mark.parametrize(
@@ -36,11 +36,11 @@ def choose(page: Any, number: int) -> None:
         (b'{"order": {"total": 7}}', {"content_type": "application/json"}, "total: 7"),
         (b"a text <b>as it is</b>", {}, "a text <b>as it is</b>"),
         (msgpack.packb({"size": [1, 2]}), {"content_type": "application/x-msgpack"}, "size [2]"),
-        (pickle.dumps(object), {"content_type": "application/x-python-serialize"}, "stays closed"),
+        (pickle.dumps(object), {"content_type": "application/x-python-serialize"}, "It is not decoded"),
         (b"\xff\xfe\0A", {}, "ff fe 00 41"),
-        (b"no gzip", {"headers": {"compression": "application/x-gzip"}}, "cannot be unpacked"),
+        (b"no gzip", {"headers": {"compression": "application/x-gzip"}}, "Cannot decompress"),
         (zlib.compress(b"packed"), {"content_encoding": "deflate"}, "packed"),
-        (b"{broken", {"content_type": "application/json"}, "It says that it is JSON"),
+        (b"{broken", {"content_type": "application/json"}, "body is invalid or truncated"),
     ],
     ids=["json", "text", "msgpack", "pickle", "bytes", "not as it says", "packed", "broken"],
 )  # fmt: skip
@@ -55,7 +55,7 @@ def test_a_body_is_shown_as_what_it_is(
 def test_an_image_is_shown_as_one(queue: Any, publish: Callable[..., None]) -> None:
     publish("jobs", PIXEL, content_type="image/png")
     queue.get_by_role("button", name="Open").click()
-    expect(queue.get_by_alt_text("an image")).to_be_visible()
+    expect(queue.get_by_alt_text("Image, ")).to_be_visible()
 
 
 def test_looking_takes_nothing_and_marks_nothing(
@@ -79,10 +79,10 @@ def test_a_dead_letter_tells_how_it_came_and_goes_back(
     channel.reject(channel.get("jobs").entry.tag, requeue=False)
     page = opened(f"{url}/#/queues/%2F/dead")
     page.get_by_role("button", name="Open").click()
-    expect(page.locator(".journey")).to_contain_text("a consumer rejected it in jobs")
-    page.get_by_role("button", name="Send back").click()
-    page.get_by_role("dialog").get_by_role("button", name="Send back").click()
-    expect(page.get_by_text("1 message sent back.")).to_be_visible()
+    expect(page.locator(".journey")).to_contain_text("Rejected by a consumer of jobs")
+    page.get_by_role("button", name="Requeue").click()
+    page.get_by_role("dialog").get_by_role("button", name="Requeue").click()
+    expect(page.get_by_text("1 message requeued.")).to_be_visible()
     assert channel.get("jobs").entry.message.body == b"poison"
 
 
@@ -94,8 +94,8 @@ def test_chosen_messages_are_moved_and_deleted_after_one_question(
         publish("jobs", b"%d" % number)
     choose(queue, 1)
     queue.get_by_role("button", name="Move").click()
-    dialog = queue.get_by_role("dialog", name="Move 1 message of jobs")
-    dialog.get_by_label("To the queue").fill("other")
+    dialog = queue.get_by_role("dialog", name="Move 1 message from jobs")
+    dialog.get_by_label("Target queue").fill("other")
     dialog.get_by_role("button", name="Move").click()
     expect(queue.get_by_text("1 message moved.")).to_be_visible()
     assert channel.get("other", no_ack=True).entry.message.body == b"1"
@@ -103,7 +103,7 @@ def test_chosen_messages_are_moved_and_deleted_after_one_question(
     choose(queue, 0)
     choose(queue, 1)
     queue.get_by_role("button", name="Delete …", exact=True).click()
-    queue.get_by_role("dialog", name="Delete 2 messages of jobs?").get_by_role(
+    queue.get_by_role("dialog", name="Delete 2 messages from jobs?").get_by_role(
         "button", name="Delete"
     ).click()
     expect(queue.get_by_role("button", name="Open")).to_have_count(1)
@@ -118,7 +118,7 @@ def test_a_queue_is_purged_after_a_question_that_says_how_many(
     for _ in range(4):  # which the page does not show yet
         publish("jobs", b"x")
     queue.get_by_role("button", name="Purge").click()
-    dialog = queue.get_by_role("dialog", name="Delete all 5 messages of jobs?")
+    dialog = queue.get_by_role("dialog", name="Delete all 5 messages from jobs?")
     dialog.get_by_role("button", name="Cancel").click()
     assert broker.vhosts["/"].queues["jobs"].message_count == 5
     queue.get_by_role("button", name="Purge").click()
@@ -133,7 +133,7 @@ def test_the_question_does_not_count_what_consumers_hold(
         publish("jobs", b"x")
     channel.get("jobs")
     queue.get_by_role("button", name="Purge").click()
-    expect(queue.get_by_role("dialog", name="Delete all 2 messages of jobs?")).to_be_visible()
+    expect(queue.get_by_role("dialog", name="Delete all 2 messages from jobs?")).to_be_visible()
 
 
 def test_a_message_is_published_by_hand(queue: Any, channel: Any) -> None:

@@ -25,9 +25,9 @@ def test_where_a_message_would_go_is_shown_with_reasons(
         channel.bind_queue(name, "orders", key)
     page = opened(f"{url}/#/try?vhost=%2F&exchange=orders")
     page.get_by_label("Routing key").fill("order.new")
-    page.get_by_role("button", name="Show the way").click()
-    expect(page.get_by_text("It goes to all.")).to_be_visible()
-    expect(page.locator("li.no")).to_contain_text("queue paid by order.paid")
+    page.get_by_role("button", name="Show routing").click()
+    expect(page.get_by_text("would be routed to all.")).to_be_visible()
+    expect(page.locator("li.no")).to_contain_text("queue paid with routing key order.paid")
     assert broker.vhosts["/"].queues["all"].message_count == 0
 
 
@@ -56,7 +56,7 @@ def test_a_policy_is_added_changed_and_deleted_in_one_place(
     page.get_by_label("Pattern").fill("^jobs")
     page.get_by_label("Definition").fill("message-ttl = 1000")
     page.get_by_role("button", name="Add").click()
-    page.get_by_role("button", name="Change").click()
+    page.get_by_role("button", name="Edit").click()
     expect(page.get_by_label("Definition")).to_have_value("message-ttl = 1000")
     page.get_by_label("Priority").fill("5")
     page.get_by_role("button", name="Save").click()
@@ -80,7 +80,7 @@ def test_definitions_leave_as_a_file_and_come_in_from_one(
     file.write_text(json.dumps(found))
     page.get_by_label("Drop a file here").set_input_files(file)
     page.get_by_role("dialog").get_by_role("button", name="Import").click()
-    expect(page.get_by_text("definitions.json is imported.")).to_be_visible()
+    expect(page.get_by_text("Imported definitions.json.")).to_be_visible()
     assert "new" in broker.vhosts["/"].queues
 
 
@@ -90,9 +90,9 @@ def test_a_connection_is_closed_by_its_page(
     connection = broker.connect()
     page = opened(f"{url}/#/connections")
     page.locator("tbody a").first.click()
-    page.get_by_role("button", name="Close it").click()
+    page.get_by_role("button", name="Close connection").click()
     page.get_by_role("dialog").get_by_role("button", name="Close").click()
-    expect(page.get_by_text("There is no connection.")).to_be_visible()
+    expect(page.get_by_text("No connections.")).to_be_visible()
     assert connection.closed
 
 
@@ -113,5 +113,5 @@ def test_the_clock_of_a_broker_under_test_is_moved(opened: Callable[..., Any], t
     expect(page.get_by_text("2026-01-01T00:00:00")).to_be_visible()
     page.get_by_role("button", name="+ 1h").click()
     expect(page.get_by_text("2026-01-01T01:00:00")).to_be_visible()
-    page.get_by_role("button", name="Refuse the next publish").click()
+    page.get_by_role("button", name="Nack the next publish").click()
     expect(page.get_by_role("cell", name="publish")).to_be_visible()
