@@ -1,1 +1,1 @@
-"""What a broker keeps on disk: segments, the journal in them, who writes it, who looks into it."""
+"""Persistent storage: the append-only log, its journal records, commits and offline inspection."""

@@ -1,8 +1,8 @@
-"""A broker's log in use: when and by whom it is written, and kept small.
+"""Commits and compaction for an open log.
 
-`writer` writes batches, `upkeep` makes checkpoints and gives space back, `worker` is the thread
-that does both in time, and `committer` says who does it when. `durability` opens and closes all
-this for a broker, with the `options` that it was given.
+`LogWriter` writes batches. `Compactor` writes checkpoints and reclaims disk space. `CommitWorker`
+is the background thread that runs both, and `Committer` decides which thread commits and when.
+`Durability` opens and closes all of them for a broker, as configured by `DurabilityOptions`.
 """
 
 from __future__ import annotations

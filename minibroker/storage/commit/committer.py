@@ -1,7 +1,7 @@
-"""Who commits, and how the others wait for it.
+"""Group commit: decides which thread commits, and lets other threads wait for the commit.
 
-One thread at a time commits: the broker's worker, or a thread that would otherwise wait for it.
-What a commit writes is for `writer` to say.
+Only one thread commits at a time: either the broker's worker thread, or a thread that would
+otherwise have to wait for the worker. `LogWriter` does the actual writing.
 """
 
 from __future__ import annotations
@@ -23,16 +23,17 @@ from .worker import Worker
 from .writer import NOBODY, LogWriter
 
 COMPRESS_OVER = 1024
-"""Bytes of a body from which on compressing is worth it."""
+"""Minimum body size, in bytes, at which compression is worthwhile."""
 LOOK = 1.0
-"""Seconds that a publisher waits for another look at a disk that does not mend itself."""
+"""Seconds that a publisher waits for a running commit before it rechecks a failed disk."""
 FORK = "fork"
-"""Why publishers wait at the gate while a fork waits for what they have published."""
+"""The flow control reason that blocks publishers while a fork waits for a commit."""
 
 
 class Committer:
-    """Has the log of one broker written in time. Thread-safe; nothing here is called under the
-    lock, but where it says so.
+    """The commit coordinator of one broker's log.
+
+    Thread-safe. Methods are called without the broker lock unless their docstring says otherwise.
     """
 
     def __init__(
@@ -44,7 +45,10 @@ class Committer:
         options: DurabilityOptions,
         now: Callable[[], float] = time.monotonic,
     ) -> None:
-        """`clock` has the broker of which this is the log; `now` gives seconds."""
+        """Create the journal, writer and compactor for an opened log.
+
+        `clock` refers to the model of the broker that owns the log. `now` returns seconds.
+        """
         over = COMPRESS_OVER if options.compress else None
         self.journal = Journal(storage.log, storage.state.next_place, self, clock, over)
         self.log = storage.log
@@ -53,23 +57,29 @@ class Committer:
         self.changed = self.writer.changed
         self.upkeep = Upkeep(self.writer, storage, options.segment_size, now)
         self.worker: Worker | None = None
-        """The thread that commits; None: whoever waits does."""
+        """The background commit thread. If `None`, threads that wait for a commit run it
+        themselves.
+        """
 
     @property
     def failed(self) -> bool:
-        """Whether the log could not be written the last time it was tried."""
+        """Whether the last attempt to write the log failed."""
         return self.writer.error is not None
 
-    # -- committing
+    # -- Committing
 
     def commit(self) -> bool:
-        """Commit what there is, unless somebody does already: then, and where nobody may, False.
+        """Commit the pending changes in this thread.
 
-        Never raises because it fails: `failed` says that something is wrong, publishers hear nack
-        and wait at the gate, and the next call tries again.
+        A write failure is not raised. Instead, `failed` becomes true, publishers receive a nack and
+        are blocked, and the next call retries.
+
+        Returns:
+            False if another thread is already committing, or if this process may not write the log.
         """
         writer = self.writer
-        # As `exclusively`, without what a context manager costs where every message is waited for.
+        # `exclusive_commit` inlined: a context manager is too slow when each message awaits a
+        # confirm.
         mine = False
         try:
             with self.lock:
@@ -82,15 +92,16 @@ class Committer:
                 writer.write()
         finally:
             if mine:
-                writer.busy = False  # at once: an interrupt may come while this waits for the lock
+                # Clear this first: a signal may interrupt the wait for the lock.
+                writer.busy = False
                 with self.lock:
                     self.changed.notify_all()
         return True
 
     def write_out(self) -> None:
-        """Give the operating system what has happened, so that it outlives this process.
+        """Write the pending changes to the operating system, so that they survive a process crash.
 
-        The disk gets it with the next commit, which also meets the errors: see `commit`.
+        The next commit does the fsync and handles any write error: see `commit`.
         """
         writer = self.writer
         if not (writer.busy or self.journal.has_work):
@@ -102,31 +113,35 @@ class Committer:
             if mine:
                 writer.write(later=True)
 
-    # -- the thread that does it
+    # -- The worker thread
 
     def start(self) -> None:
-        """Commit in a thread from now on. Raises RuntimeError when the system has none."""
+        """Start the background commit thread.
+
+        Raises:
+            RuntimeError: The system cannot start another thread.
+        """
         self.worker = Worker(self.writer, self.upkeep, self.writer.now)
 
     def stop(self) -> None:
-        """End the thread, if there is one. Not to be called under the lock."""
+        """Stop the background commit thread, if any. Must be called without the broker lock."""
         if self.worker is not None:
             self.worker.stop()
         self.worker = None
 
     def forked(self) -> None:
-        """In a forked child there is no thread."""
+        """Discard the worker in a forked child, which does not inherit the thread."""
         self.worker = None
 
     def has_work(self) -> None:
-        """There is something to write, or the first one in `Journal.confirms`."""
+        """Notify the worker of new data to write, or of the first entry in `Journal.confirms`."""
         if self.worker is not None:
             self.worker.has_work()
 
     def hasten(self) -> None:
-        """Have what there is committed soon, without waiting for it where there is a worker.
+        """Request an immediate commit, for callers that must not block, such as an event loop.
 
-        For whoever cannot wait in a thread, such as an event loop.
+        Returns at once if there is a worker thread. Otherwise commits in the calling thread.
         """
         with self.lock:
             if self.worker is not None:
@@ -135,47 +150,58 @@ class Committer:
         self.commit()
 
     def keep_up(self) -> None:
-        """Commit if so much waits for it that a publisher would have to wait, too.
+        """Commit if more data is pending than the amount at which publishers are blocked.
 
-        For who does not publish, but causes as much, or drops it.
+        This applies backpressure to work that writes or drops many messages without publishing
+        them.
         """
         waits = self.journal.size + self.journal.dropped_size
         if waits > BATCH and not self.failed and not self.commit():
             with self.writer.exclusively():
-                pass  # somebody has just committed: the next time it is this thread's turn
+                pass  # Another thread has just committed. This thread will commit next time.
 
-    # -- waiting for it
+    # -- Waiting for commits
 
     def assist(self) -> None:
-        """Commit in this thread if somebody waits for a commit and nobody commits.
+        """Commit in this thread if confirms are pending and no other thread is committing.
 
-        A thread that is going to wait saves both ways between threads (90 us of 380 measured).
+        Called by a thread that is about to wait for a confirm. Committing here avoids two thread
+        switches (90 us out of a measured 380 us).
         """
         if not self.journal.confirms:
             return
         if (self.writer.busy or not self.commit()) and self.worker is None:
-            with self.writer.exclusively() as mine:  # who commits just now does not do it again
+            # The thread that is committing now will not commit again.
+            with self.writer.exclusively() as mine:
                 if mine:
                     self.upkeep.commit()
 
     def make_room(self) -> None:
-        """Commit in this thread if nobody else will: a publisher waits for room.
+        """Commit in this thread on behalf of a blocked publisher, if no worker will do so.
 
-        Or is about to be refused: then the disk is asked whether that is still right.
+        If the publisher is about to be rejected because of a permanent disk error, retry the write
+        first to check that the error still applies.
         """
         writer = self.writer
         if writer.error is not None and not writer.gate.holds:
-            if not self.commit() and writer.busy:  # by who may have begun while it was bad
+            # That commit may have started before the disk recovered.
+            if not self.commit() and writer.busy:
                 self.changed.wait_for(lambda: not writer.busy, LOOK)
                 self.commit()
         elif self.worker is None and self.commit() and self.journal.has_work:
-            self.commit()  # the transient messages that the first one has spilled
+            self.commit()  # Write the transient messages that the first commit spilled.
 
     def wait(self, sync: bool = False) -> None:
-        """Return when everything reported so far is committed. May be called under the lock.
+        """Block until all changes reported so far are committed.
 
-        With `sync` when it is on the disk, whatever the policy. Raises InternalError when that
-        failed: it will be written once it can be; and in a forked child, which has no log.
+        May be called with the broker lock held.
+
+        Args:
+            sync: Also wait for an fsync, regardless of the sync policy.
+
+        Raises:
+            InternalError: The write failed (it will be retried), or this process is a forked child
+                and does not own the log.
         """
         writer = self.writer
         if writer.process not in {os.getpid(), NOBODY} and not self.failed:
@@ -193,14 +219,17 @@ class Committer:
                 self._commit_up_to(target, failures)
             else:
                 while writer.progress.turns < target and writer.progress.failures == failures:
-                    if self.worker is not None:  # it may end meanwhile
+                    if self.worker is not None:  # The worker may stop while this thread waits.
                         self.worker.hurry()
                     self.changed.wait()
             if writer.progress.failures != failures:
                 raise InternalError(writer.what_failed())
 
     def wait_alone(self) -> None:
-        """As `wait`, while publishers wait, too: without a pause they leave the lock to nobody."""
+        """Block publishers, then wait until all changes reported so far are committed.
+
+        Threads that publish continuously would otherwise starve this thread of the broker lock.
+        """
         with self.lock:
             self.writer.gate.shut(FORK, lambda: "the process is being forked")
             try:
@@ -209,18 +238,23 @@ class Committer:
                 self.writer.gate.open(FORK)
 
     def _commit_up_to(self, target: int, failures: int) -> None:
-        """Commit in this thread, after whoever does it now, until so many turns are done."""
+        """Commit in this thread, after any running commit, until the commit count reaches `target`.
+
+        Returns early if the failure count no longer equals `failures`.
+        """
         writer = self.writer
         while True:
             if not self.commit():
                 if not writer.busy:
-                    return  # it is closed
+                    return  # The log is closed.
                 self.changed.wait_for(lambda: not writer.busy)
             if writer.progress.turns >= target or writer.progress.failures != failures:
                 return
 
     def full(self) -> None:
-        """So much waits for the commit that publishers have to wait; called under the lock."""
+        """Block publishers because too much data awaits a commit. Called with the
+        broker lock held.
+        """
         self.writer.gate.shut(
             BEHIND, lambda: f"{self.journal.size} bytes wait for the log to be written"
         )

@@ -1,4 +1,7 @@
-"""A broker's log, from opening to closing. What `Broker(data=...)` has besides its model."""
+"""The life cycle of a broker's log: opening, snapshots, forks and closing.
+
+This is the part that `Broker(data=...)` adds to the in-memory model.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +35,7 @@ from .writer import NOBODY
 
 
 class Durability:
-    """The log of one broker, opened and in use."""
+    """The open log of one broker, with its directory lock, clock and committer."""
 
     def __init__(
         self,
@@ -41,9 +44,15 @@ class Durability:
         model: BrokerModel,
         lock: threading.RLock,
     ) -> None:
-        """Open the directory and fill `model` with what is there.
+        """Open the data directory and restore its contents into `model`.
 
-        Raises LogLocked, LogDamaged, LogVersionUnknown and OSError; the directory is free then.
+        If this fails, the directory lock is released.
+
+        Raises:
+            LogLocked: Another broker has the directory open.
+            LogCorrupt: The log is corrupt.
+            LogVersionUnknown: The log has a newer format.
+            OSError: The directory cannot be read or written.
         """
         self._directory: DirectoryLock | None = None
         files: FileSystem
@@ -69,10 +78,11 @@ class Durability:
         _close_with_children()
 
     def catch_up(self) -> None:
-        """Run what fell due while the log was closed; under the lock, before anybody else has it.
+        """Run the timers that came due while the log was closed.
 
-        What comes of it is committed meanwhile where it is much, so that it need not be held.
-        After a Ctrl-C nothing more is written, and the directory is free.
+        Called with the broker lock held, before any other thread can use the broker. Large amounts
+        of resulting changes are committed along the way to limit memory use. After a Ctrl-C,
+        nothing more is written and the directory lock is released.
         """
         model = self.clock.model
         now = model.now()
@@ -82,20 +92,23 @@ class Durability:
             while due:
                 try:
                     due = model.timers.run_next(now)
-                except Exception as error:  # noqa: BLE001 -- it is told, and runs again
+                except Exception as error:  # noqa: BLE001 -- logged, and the timer is retried
                     model.failed("what fell due while the log was closed is tried again: it", error)
                 self.committer.keep_up()
             on_failure.pop_all()
 
     def snapshot(self, path: str | bytes | os.PathLike[str]) -> None:
-        """Copy everything as it is now into a directory that is empty, or made here.
+        """Copy the current state of the log into an empty or new directory.
 
-        It appears in one step when it is whole. Commits wait only until everything to be copied is
-        open: files that the log deletes or rewrites meanwhile stay readable through that.
-        Raises FileExistsError when something is there, LogError when the log cannot be written, and
-        OSError.
+        The copy appears atomically once it is complete. Commits are only paused until all source
+        files are open; an open file stays readable even if compaction deletes or rewrites it.
+
+        Raises:
+            FileExistsError: The target directory is not empty.
+            LogError: The log is closed or cannot be written.
+            OSError: The copy failed.
         """
-        target = absolute(path).resolve()  # a link is not to be replaced
+        target = absolute(path).resolve()  # Do not replace a symlink.
         if target.exists() and any(target.iterdir()):
             raise FileExistsError(f"{target} is not empty: a snapshot needs a directory of its own")
         target.parent.mkdir(parents=True, exist_ok=True)
@@ -109,7 +122,7 @@ class Durability:
                 checkpoints.write(files, position, self._writer.log.identity, facts)
             try:
                 begun.replace(target)
-            except PermissionError:  # Windows replaces no directory, not even an empty one
+            except PermissionError:  # Windows cannot replace a directory, even an empty one.
                 if not target.exists():
                     raise
                 target.rmdir()
@@ -122,7 +135,11 @@ class Durability:
     def _open_segments(
         self, stack: ExitStack
     ) -> tuple[int, list[Fact], list[tuple[str, int, File]]]:
-        """Everything to be copied, as it is at one moment: a checkpoint, and the open segments."""
+        """Capture a checkpoint and open all segments at one consistent point in time.
+
+        Returns:
+            The checkpoint's position, its records, and the name, size and file of each segment.
+        """
         log = self._writer.log
         with self._writer.exclusively() as mine:
             taken = self.upkeep.write_and_capture() if mine else None
@@ -138,9 +155,9 @@ class Durability:
             return *taken, opened
 
     def forked(self) -> None:
-        """In a forked child: nothing is written, and the parent's files are given back.
+        """Stop writing in a forked child, and close the files inherited from the parent.
 
-        They would take room on the disk here after the parent has deleted them.
+        Open files would keep using disk space after the parent has deleted them.
         """
         _open.discard(self)
         self.committer.forked()
@@ -148,10 +165,14 @@ class Durability:
             self._writer.log.close()
 
     def close(self, *, at_exit: bool = False) -> None:
-        """Write what there is, and a checkpoint, and let go of the directory.
+        """Write the pending changes and a checkpoint, and release the directory.
 
-        Nothing is written afterwards, but `at_exit`: then threads may still use the broker.
-        Raises LogError if not everything could be written; the directory is free all the same.
+        Args:
+            at_exit: The interpreter is exiting. Other threads may still use the broker, so later
+                writes remain possible. Otherwise nothing is written after this call.
+
+        Raises:
+            LogError: Some changes could not be written. The directory is released anyway.
         """
         _open.discard(self)
         self.committer.stop()
@@ -163,7 +184,7 @@ class Durability:
                     finally:
                         if not at_exit:
                             self._writer.process = NOBODY
-                elif self._writer.failed:  # the worker gave up, and said why
+                elif self._writer.failed:  # The log was aborted, and the cause has been logged.
                     raise LogError(f"nothing more could be written: {self._writer.error}")
         finally:
             self._let_go()
@@ -194,31 +215,34 @@ class Durability:
 
 
 _open: weakref.WeakSet[Durability] = weakref.WeakSet()
-"""The logs that are in use."""
+"""The logs that are open in this process."""
 
 
 def _commit_all() -> None:
-    """Write what has happened before a fork: the parent may end at once, with `os._exit`, as that
-    of a program does that makes itself a daemon.
+    """Commit all open logs before a fork.
+
+    The parent may exit immediately afterwards with `os._exit`, as a daemonizing program does.
     """
     for each in list(_open):
-        with suppress(InternalError):  # publishers hear of it
+        with suppress(InternalError):  # The failure is reported to publishers.
             each.committer.wait_alone()
 
 
-if hasattr(os, "register_at_fork"):  # not where there is no fork
+if hasattr(os, "register_at_fork"):  # Not available on systems without fork.
     os.register_at_fork(before=_commit_all)
 
 
 @atexit.register
 def _close_all() -> None:
-    """A program that ends without closing its brokers loses nothing by that."""
+    """Close all open logs at exit, so that a program that never closes its brokers
+    loses no data.
+    """
     for each in list(_open):
         try:
             each.close(at_exit=True)
         except (LogError, OSError):
             pass
-        except Exception as error:  # noqa: BLE001 -- it is told, and the others are closed, too
+        except Exception as error:  # noqa: BLE001 -- logged; the remaining logs must be closed
             each.clock.model.failed("closing a log at the end of the program", error)
 
 
@@ -226,10 +250,12 @@ _finalizers: list[Any] = []
 
 
 def _close_with_children() -> None:
-    """`multiprocessing`, and `billiard` for Celery, end their children without what `atexit` calls,
-    but not without this.
+    """Close open logs when a child process of `multiprocessing` or Celery's `billiard` exits.
+
+    These children skip `atexit` handlers, but they do run their own package's finalizers.
     """
-    if any(each.still_active() for each in _finalizers):  # none is in a child that has just begun
+    # In a new child process, none of them is active.
+    if any(each.still_active() for each in _finalizers):
         return
     utils = (sys.modules.get(f"{package}.util") for package in ("multiprocessing", "billiard"))
     _finalizers[:] = [util.Finalize(None, _close_all, exitpriority=0) for util in utils if util]

@@ -1,7 +1,10 @@
-"""How a log is written, as `Broker` is told: what `fsync` means, and what may be set besides.
+"""The `Broker` options that control how the log is written.
 
-`always`: before anything is confirmed. `interval:100ms`: that often, and confirms do not wait.
-`never`: when the log has to for itself, and confirms do not wait.
+The `fsync` option has three forms:
+
+- `always`: fsync before sending a confirm.
+- `interval:100ms`: fsync at this interval. Confirms do not wait for it.
+- `never`: fsync only when the log itself requires it. Confirms do not wait for it.
 """
 
 from __future__ import annotations
@@ -14,15 +17,19 @@ from ..segments.log import SEGMENT_SIZE
 
 @dataclass(frozen=True, slots=True)
 class SyncPolicy:
-    """When to sync. Unchanging."""
+    """An immutable policy that determines when the log is synced to disk."""
 
     always: bool = True
     interval: float | None = None
-    """Seconds between two syncs, None where time does not decide."""
+    """Seconds between fsyncs, or `None` if the policy is not time-based."""
 
     @classmethod
     def parse(cls, text: str) -> SyncPolicy:
-        """From "always", "interval:100ms" or "never". Raises ValueError that names the value."""
+        """Parse "always", "never" or an interval such as "interval:100ms".
+
+        Raises:
+            ValueError: The string has none of these forms.
+        """
         if text == "always":
             return cls()
         if text == "never":
@@ -40,7 +47,7 @@ class SyncPolicy:
 
 @dataclass(frozen=True, slots=True)
 class DurabilityOptions:
-    """How a broker keeps what has to outlive it. Raises ValueError that names what is invalid."""
+    """A broker's storage options. The constructor raises `ValueError` for an invalid value."""
 
     fsync: str = "always"
     compress: str | None = None

@@ -1,6 +1,6 @@
-"""What keeps a log small: checkpoints, deleting segments nobody needs, rewriting sparse ones.
+"""Compaction: writes checkpoints, deletes unused segments and rewrites mostly unused ones.
 
-Done by the one who commits, between commits, a slice at a time.
+The committing thread does this work between commits, one slice at a time.
 """
 
 from __future__ import annotations
@@ -24,33 +24,41 @@ from ..segments.space import Sizes, room_of
 from .writer import LogWriter
 
 RATE = 32 << 20
-"""Bytes per second that rewriting copies at the most, while the log is not too large."""
+"""Maximum rewrite rate, in bytes per second, while the log is within its size target."""
 AT_ONCE = 4 << 20
-"""Bytes that are copied between two commits when it is: as much as a commit can write."""
+"""Bytes rewritten between two commits while the log is too large. Equals the maximum batch size."""
 ENCODED_AT_ONCE = 2000
-"""Records in the batch of a checkpoint, which is encoded under the lock: more are written first."""
+"""Maximum number of records in a checkpoint's batch, which is encoded with the broker lock held.
+
+A larger batch is committed separately first.
+"""
 PAUSE = 0.05
-"""Seconds between two looks at the segments, at the least."""
+"""Minimum time between two compaction runs, in seconds."""
 RETRY = 1.0
-"""Seconds after which upkeep that failed is tried again."""
+"""Seconds before failed compaction is retried."""
 
 logger = logging.getLogger("minibroker.log")
 
 
 class Upkeep:
-    """Checkpoints and space of one log. All but what says otherwise is for the one who commits."""
+    """The checkpoint writer and space reclaimer of one log.
+
+    Only the committing thread may use it, unless a docstring says otherwise.
+    """
 
     def __init__(
         self, writer: LogWriter, storage: OpenedLog, segment_size: int, now: Callable[[], float]
     ) -> None:
-        """`segment_size` is how large segments may be where the disk has room for many."""
+        """Initialize the compactor. `segment_size` is an upper limit; a small disk gets smaller
+        segments.
+        """
         self.writer = writer
         self.log = writer.log
         self.files = writer.log.files
         self.segment_size = segment_size
         self.now = now
         self.checkpoint = storage.checkpoint
-        """The position of the last checkpoint."""
+        """The position of the latest checkpoint."""
         self._checkpoint_size = storage.checkpoint_size
         self._checkpoint_due = 0
         self._set_due()
@@ -59,21 +67,22 @@ class Upkeep:
         self._next_step = 0.0
         self._next_relief = 0.0
         self._seen = -1
-        """How many commits there had been when it was looked at the last time."""
+        """The number of fsyncs at the time of the last compaction run."""
         self._deletable: list[str] = []
         self._told: set[str] = set()
-        """What was logged as failing since the last checkpoint: it is tried again and again."""
+        """The warnings logged since the last checkpoint, so that retries do not repeat them."""
 
-    # -- checkpoints
+    # -- Checkpoints
 
     def _set_due(self) -> None:
-        # In proportion to its size, so that what checkpoints cost stays a part of what is written.
+        # The interval grows with the checkpoint's size, which keeps checkpoints a bounded fraction
+        # of all writes.
         self._checkpoint_due = self.checkpoint + max(
             self.log.segment_size, 2 * self._checkpoint_size
         )
 
     def commit(self) -> None:
-        """Write the next batch, and a checkpoint behind it if one is due; then look after space."""
+        """Write the next batch, write a checkpoint if one is due, and then compact the log."""
         self.attempt(self._commit)
 
     def _commit(self) -> None:
@@ -85,7 +94,10 @@ class Upkeep:
             self.tidy()
 
     def attempt(self, work: Callable[[], None]) -> None:
-        """Do some upkeep. If that fails it is told, and tried again: the log does without."""
+        """Run a compaction task. If it fails, log a warning and retry later.
+
+        The log keeps working without compaction.
+        """
         try:
             work()
         except Exception as error:
@@ -96,17 +108,18 @@ class Upkeep:
             self._tell("the log is not kept small for now: %s", error)
 
     def make_checkpoint(self) -> None:
-        """Write a batch, and a checkpoint of what the log amounts to with it.
+        """Commit a batch and write a checkpoint of the resulting state.
 
-        A disk that does not take it is not an error: the old one and the log after it say the
-        same, and it is tried again.
+        A disk error is logged, not raised, and the checkpoint is retried later: the previous
+        checkpoint and the records after it describe the same state.
         """
         taken = self.write_and_capture()
         if taken is None:
             return
         position, facts = taken
         try:
-            self.log.roll()  # so that all of what is behind the checkpoint can be given up
+            # Start a new segment, so that all segments before the checkpoint can be reclaimed.
+            self.log.roll()
             older = checkpoints.find(self.files)
             size = checkpoints.write(self.files, position, self.log.identity, facts)
         except OSError as error:
@@ -115,14 +128,18 @@ class Upkeep:
             return
         self._told.clear()
         self.checkpoint, self._checkpoint_size = position, size
-        # Others may have taken room since, or given it back.
+        # Other programs may have used or freed disk space in the meantime.
         self.log.segment_size = Sizes.suiting(room_of(self.files), self.segment_size).segment
         self._set_due()
         kept = checkpoints.checkpoint_name(position)
         self._delete(name for name in older if name != kept)
 
     def write_and_capture(self) -> tuple[int, list[Fact]] | None:
-        """Commit, and give what the log amounts to, up to which position; None: it failed."""
+        """Commit, and capture the broker's state at that commit.
+
+        Returns:
+            The log position and the records of a checkpoint, or `None` if the commit failed.
+        """
         facts: list[Iterable[Fact]] = []
         wrong: list[Exception] = []
         if len(self.writer.journal.items) > ENCODED_AT_ONCE:
@@ -139,7 +156,7 @@ class Upkeep:
             except Exception as error:
                 if raised_by_signal_handler(error):
                     raise
-                wrong.append(error)  # the batch is written all the same
+                wrong.append(error)  # The batch must still be written.
 
         self.writer.write(sync=True, captured=captured)
         if self.writer.failed:
@@ -149,7 +166,9 @@ class Upkeep:
         return self.log.end, [*chain(*facts)]
 
     def _postpone(self) -> None:
-        """No checkpoint for now: the last one and the log behind it say the same."""
+        """Delay the next checkpoint. The previous one and the records after it describe the same
+        state.
+        """
         self._checkpoint_due = self.log.end + self.log.segment_size // 4
 
     def _tell(self, what: str, error: Exception) -> None:
@@ -158,10 +177,10 @@ class Upkeep:
             expected = isinstance(error, OSError | LogDamaged)
             logger.warning(what, reason_of(error), exc_info=None if expected else error)
 
-    # -- space
+    # -- Reclaiming space
 
     def _needs_room(self) -> bool:
-        """Whether the disk is full: a checkpoint now may let segments be deleted."""
+        """Return whether the disk is full and a checkpoint might allow segments to be deleted."""
         if self.writer.reserve.held or self.now() < self._next_relief:
             return False
         self._next_relief = self.now() + RETRY
@@ -169,7 +188,9 @@ class Upkeep:
 
     @property
     def due(self) -> float | None:
-        """Seconds until there is something to do; None: nothing is known of. Under the lock."""
+        """Seconds until compaction is due, or `None` if no work is known. Requires the
+        broker lock.
+        """
         if self.writer.failed:
             return None
         if self.log.end >= self._checkpoint_due:
@@ -184,7 +205,7 @@ class Upkeep:
         return taken > 2 * self.log.weight + 2 * self.log.segment_size
 
     def tidy(self) -> None:
-        """Delete what nobody needs, and rewrite a slice of what hardly anybody needs."""
+        """Delete unused segments, and rewrite a slice of the mostly unused ones."""
         if self.now() < self._next_step:
             return
         self._seen = self.writer.progress.syncs
@@ -195,13 +216,14 @@ class Upkeep:
             if not size:
                 break
             copied += size
-        # While it is too large, and something can be done about it, space goes before pace.
+        # Ignore the rate limit while the log is too large and rewriting makes progress.
         hurries = copied and self._is_too_large
         pause = 0 if hurries else max(copied / RATE, PAUSE)
-        self._next_step = max(self._next_step, self.now() + pause)  # what failed waits longer
+        # Keep the longer delay after a failure.
+        self._next_step = max(self._next_step, self.now() + pause)
 
     def finish(self) -> None:
-        """What is left to do of it when the broker closes; then give up what is half done."""
+        """Do the final compaction when the broker closes, and discard any unfinished rewrite."""
         self._delete_dead()
         while self._is_too_large and self._step():
             pass
@@ -226,7 +248,7 @@ class Upkeep:
         self._deletable = kept
 
     def _step(self) -> int:
-        """Rewrite a slice; how many bytes, 0 if there is nothing to do."""
+        """Rewrite one slice. Return the number of bytes copied, or 0 if there is nothing to do."""
         try:
             if self._rewrite is None and not self._begin_rewrite():
                 return 0
@@ -240,12 +262,12 @@ class Upkeep:
 
     def _begin_rewrite(self) -> bool:
         with self.writer.lock:
-            # On a full disk there is only the room that was kept free for this.
+            # On a full disk, only the space from the disk reserve is available.
             most = None if self.writer.reserve.held else self.writer.reserve.size // 2
             old = worth_rewriting(self.log, self.checkpoint, most)
         if not old:
             return False
-        # What was settled and is not on the disk yet is needed, should the power fail.
+        # Sync first: after a power failure, messages whose acks were not on disk are needed again.
         self.writer.write(sync=True)
         if self.writer.failed:
             return False
@@ -270,7 +292,7 @@ class Upkeep:
         self.close()
 
     def close(self) -> None:
-        """Give up what is half done: nothing of it is in use."""
+        """Discard any unfinished rewrite. The log does not refer to its temporary file yet."""
         rewrite, self._rewrite = self._rewrite, None
         if rewrite is not None:
             self._steps.close()

@@ -1,6 +1,6 @@
-"""The thread that commits: when there is work, when the policy wants a sync, when space is due.
+"""The background thread that runs commits, periodic fsyncs and compaction.
 
-It ends with its broker.
+The thread stops when its broker closes.
 """
 
 from __future__ import annotations
@@ -12,18 +12,25 @@ from .upkeep import Upkeep
 from .writer import LogWriter
 
 LINGER = 0.005
-"""Seconds before a commit that a publisher wants: it does that itself if it waits."""
+"""Seconds before a commit that confirms are pending on. A waiting publisher commits
+sooner itself.
+"""
 LAZY = 0.02
-"""Seconds before a commit that nobody waits for, such as of acks: the next one takes them along."""
+"""Seconds before a commit with no pending confirms, such as acks alone, so that it can
+be batched.
+"""
 RECENT = 0.5
-"""Seconds after work in which the thread looks for more by itself."""
+"""Seconds after the last work during which the thread polls instead of waiting to be notified."""
 RETRY = 0.2
-"""Seconds before writing is tried again after it failed."""
+"""Seconds before a failed write is retried."""
 ASLEEP, DOZING, AWAKE = 0, 1, 2
 
 
 class Worker:
-    """Commits in a thread of its own. Made under no lock; `stop` ends it."""
+    """A thread that commits in the background.
+
+    The constructor starts the thread and is called without the broker lock. `stop` ends it.
+    """
 
     def __init__(self, writer: LogWriter, upkeep: Upkeep, now: Callable[[], float]) -> None:
         self.writer = writer
@@ -34,31 +41,31 @@ class Worker:
         self._stopping = False
         self._hurried = False
         self._busy_at = now()
-        """When there was work the last time."""
+        """The time at which the thread last had work."""
         self._batch = -1
         self._due: float | None = None
-        """When the work that is waiting has to be committed."""
+        """The deadline for committing the pending changes."""
         self._thread = threading.Thread(target=self._run, name="minibroker-log", daemon=True)
         self._thread.start()
 
-    # -- called under the lock
+    # -- Called with the broker lock held
 
     def has_work(self) -> None:
-        """There is work. A thread that will wake up soon enough anyway is left alone."""
+        """Wake the thread for new work, unless it will wake up soon enough anyway."""
         wanted = AWAKE if self.writer.journal.confirms else DOZING
         if self._state < wanted:
             self._state = wanted
             self._woken.notify()
 
     def hurry(self) -> None:
-        """Commit at once."""
+        """Make the thread commit without delay."""
         self._hurried = True
         self._woken.notify()
 
-    # -- the thread
+    # -- The thread
 
     def stop(self) -> None:
-        """End the thread, and wait until it has ended. Not to be called under the lock."""
+        """Stop the thread and wait for it to exit. Must be called without the broker lock."""
         with self.writer.lock:
             self._stopping = True
             self._woken.notify()
@@ -71,11 +78,11 @@ class Worker:
                 with self.writer.exclusively() as mine:
                     if mine:
                         self.upkeep.commit()
-        except BaseException as error:  # noqa: BLE001 -- it is told there; nobody else would commit
+        except BaseException as error:  # noqa: BLE001 -- logged by the writer; commits end here
             self.writer.give_up(error)
 
     def _wait(self) -> bool:
-        """Wait until it is time to commit; False: it is time to end."""
+        """Block until a commit is due. Return False if the thread should exit instead."""
         with self.writer.lock:
             while not self._stopping:
                 delay = self._delay()
@@ -88,7 +95,7 @@ class Worker:
             return not self._stopping
 
     def _delay(self) -> float | None:
-        """Seconds until there is something to do, None if nothing is known of yet."""
+        """Return the seconds until work is due, or `None` if no work is known."""
         writer, journal = self.writer, self.writer.journal
         if writer.busy:
             self._state = AWAKE
@@ -104,13 +111,15 @@ class Worker:
         if self._due is not None:
             self._busy_at, self._due = self.now(), None
         if self.now() - self._busy_at < RECENT:
-            self._state = AWAKE  # the next publisher need not wake it, which takes him 50 us
+            self._state = AWAKE  # Saves the next publisher the 50 us that waking the thread takes.
             return LINGER
         self._state = ASLEEP
         return due
 
     def _until(self, seconds: float, state: int) -> float:
-        """Seconds that are left of so many since this batch was seen first."""
+        """Enter `state`, and return the remainder of a delay that began when this batch was first
+        seen.
+        """
         self._state = state
         now, batch = self.now(), self.writer.progress.taken
         if self._due is None or self._batch != batch:

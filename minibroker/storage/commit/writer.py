@@ -1,7 +1,7 @@
-"""Writing batches: what the journal has goes into the log, is synced, and is confirmed.
+"""The batch writer: appends the journal's pending changes to the log, syncs, and sends confirms.
 
-One thread at a time writes, without the broker's lock while the disk works. Everything that happens
-meanwhile is the next batch. Which thread that is, and when, is for `committer` to say.
+Only one thread writes at a time, and it releases the broker lock during disk I/O. Changes made in
+the meantime form the next batch. `Committer` decides which thread writes, and when.
 """
 
 from __future__ import annotations
@@ -33,34 +33,40 @@ LASTING = {
     *(errno.EROFS, errno.EACCES, errno.EPERM, errno.ENOENT, errno.ENOTDIR),
     *(errno.ENODEV, errno.ENXIO, errno.ESTALE),
 }
-"""Errors that do not pass unless somebody does something: publishers do not wait for that."""
+"""Errors that need an operator's intervention. Publishers are rejected instead of blocked."""
 UNSYNCED = 8 << 20
-"""Bytes that a log is behind the disk at the most, whatever the policy: they are held in memory to
-be written again should the sync fail."""
+"""Maximum number of unsynced bytes, regardless of the sync policy.
+
+They are kept in memory so that they can be written again if the fsync fails.
+"""
 BATCHES = 1000
-"""The same, in batches: one that was written out for a single message is small."""
+"""Maximum number of unsynced batches. A batch that was written for a single message is small."""
 DROPPED = 32 << 20
-"""The same, in bytes of messages that are done with: of a backlog far more than what says so."""
+"""Maximum size, in bytes, of settled messages that are kept in memory until the next fsync.
+
+When a backlog is drained, the messages are much larger than the records that settle them.
+"""
 NOBODY = -1
-"""Who may write a log that is closed or given up."""
+"""The `owner_pid` of a log that is closed or aborted: no process may write it."""
 logger = logging.getLogger("minibroker.log")
 
 
 @dataclass(slots=True)
 class Progress:
-    """How often something happened so far."""
+    """Counters of a writer's batches, commits, fsyncs and failures."""
 
     taken: int = 0
-    """Batches taken out of the journal."""
+    """The number of batches taken from the journal."""
     turns: int = 0
-    """Writes that succeeded, with the sync that the policy wants."""
+    """The number of successful writes, each including any fsync that the policy requires."""
     syncs: int = 0
     failures: int = 0
 
 
 class LogWriter:
-    """Writes the batches of one journal. Thread-safe; nothing here is called under the lock, but
-    where it says so.
+    """The writer of one journal's batches.
+
+    Thread-safe. Methods are called without the broker lock unless their docstring says otherwise.
     """
 
     def __init__(
@@ -71,7 +77,7 @@ class LogWriter:
         policy: SyncPolicy,
         now: Callable[[], float],
     ) -> None:
-        """`now` gives seconds."""
+        """Initialize the writer. `now` returns the time in seconds."""
         self.journal = journal
         self.log = journal.log
         self.model = journal.clock.model
@@ -79,30 +85,32 @@ class LogWriter:
         self.lock = lock
         self.policy = policy
         self.reserve = reserve
-        """While it is not held the disk is full: what happens is written, publishers wait."""
+        """The disk reserve. While it is released, the disk is full: publishers are blocked, but
+        other changes are still written.
+        """
         self.now = now
         self.changed = threading.Condition(lock)
-        """Told when a commit has ended, and when none will follow."""
+        """Notified when a commit ends, and when the log is aborted."""
         self.busy = False
-        """Whether somebody commits."""
+        """Whether a thread is committing."""
         self.error: OSError | None = None
-        """Why the log could not be written the last time it was tried."""
+        """The error from the last write attempt, or `None` if it succeeded."""
         self.ended = False
-        """Whether it will never be written again."""
+        """Whether the log has failed permanently and will not be written again."""
         self.synced_at = now()
-        """When the log was synced, in seconds of `now`."""
+        """The time of the last fsync, as returned by `now`."""
         self._unsynced: list[Batch] = []
         self._dropped = 0
-        """Bytes of the messages that these are done with, about."""
+        """The approximate size, in bytes, of the messages settled by the unsynced batches."""
         self._answered = 0
-        """How many of them are known to have no publisher who waits."""
+        """The number of unsynced batches that are known to have no pending confirms."""
         self.progress = Progress()
         self.sync_asked = False
-        """Whether somebody waits for a sync, whatever the policy."""
+        """Whether a thread is waiting for an fsync, regardless of the sync policy."""
         self.owing = False
-        """Whether something was written out that the policy wants to be synced."""
+        """Whether data was written without the fsync that the policy requires."""
         self.process = os.getpid()
-        """The only process that may write, or `NOBODY`."""
+        """The ID of the only process that may write the log, or `NO_PROCESS`."""
         self.outage = Outage(
             logger,
             "the log cannot be written, publishers have to wait: %s",
@@ -112,12 +120,17 @@ class LogWriter:
 
     @property
     def failed(self) -> bool:
-        """Whether the log could not be written the last time it was tried."""
+        """Whether the last attempt to write the log failed."""
         return self.error is not None
 
     @contextmanager
     def exclusively(self) -> Iterator[bool]:
-        """Be the one who commits, for a while; False: nobody commits any more, or not here."""
+        """Wait for any running commit, then make this thread the committing thread.
+
+        Yields:
+            False if this process may not write the log, because the log is closed or aborted, or
+            because the process is a forked child.
+        """
         mine = False
         try:
             with self.lock:
@@ -138,11 +151,15 @@ class LogWriter:
         *,
         later: bool = False,
     ) -> None:
-        """Write the next batch, and sync if the policy wants that, or `sync`; for the one who
-        commits. `captured` is called under the lock at the moment that the batch is taken. With
-        `later` the sync is left to the next commit, if nobody waits for it.
+        """Write the next batch, and fsync if the policy requires it.
 
-        What is no fault of the disk ends the log: see `give_up`.
+        Only the committing thread may call this. Any error other than a disk error aborts the log:
+        see `abort`.
+
+        Args:
+            sync: Fsync regardless of the policy.
+            on_batch_taken: Called with the broker lock held, at the moment the batch is taken.
+            defer_sync: Leave the fsync to the next commit, unless a thread is waiting for it.
         """
         try:
             self._write(sync, captured, later)
@@ -170,7 +187,7 @@ class LogWriter:
                 self.log.sync()
         except BaseException as error:
             if not isinstance(error, OSError) or raised_by_signal_handler(error):
-                # Such as an interrupt from the keyboard: the next one who commits does this again.
+                # For example a KeyboardInterrupt. The next commit repeats this one.
                 self.error = InterruptedError("a commit was interrupted")
                 self.sync_asked = True
                 raise
@@ -187,16 +204,18 @@ class LogWriter:
     def _take(
         self, sync: bool, captured: Callable[[], None] | None
     ) -> tuple[bool, Batch | None] | None:
-        """Whether to sync, and the next batch, if there is one.
+        """Take the next batch from the journal.
 
-        None: a transaction is carried out in part, and a batch has all of it or nothing.
+        Returns:
+            Whether to fsync, and the batch if there is one. `None` if a transaction is only partly
+            applied, because a batch must contain all of a transaction or none of it.
         """
         with self.lock:
             if self.model.commits.begun:
                 return None
-            # What is asked for from here on is for the next one: this batch may not have it.
+            # Later sync requests apply to the next commit: this batch may lack their changes.
             sync, self.sync_asked = sync or self.sync_asked, False
-            # After a failure nothing new is taken; what an interrupt has left is.
+            # After a failure, take no new batch. A batch left by an interrupt is taken again.
             if self.failed and self.journal.taken is None:
                 return sync, None
             batch: Batch | None = None
@@ -207,38 +226,47 @@ class LogWriter:
             self.gate.open(BEHIND)
             if captured is not None:
                 if batch is not None:
-                    self.journal.encode(batch)  # what is captured are positions
+                    self.journal.encode(batch)  # The callback needs the messages' positions.
                 captured()
             return sync, batch
 
     def _append(self, batch: Batch) -> None:
-        """Put a batch into the log. Raises OSError; the log has it all the same."""
+        """Append a batch to the log.
+
+        Raises:
+            OSError: The write failed. The log keeps the batch in memory and retries it on the next
+                sync.
+        """
         if not batch.position:
             self.journal.encode(batch)
         try:
             if batch.parts:
                 self.log.append(batch.parts)
         finally:
-            # Here again there is no call: an interrupt comes before it, and the batch is taken
-            # again, or after it.
+            # This block makes no calls, so a signal cannot interrupt it. An interrupt comes either
+            # before it, and the batch is taken again, or after it.
             if not batch.parts or self.log.end != batch.position:
                 if batch.parts or batch.queues or batch.confirms:
                     self._unsynced += [batch]
                 self.journal.taken = None
 
     def _is_awaited(self, batch: Batch | None) -> bool:
-        """Whether somebody waits for the disk to have everything, or the log cannot go on so."""
+        """Return whether the fsync cannot be deferred: a thread waits for it, or the
+        log needs it.
+        """
         if self.sync_asked or (batch is not None and batch.confirms):
             return True
         return self.failed or self.log.broken or self._is_far_behind()
 
     def _is_far_behind(self) -> bool:
-        """Whether too much is held in memory until the disk has it."""
+        """Return whether the data held in memory until the next fsync has reached a limit."""
         many = len(self._unsynced) >= BATCHES or self._dropped >= DROPPED
         return many or self.log.unsynced >= UNSYNCED
 
     def _written_into_reserve(self, error: OSError) -> bool:
-        """The disk is full: whether it can be written into the room that was kept for that."""
+        """If the disk is full, release the disk reserve and retry. Return whether
+        that succeeded.
+        """
         if error.errno not in FULL or not self.reserve.held:
             return False
         try:
@@ -250,9 +278,12 @@ class LogWriter:
         return True
 
     def healed(self) -> bool:
-        """Whether nothing is wrong, after trying again what failed; for the one who commits."""
+        """Retry a failed write, if any, and return whether the log is healthy.
+
+        Only the committing thread may call this.
+        """
         if self.failed:
-            self.write()  # what failed, and nothing else
+            self.write()  # Writes only the data that failed.
         return not self.failed
 
     def _has_to_sync(self) -> bool:
@@ -267,16 +298,22 @@ class LogWriter:
 
     @property
     def sync_due(self) -> float | None:
-        """Seconds until the policy or the memory limit wants a sync; None: neither does."""
+        """Seconds until the policy or a memory alarm requires an fsync, or `None` if
+        neither does.
+        """
         alarm = self.model.alarm
         if alarm is not None and alarm.on and self.log.unsynced:
-            return 0  # only what is on the disk leaves the memory
+            return 0  # Messages can only be paged out once they are on disk.
         if self.policy.interval is None or not self.log.unsynced:
             return None
         return max(0.0, self.synced_at + self.policy.interval - self.now())
 
     def _written(self, batch: Batch | None, later: bool = False) -> list[BaseQueue]:
-        """A batch is written. Returns the queues of which more can be held on the disk alone."""
+        """Send confirms and update the accounting after a successful write.
+
+        Returns:
+            The queues that still have more entries to page out.
+        """
         self.owing = later and self._has_to_sync()
         if self.owing:
             return []
@@ -285,9 +322,9 @@ class LogWriter:
         self.tell_low()
         if batch is not None:
             _answer(batch.confirms, ok=True)
-        if not later:  # else nobody waits
+        if not later:  # A deferred sync implies that no confirms are pending.
             for each in self._unsynced[self._answered :]:
-                _answer(each.confirms, ok=True)  # those whose commit was interrupted
+                _answer(each.confirms, ok=True)  # Confirms whose commit was interrupted.
             self._answered = len(self._unsynced)
         if self.log.unsynced:
             return []
@@ -303,7 +340,9 @@ class LogWriter:
         return not queue.deleted and queue.page_out(self.log.synced)
 
     def tell_low(self) -> None:
-        """Let publishers wait while the disk is full, and no longer. Under the lock."""
+        """Block publishers if the disk is full, and unblock them if not. Requires the
+        broker lock.
+        """
         if self.reserve.held:
             self.gate.open(DISK)
         else:
@@ -317,13 +356,13 @@ class LogWriter:
         self.gate.shut(DISK, self.what_failed, lasting=self.ended or error.errno in LASTING)
 
     def give_up(self, error: BaseException) -> None:
-        """Commit nothing any more: something is wrong that is no fault of the disk.
+        """Stop committing permanently, after an error that was not caused by the disk.
 
-        Publishers are refused from now on; consumers go on with what there is.
+        From now on publishers are rejected. Consumers continue to receive the remaining messages.
         """
         if self.ended:
             return
-        with suppress(Exception):  # a handler of the application's
+        with suppress(Exception):  # An application's logging handler may raise.
             logger.error("the log cannot be written any more", exc_info=error)
         with self.lock:
             self.ended = True
@@ -337,7 +376,9 @@ class LogWriter:
             self.changed.notify_all()
 
     def what_failed(self) -> str:
-        """Why the log cannot be written, for publishers and whoever waits."""
+        """Return the reason why the log cannot be written, as a message for publishers
+        and waiters.
+        """
         reason = None if self.error is None else reason_of(self.error)
         if self.ended:
             return f"the log cannot be written until the broker is opened again: {reason}"
@@ -345,9 +386,9 @@ class LogWriter:
 
 
 def _account(log: Log, batch: Batch) -> None:
-    """Tell the segments how many places need them, now that a batch is on the disk.
+    """Update the segments' live entry and byte counts for a batch that is now on disk.
 
-    Once, though an interrupt may come between two of them, and this is called again.
+    Each change is applied exactly once, even if the function is interrupted and called again.
     """
     if batch.changes is None:
         batch.changes = list(_changes(log, batch))
@@ -360,7 +401,7 @@ def _account(log: Log, batch: Batch) -> None:
 
 
 def _changes(log: Log, batch: Batch) -> Iterator[tuple[Segment, int, int]]:
-    """How many places more need each segment, or fewer, and how many bytes."""
+    """Yield each segment that a batch affects, with the change in its live entries and bytes."""
     if batch.entries:
         yield log.find(batch.position), batch.entries, batch.weight
     for page in batch.dropped_pages:
@@ -368,7 +409,7 @@ def _changes(log: Log, batch: Batch) -> Iterator[tuple[Segment, int, int]]:
     segment: Segment | None = None
     start = end = entries = weight = 0
     for message in batch.dropped:
-        # Nearly always in the segment of the one before: what is dropped came in order.
+        # Messages are usually settled in order, so the segment rarely changes.
         if not start <= message.position < end:
             if segment is not None:
                 yield segment, -entries, -weight
@@ -381,7 +422,9 @@ def _changes(log: Log, batch: Batch) -> Iterator[tuple[Segment, int, int]]:
 
 
 def _answer(confirms: dict[Channel | Commit, int], ok: bool) -> None:
-    """Tell publishers what became of their messages, once."""
+    """Ack or nack the pending publishes, and clear `confirms` so that each is
+    answered only once.
+    """
     for each, tag in confirms.items():
         each.answer(tag, ok)
     confirms.clear()

@@ -1,9 +1,10 @@
-"""Looking at a log that no broker has open: whether it is whole, what is in it, and repairing it.
+"""Offline inspection and repair of a log that no broker has open.
 
-`check`, `dump` and `repair` are the three commands, without printing. They read what a broker would
-refuse: `scanner` goes on behind damage, `salvage` makes a state of what is whole, `consistency`
-makes that fit together, and `entries` looks each message up. `rebuild` writes the new log of a
-repair, and `directory` is where all this happens on a disk.
+`check`, `dump` and `repair` implement the `minibroker log` commands, without the printing. They can
+read logs that a broker would reject: `scanner` skips over corrupt data, `salvage` builds a state
+from the intact records, `consistency` removes dangling references from that state, and `entries`
+looks up each entry's message. `rebuild` writes the new log for a repair, and `directory` gives
+access to the data directory on disk.
 """
 
 from __future__ import annotations

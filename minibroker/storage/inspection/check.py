@@ -1,6 +1,6 @@
-"""Whether a log is whole: every byte that means something is looked at, and every entry looked up.
+"""Read-only integrity check of a log: verifies every meaningful byte and looks up every entry.
 
-A log of which this finds nothing to say is one that a broker opens. Changes nothing.
+A broker can open any log in which this check finds no problems.
 """
 
 from __future__ import annotations
@@ -28,26 +28,26 @@ from .scanner import Problem
 
 @dataclass(slots=True)
 class Report:
-    """What was found in a directory."""
+    """The result of checking a data directory."""
 
     problems: list[Problem]
-    """What is damaged; nothing in a log that is whole."""
+    """The corruption that was found. Empty if the log is intact."""
     segments: int
     size: int
-    """Bytes of the segments."""
+    """The total size of the segments, in bytes."""
     records: int
     queues: int
     messages: int
-    """Entries in queues, and messages that exchanges hold."""
+    """The number of queue entries, plus the messages held by delayed exchanges."""
     checkpoint: str | None
-    """The file of the newest checkpoint."""
+    """The file name of the newest checkpoint."""
     torn: tuple[str, int] | None
-    """File and offset of a write that was never finished, which is no damage."""
+    """The file and offset of a torn write. A torn write is not corruption."""
     left_over: list[str]
-    """Files that are not needed any more, which is none either."""
+    """Files that are no longer needed. These are not corruption either."""
 
     def summary(self) -> Iterator[str]:
-        """What was found, besides damage, in lines."""
+        """Yield the lines of a summary of the log, excluding `problems`."""
         yield f"segments: {self.segments}, bytes: {self.size}, records: {self.records}"
         yield f"queues: {self.queues}, messages: {self.messages}"
         yield f"newest checkpoint: {self.checkpoint or 'none'}"
@@ -62,7 +62,12 @@ class Report:
 
 
 def check(files: FileSystem) -> Report:
-    """Look at a directory that nobody has open. Raises LogVersionUnknown and OSError."""
+    """Check the integrity of a data directory that no broker has open.
+
+    Raises:
+        LogVersionUnknown: The log has a newer format.
+        OSError: A file cannot be read.
+    """
     names = checkpoint.find(files)
     found = salvage(files, names[0] if names else None)
     recovery = found.scanner.recovery
@@ -78,7 +83,7 @@ def check(files: FileSystem) -> Report:
         left_over=[*recovery.superfluous, *names[1:]],
     )
     if not found.problems:
-        # Of what is lost everything else that refers to it would be reported, too.
+        # Skipped after corruption, because every reference to a lost record would be reported, too.
         where = found.checkpoint or "log"
         report.problems += [Problem(where, 0, what) for what in mend(found.state)]
     _look_up(found, report)
@@ -89,7 +94,7 @@ def check(files: FileSystem) -> Report:
 
 
 def _look_up(found: SalvagedLog, report: Report) -> None:
-    """Whether the log has the message of each entry."""
+    """Count the entries, and report each one whose message cannot be read from the log."""
     known = {(problem.file, problem.offset) for problem in report.problems}
     with closing(found.scanner.log()) as log:
         for number in found.state.places:
@@ -101,9 +106,11 @@ def _look_up(found: SalvagedLog, report: Report) -> None:
 
 
 def _why_refused(files: FileSystem) -> Problem | None:
-    """What a broker would say that refuses to open these files; None: it would open them.
+    """Open the log read-only as a broker would, and return the problem that prevents it, if any.
 
-    Raises LogVersionUnknown and OSError.
+    Raises:
+        LogVersionUnknown: The log has a newer format.
+        OSError: A file cannot be read.
     """
     try:
         storage = open_storage(files, bytes(16), to_write=False)

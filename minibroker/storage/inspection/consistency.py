@@ -1,4 +1,4 @@
-"""Making a state fit together from which a record is lost: no broker can be filled before that."""
+"""Repairs dangling references in a state that has lost records, so that it can be restored."""
 
 from __future__ import annotations
 
@@ -9,9 +9,11 @@ from ..journal.state import State, ends_of
 
 
 def mend(state: State) -> list[str]:
-    """Make a state fit together, and say what was off: virtual hosts that something is in are
-    there again; of two queues with one name the one that was declared last stays; what refers to
-    something that there is not is left out.
+    """Make a state consistent, in place, and return a description of each inconsistency.
+
+    A missing virtual host that still contains objects is re-created. Of two queues with the same
+    name, the one declared last is kept. Bindings, passwords and permissions that refer to a missing
+    object are dropped.
     """
     return [*_vhosts(state), *_same_names(state), *_bindings(state), *_permissions(state)]
 
@@ -35,7 +37,7 @@ def _same_names(state: State) -> Iterator[str]:
         older = last.get((queue.vhost, queue.name))
         last[queue.vhost, queue.name] = number
         if older is not None:
-            # Not `remove_queue`: the bindings of that name are those of the newer one, too.
+            # Not `remove_queue`, which would also remove the newer queue's bindings.
             del state.queues[older]
             state.places.pop(older, None)
             yield (
@@ -68,7 +70,7 @@ def _permissions(state: State) -> Iterator[str]:
             yield f"user {name!r}, who has a password, is not known"
     for user, vhost in list(state.permissions):
         if vhost not in state.vhosts:
-            del state.permissions[user, vhost]  # as older versions left them behind
+            del state.permissions[user, vhost]  # Older versions left these behind.
         elif user not in state.users:
             del state.permissions[user, vhost]
             yield f"user {user!r}, who has permissions in vhost {vhost!r}, is not known"

@@ -1,4 +1,4 @@
-"""A directory on a disk, for whoever looks at a log that no broker has open."""
+"""Access to a data directory on disk for the offline inspection commands."""
 
 from __future__ import annotations
 
@@ -18,15 +18,20 @@ REPORT = "report.txt"
 
 
 class NotALog(LogError):
-    """There is no directory, or no log in it."""
+    """The path is not a directory, or the directory contains no log."""
 
 
 @contextmanager
 def open_directory(path: str) -> Iterator[DiskFileSystem]:
-    """The files of a directory that has a log, with its lock.
+    """Lock an existing data directory and yield its file system.
 
-    Nothing is made but the lock's file, and that only beside a log. Raises NotALog, LogLocked that
-    names the process that has it open, and OSError.
+    The only file that this may create is the lock file, and only in a directory that contains a
+    log.
+
+    Raises:
+        NotALog: The path is not a data directory.
+        LogLocked: A process has the directory open. The message includes its ID.
+        OSError: The directory cannot be read.
     """
     directory = Path(path)
     if not directory.is_dir():
@@ -39,9 +44,10 @@ def open_directory(path: str) -> Iterator[DiskFileSystem]:
 
 
 class DiskArchive:
-    """A directory for what a repair removes, made beside the log when the first file comes.
+    """A subdirectory of the data directory that preserves the files that a repair removes.
 
-    Files become links where the disk can do that, which takes no room and no time, else copies.
+    It is created on first use. Files are hard-linked if the file system supports it, which takes no
+    time or space, and copied otherwise.
     """
 
     def __init__(self, directory: str, now: datetime) -> None:
@@ -51,7 +57,7 @@ class DiskArchive:
 
     @property
     def name(self) -> str:
-        """Where it is, or will be."""
+        """The path of the archive, which may not exist yet."""
         return str(self._path or self._above / self._stem)
 
     def _made(self) -> Path:
@@ -65,7 +71,7 @@ class DiskArchive:
         return self._path
 
     def keep(self, names: list[str]) -> None:
-        """Have these files as they are. Raises OSError."""
+        """Link or copy the named files into the archive. Raises `OSError` on failure."""
         path, files = self._made(), on_disk(self._above)
         sizes = files.list()
         for name in names:
@@ -76,7 +82,11 @@ class DiskArchive:
                     copy_file(file, on_disk(path), name, sizes[name])
 
     def report(self, text: str) -> None:
-        """Write down what was done. Everything kept is on the disk then. Raises OSError."""
+        """Write and sync the repair report, after which the whole archive is on disk.
+
+        Raises:
+            OSError: The report cannot be written.
+        """
         with closing(on_disk(self._made()).create(REPORT)) as file:
             file.write(0, text.encode())
             file.sync()

@@ -1,4 +1,4 @@
-"""What is in a log, record by record, as values that JSON can have. Changes nothing."""
+"""Read-only dump of a log's records as JSON-compatible values."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from ..segments.segment import position_of
 from .scanner import DamagedRange, LogScanner, Record, checkpoint_items
 
 BODY_BYTES = 64
-"""Bytes of a body that are shown."""
+"""The default number of body bytes to include for each message."""
 Fields = dict[str, Any]
 
 KINDS = {number: name.lower() for name, number in vars(kinds).items() if isinstance(number, int)}
@@ -29,10 +29,18 @@ ROW = ("old_seq", "seq", "position", "share", "deliveries", "acquired", "due", "
 def dump(
     files: FileSystem, *, everything: bool = False, body_bytes: int = BODY_BYTES
 ) -> Iterator[Fields]:
-    """The records of the newest checkpoint, and those of the log from there on.
+    """Yield the records of the newest checkpoint, followed by the log records after it.
 
-    With `everything` those of all checkpoints and of the whole log. Goes on behind damage with an
-    item that says which bytes were skipped. Raises LogVersionUnknown and OSError.
+    Corrupt data is skipped, and an item that describes the skipped bytes is yielded in its place.
+
+    Args:
+        files: The data directory.
+        everything: Include all checkpoints and the whole log.
+        body_bytes: The number of body bytes to include for each message.
+
+    Raises:
+        LogVersionUnknown: The log has a newer format.
+        OSError: A file cannot be read.
     """
     names = checkpoint.find(files)
     since = position_of(names[0]) if names else 0

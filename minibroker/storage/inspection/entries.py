@@ -1,6 +1,6 @@
-"""What is left in a place after replay, and whether the log has the message of each entry.
+"""Lists the entries that remain in a queue store after replay, and verifies their messages.
 
-Reads the log by positions, as a broker does when it comes to an entry.
+Messages are read by position, in the same way that a broker loads them.
 """
 
 from __future__ import annotations
@@ -22,26 +22,30 @@ from .scanner import Problem, Record, records_of
 
 
 class StoredEntry(NamedTuple):
-    """An entry of a place, and what the log has of it."""
+    """An entry of a queue store, with details from its message record."""
 
     level: int
-    """Its priority, where the place keeps them apart."""
+    """The priority, if the store keeps priorities separate."""
     seq: int
     position: int
     is_row: bool
-    """Whether it is one that came back to a quorum queue."""
+    """Whether the entry was requeued in a quorum queue."""
     share: int = 0
-    """Bytes of its record, shared with other places."""
+    """This entry's share of the record size, in bytes. Several stores can share one record."""
     size: int = 0
-    """Bytes of its body."""
+    """The body size, in bytes."""
     time: int = 0
-    """The third number of its place: see `messages.PLACE`."""
+    """The time field of the entry's store reference: see `messages.STORE_REF`."""
     problem: Problem | None = None
-    """Why it cannot be read; None: it can."""
+    """The reason why the message cannot be read, or `None` if it can."""
 
 
 def stored_entries(state: State, number: int, log: Log) -> Iterator[StoredEntry]:
-    """The entries of a place that are not settled. Raises OSError."""
+    """Yield the unsettled entries of the store with ID `number`, each verified against the log.
+
+    Raises:
+        OSError: A segment cannot be read.
+    """
     renumbers = number in state.queues and state.queues[number].kind == "quorum"
     for entry in _unsettled(state.places[number]):
         try:
@@ -53,7 +57,7 @@ def stored_entries(state: State, number: int, log: Log) -> Iterator[StoredEntry]
 
 
 def entries_in(place: PlaceState) -> Iterator[StoredEntry]:
-    """All entries that a place knows of, settled ones included."""
+    """Yield all entries of a store, including settled ones."""
     for priority, level in place.levels.items():
         pieces: list[Page | Level] = [*level.pages, level]
         for piece in pieces:
@@ -72,9 +76,11 @@ def _unsettled(place: PlaceState) -> Iterator[StoredEntry]:
 def _checked(
     entry: StoredEntry, read: tuple[int, bytes], number: int, log: Log, renumbers: bool
 ) -> StoredEntry:
-    """The entry with what its record says, or with what is wrong with that.
+    """Return the entry with the details from its record, or with a `problem` if the record is
+    wrong.
 
-    `renumbers`: what came back has a higher number than its record, with or without a row.
+    If `renumbers` is true, the entry may have a higher sequence number than its record: quorum
+    queues renumber requeued entries, with or without a requeue row.
     """
     kind, payload = read
     try:
@@ -93,7 +99,9 @@ def _checked(
 
 
 def positions_by_entry(state: State, base: int, end: int) -> dict[tuple[int, int], int]:
-    """Where the messages are that entries need between two positions, by place and number."""
+    """Map (store ID, sequence number) to the position of each live message from `base`
+    up to `end`.
+    """
     return {
         (number, entry.seq): entry.position
         for number, place in state.places.items()
@@ -103,7 +111,7 @@ def positions_by_entry(state: State, base: int, end: int) -> dict[tuple[int, int
 
 
 def name_of_place(state: State, number: int) -> str:
-    """Whose place it is, in words."""
+    """Return a description of the queue or exchange that owns a store, for use in reports."""
     queue = state.queues.get(number)
     if queue is not None:
         word = "stream" if queue.kind == "stream" else "queue"
@@ -115,7 +123,11 @@ def name_of_place(state: State, number: int) -> str:
 
 
 def reindex(files: FileSystem, segment: Segment, state: State) -> int:
-    """Find what entries need of a segment without an index; how many records. Raises OSError."""
+    """Rebuild a sparse segment's lost index for the live entries, and return the record count.
+
+    Raises:
+        OSError: The segment cannot be read.
+    """
     with closing(files.open(segment.name)) as file:
         data = file.read(HEADER_SIZE, segment.size)
     wanted = positions_by_entry(state, segment.base, segment.end)
@@ -132,7 +144,9 @@ def reindex(files: FileSystem, segment: Segment, state: State) -> int:
 
 
 def entries_of(payload: bytes) -> list[tuple[int, int]]:
-    """Place and number of each entry of a message, as far as the record makes sense."""
+    """Return the (store ID, sequence number) pairs of a message record, or none if it
+    is invalid.
+    """
     try:
         return [(number, seq) for _, number, seq, _ in places_of(payload)]
     except NONSENSE:

@@ -1,4 +1,4 @@
-"""A new log from a state: what is left of each place, and the messages, copied out of the old."""
+"""Writes a new log from a salvaged state, copying the remaining messages from the old log."""
 
 from __future__ import annotations
 
@@ -19,23 +19,23 @@ from ..segments.reclaim import slices
 from .entries import StoredEntry, stored_entries
 
 AT_ONCE = 1 << 16
-"""Entries in one record of the checkpoint."""
+"""Maximum number of entries in one checkpoint record."""
 
 
 @dataclass(slots=True)
 class RemainingEntries:
-    """What is left of one place."""
+    """The readable entries of one queue store."""
 
     entries: list[StoredEntry]
-    """In the order of their numbers."""
+    """The entries, ordered by sequence number."""
     lost: int
-    """How many others cannot be read."""
+    """The number of entries that cannot be read."""
     offsets: dict[int, int] = field(default_factory=dict)
-    """The offsets of a stream that move up, so that there is no gap, by what they were."""
+    """Maps old stream offsets to new ones, for the entries that are renumbered to close a gap."""
 
 
 def left_of(state: State, log: Log) -> dict[int, RemainingEntries]:
-    """What can be read of each place, by its number. Raises OSError."""
+    """Return the readable entries of each store, by store ID. Raises `OSError` if a read fails."""
     return {number: _left_in(state, number, log) for number in state.places}
 
 
@@ -44,7 +44,7 @@ def _left_in(state: State, number: int, log: Log) -> RemainingEntries:
     stored = list(stored_entries(state, number, log))
     entries = sorted((each for each in stored if each.problem is None), key=attrgetter("seq"))
     left = RemainingEntries(entries, len(stored) - len(entries))
-    # Known already, unless the record that says so is lost.
+    # Normally set already, but the record that sets it may be lost.
     place.expiring |= any(each.time > 0 for each in stored)
     if entries:
         place.last_seq = max(place.last_seq, entries[-1].seq)
@@ -57,14 +57,19 @@ def _left_in(state: State, number: int, log: Log) -> RemainingEntries:
 def rebuild(
     state: State, left: dict[int, RemainingEntries], old: Log, start: int, identity: bytes
 ) -> None:
-    """Write a log that begins at a position, beside `old`, which is where the messages are.
+    """Write a new log that starts at position `start`, in the same directory as `old`.
 
-    First segments, then a checkpoint, which makes the log whole. Raises LogDamaged and OSError.
+    The messages are copied from `old` into new segments. The checkpoint is written last, and
+    completes the new log.
+
+    Raises:
+        LogCorrupt: A message cannot be read from the old log.
+        OSError: A read or write failed.
     """
     offsets = {number: each.offsets for number, each in left.items() if each.offsets}
     times = LogTime.restored(state.times)
     positions = sorted({entry.position for each in left.values() for entry in each.entries})
-    moved: dict[int, int] = {}  # the new position of each record, by its old one
+    moved: dict[int, int] = {}  # Maps each record's old position to its new one.
     with closing(Log(old.files, identity, [], start)) as new:
         for records in slices(old, positions):
             data = bytearray()
@@ -72,7 +77,7 @@ def rebuild(
                 moved[position] = new.end + FRAME_HEADER + len(data)
                 data += record.encode(kind, _adjusted(offsets, times, payload, position))
             new.append([bytes(data)])
-            new.sync()  # what is not synced is held in memory
+            new.sync()  # Unsynced data is held in memory.
         new.roll()
     checkpoint.write(old.files, new.end, identity, _facts(state, left, moved))
 
@@ -80,8 +85,10 @@ def rebuild(
 def _adjusted(
     offsets: dict[int, dict[int, int]], times: LogTime, payload: bytes, position: int
 ) -> bytes:
-    """A message for the new log: with the new `offsets` of streams, by place and old offset, and
-    with the times that followed from its position in the old one.
+    """Return a message record's payload, adjusted for the new log.
+
+    Stream offsets are replaced according to `offsets` (by store ID and old offset), and the time
+    corrections that applied to the record's old position are folded into its times.
     """
     if not offsets and not times.steps:
         return payload
@@ -96,7 +103,9 @@ def _adjusted(
 def _facts(
     state: State, left: dict[int, RemainingEntries], moved: dict[int, int]
 ) -> Iterator[Fact]:
-    """A state as `capture` gives the broker that it would fill."""
+    """Yield the checkpoint records that `capture` would produce for a broker restored
+    from `state`.
+    """
     yield facts.fact(kinds.NEXT_PLACE, state.next_place)
     if state.times is not None:
         yield facts.fact(kinds.TIME, *LogTime.restored(state.times).moved())
@@ -124,7 +133,7 @@ def _place(
         seq, position = left.offsets.get(entry.seq, entry.seq), moved[entry.position]
         if entry.is_row:
             rows.append([0, seq, *astuple(replace(place.rows[seq], position=position))])
-        else:  # without a priority is as with the lowest one, in every kind of queue
+        else:  # Every queue type treats a missing priority as the lowest one.
             levels[max(entry.level, 0)].append((seq, position, entry.share))
     first, size = place.first, 0
     if place.is_stream and (left.entries or left.lost):

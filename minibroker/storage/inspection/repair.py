@@ -1,16 +1,17 @@
-"""Repairing a log: everything that is whole becomes a new log, which takes the place of the old.
+"""Log repair: copies all intact data into a new log that replaces the old one.
 
-The order, so that a power cut at any point leaves the old log complete, or the new one:
+The steps are ordered so that a power failure at any point leaves either the old or the new log
+complete:
 
-1. every file of the old log is kept in an archive, with a report, and on the disk;
-2. the segments of the new log are written; it begins behind the old one and has an identity of its
-   own;
-3. its checkpoint is written: from that moment on it is the log;
-4. the old files are deleted, which are in the archive.
+1. All files of the old log are archived, together with a report, and synced.
+2. The new segments are written. They start after the old log's end and have a new identity.
+3. The new checkpoint is written. From this point on, the new log is the current one.
+4. The old files are deleted from the data directory.
 
-Before the checkpoint has its name the new segments belong, by their identity, to another log: the
-next repair leaves them out. Behind it the same goes for the old ones. So whatever is left by a cut
-in step 2 to 4 is repaired by repairing again, with the same result.
+Until the new checkpoint is renamed into place, the identity of the new segments marks them as part
+of a different log, so a later repair ignores them. After the rename, the same applies to the old
+segments. A repair that is interrupted in steps 2 to 4 can therefore be run again, with the same
+result.
 """
 
 from __future__ import annotations
@@ -32,22 +33,22 @@ from .salvage import SalvagedLog, salvage
 from .scanner import Problem, Record, checkpoint_items
 
 STEP = 4096
-"""The new log begins at a multiple of it."""
+"""The new log starts at a multiple of this position."""
 
 
 @dataclass(slots=True)
 class Repair:
-    """What was repaired, or would be."""
+    """The result of a repair or of a dry run."""
 
     problems: list[Problem]
-    """What was damaged; nothing: there was nothing to do."""
+    """The corruption that was found. Empty if no repair was needed."""
     lost: list[str] = field(default_factory=list)
-    """What is gone, in words."""
+    """Descriptions of the data that was lost."""
     kept: list[str] = field(default_factory=list)
-    """What is still there, in words."""
+    """Descriptions of the data that was kept."""
 
     def lines(self) -> list[str]:
-        """All of it."""
+        """Return the report as lines of text."""
         return [
             *(f"damaged: {problem}" for problem in self.problems),
             *(f"lost: {what}" for what in self.lost),
@@ -58,10 +59,18 @@ class Repair:
 def repair(
     files: FileSystem, archive: DiskArchive, identity: bytes, *, dry_run: bool = False
 ) -> Repair:
-    """Make a log whole that `check` finds something to say about; another one stays as it is.
+    """Repair a log in which `check` finds problems. An intact log is left unchanged.
 
-    `identity` is for the new log: 16 bytes that no other log has. With `dry_run` nothing is
-    changed. Raises LogVersionUnknown, LogError when the new log is not whole, and OSError.
+    Args:
+        files: The data directory.
+        archive: Receives the old files and the report.
+        identity: 16 bytes that uniquely identify the new log.
+        dry_run: Only report the outcome, without changing any file.
+
+    Raises:
+        LogVersionUnknown: The log has a newer format.
+        LogError: The new log fails the check.
+        OSError: A read or write failed.
     """
     problems = check(files).problems
     done = Repair(problems)
@@ -85,7 +94,8 @@ def repair(
         try:
             rebuild(found.state, left, old, _start(files), identity)
         except BaseException:
-            with suppress(OSError):  # the checkpoint first: without it the others mean nothing
+            # Delete the checkpoint first: the new segments are ignored without it.
+            with suppress(OSError):
                 _delete(files, sorted(set(files.list()) - there, reverse=True))
             raise
     _delete(files, [name for name in files.list() if is_temporary(name) or name in names])
@@ -105,18 +115,19 @@ def _is_ours(name: str) -> bool:
 
 
 def _start(files: FileSystem) -> int:
-    """A position behind everything that there is."""
+    """Return a position beyond the end of all existing segments and checkpoints."""
     ends = [position_of(name) + size for name, size in files.list().items() if _is_ours(name)]
     return (max(ends, default=0) // STEP + 1) * STEP
 
 
-# -- what to begin with
+# -- Choosing a checkpoint
 
 
 def _choose(files: FileSystem) -> str | None:
-    """The checkpoint to begin with: the newest whole one from which on the log has no gap.
+    """Return the name of the checkpoint to start from, or `None` if none is usable.
 
-    Without such a one the newest of which anything is left.
+    Prefers the newest intact checkpoint after which the log has no gap, and falls back to the
+    newest checkpoint that has any readable record.
     """
     names = checkpoint.find(files)
     for name in names:
@@ -129,7 +140,7 @@ def _choose(files: FileSystem) -> str | None:
     return None
 
 
-# -- what to say
+# -- Reporting
 
 
 def _what_is_lost(found: SalvagedLog) -> list[str]:
@@ -156,7 +167,7 @@ def _what_is_lost(found: SalvagedLog) -> list[str]:
 
 
 def _add_suspects(found: SalvagedLog, left: dict[int, RemainingEntries]) -> None:
-    """Count the messages of which only a damaged record tells."""
+    """Add the messages that are known only from a corrupt record to each store's lost count."""
     for number, seq in set(found.suspects):
         place = found.state.places.get(number)
         if place is None or seq in place.settled or seq > place.last_seq + (1 << 20):

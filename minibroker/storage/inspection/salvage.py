@@ -1,6 +1,6 @@
-"""A state from everything that is whole in a directory, with a list of what is not.
+"""Builds a state from all intact records in a data directory, and lists the corrupt ones.
 
-As `open_storage`, which stops at the first thing that is off; this one goes on. Changes no file.
+Unlike `open_storage`, this continues after the first problem. It does not change any file.
 """
 
 from __future__ import annotations
@@ -29,23 +29,26 @@ from .scanner import (
 
 @dataclass(slots=True)
 class LogBeforeCheckpoint:
-    """What the log before a checkpoint amounts to, and what is damaged in the checkpoint.
+    """The state before a corrupt checkpoint, used to recover the data that the checkpoint has lost.
 
-    There messages stand that were settled since, in segments that had to be kept for others, while
-    what settled them may be gone: they come back. That is better than losing the others.
+    Old segments that were kept for live messages also contain messages that have since been
+    settled, and the records that settled them may be gone. Such messages reappear, which is
+    preferable to losing the live ones.
     """
 
     state: State = field(default_factory=State)
-    """To be filled by replaying the log up to the checkpoint."""
+    """The state that results from replaying the log up to the checkpoint."""
     unplaced: dict[int, list[Record]] = field(default_factory=dict)
-    """Records of the checkpoint about places whose declaration is missing, by their number."""
+    """The checkpoint's records for stores whose declaration is missing, by store ID."""
     holes: list[DamagedRange] = field(default_factory=list)
-    """What is damaged in the checkpoint."""
+    """The corrupt ranges in the checkpoint."""
 
     def complete(self, state: State) -> list[str]:
-        """Put into the state of the checkpoint what it lacks, and say what that was."""
+        """Add the missing data to the checkpoint's state, and return a description of each
+        addition.
+        """
         found: list[str] = []
-        # Of a checkpoint that does not end nobody knows how much is missing.
+        # If the checkpoint is truncated, there is no way to know how much is missing.
         is_open = any(hole.what == UNFINISHED for hole in self.holes)
         if is_open:
             self._declarations(state)
@@ -54,7 +57,7 @@ class LogBeforeCheckpoint:
                 continue
             found.append(f"{name_of_place(state, number)}: found again in the log before")
             for item in records:
-                with suppress(*NONSENSE):  # what it lacks then is looked for below
+                with suppress(*NONSENSE):  # Any entries that are still missing are recovered below.
                     apply(state, item.kind, item.payload)
         for number in sorted(self._affected(state, is_open)):
             older = self.state.places.get(number)
@@ -80,7 +83,7 @@ class LogBeforeCheckpoint:
         return False
 
     def _declarations(self, state: State) -> None:
-        """All that was declared before, where the checkpoint does not say otherwise."""
+        """Copy all earlier declarations into `state`, unless the checkpoint has its own version."""
         older = self.state
         state.vhosts = older.vhosts | state.vhosts
         for kind in SETTINGS:
@@ -97,7 +100,7 @@ class LogBeforeCheckpoint:
             state.bind(binding)
 
     def _affected(self, state: State, is_open: bool) -> set[int]:
-        """The places of which entries may be missing."""
+        """Return the IDs of the stores that may have lost entries."""
         if is_open:
             return set(state.places)
         found: set[int] = set()
@@ -111,16 +114,17 @@ class LogBeforeCheckpoint:
 
 
 def number_of(kind: int, payload: bytes) -> int:
-    """The number of the place that a record of a checkpoint is about."""
+    """Return the ID of the store that a checkpoint record refers to."""
     if kind == kinds.PLACE:
         return int(values_of(kind, payload)[0])
     return int.from_bytes(payload[: NUMBER.size], "little")
 
 
 def _add_missing(place: PlaceState, older: PlaceState) -> int:
-    """Add the entries that an older state of a place has besides; how many.
+    """Add the entries that only the older state of a store has, and return their number.
 
-    An entry that came back to a quorum queue has another number since, but the same message.
+    Entries are also compared by position, because a quorum queue gives a requeued entry a new
+    sequence number.
     """
     entries = list(entries_in(place))
     known = {entry.seq for entry in entries}
@@ -147,7 +151,7 @@ def _add_missing(place: PlaceState, older: PlaceState) -> int:
 
 
 def forget_doubles(place: PlaceState) -> None:
-    """Leave one entry of a message that came back after the checkpoint and was found before it."""
+    """Drop the recovered entry of each message that was also requeued after the checkpoint."""
     back = {row.position for row in place.rows.values()}
     for level in place.levels.values():
         place.settled.update(seq for seq, position, _ in level.rows() if position in back)
@@ -155,30 +159,36 @@ def forget_doubles(place: PlaceState) -> None:
 
 @dataclass(slots=True)
 class SalvagedLog:
-    """What could be read of a log, and what could not."""
+    """The readable contents of a log, and a description of the unreadable parts."""
 
     scanner: LogScanner
     checkpoint: str | None
-    """The file that it began with."""
+    """The file name of the checkpoint that replay started from."""
     state: State = field(default_factory=State)
     problems: list[Problem] = field(default_factory=list)
     checkpoint_damaged: bool = False
     records: int = 0
-    """Records that were read, all of them."""
+    """The total number of records read."""
     damaged_after_checkpoint: bool = False
-    """Whether something is damaged that only the log tells, and no checkpoint."""
+    """Whether there is corruption in the part of the log that no checkpoint covers."""
     suspects: list[tuple[int, int]] = field(default_factory=list)
-    """Place and number of messages whose records are damaged, as far as that can be told."""
+    """The store ID and sequence number of each message with a corrupt record, where legible."""
     unknown: Counter[int] = field(default_factory=Counter)
-    """Messages of places that there are not, by the number of the place."""
+    """The number of messages for each unknown store ID."""
     found_again: list[str] = field(default_factory=list)
-    """What a damaged checkpoint did not tell, in words."""
+    """Descriptions of the data that a corrupt checkpoint lost and the earlier log supplied."""
 
 
 def salvage(files: FileSystem, name: str | None) -> SalvagedLog:
-    """Read a directory, beginning with that checkpoint; None: from the beginning of the log.
+    """Read all intact data in a directory.
 
-    Raises LogVersionUnknown and OSError.
+    Args:
+        files: The data directory.
+        name: The checkpoint to start from, or `None` to start at the beginning of the log.
+
+    Raises:
+        LogVersionUnknown: The log has a newer format.
+        OSError: A file cannot be read.
     """
     since = 0 if name is None else position_of(name)
     found = SalvagedLog(LogScanner(files, since), name)
@@ -193,7 +203,7 @@ def salvage(files: FileSystem, name: str | None) -> SalvagedLog:
             if older is not None:
                 found.found_again, older = older.complete(found.state), None
             _replay(found, found.state, item)
-        elif older is not None:  # otherwise the checkpoint knows what became of it
+        elif older is not None:  # An intact checkpoint already covers this record.
             _replay(found, older.state, item)
     if older is not None:
         found.found_again = older.complete(found.state)
@@ -207,9 +217,14 @@ def salvage(files: FileSystem, name: str | None) -> SalvagedLog:
 def _read_checkpoint(
     found: SalvagedLog, files: FileSystem, name: str
 ) -> LogBeforeCheckpoint | None:
-    """Apply what is whole in a checkpoint. Returns where to look for the rest, if any."""
+    """Apply a checkpoint's intact records to `found.state`.
+
+    Returns:
+        A collector for recovering the rest from the earlier log, or `None` if the checkpoint is
+        intact.
+    """
     older = LogBeforeCheckpoint()
-    found.state.vhosts.clear()  # it names them all
+    found.state.vhosts.clear()  # A checkpoint lists every virtual host, including the default one.
     for item in checkpoint_items(files, name):
         if isinstance(item, DamagedRange):
             older.holes.append(item)
@@ -227,7 +242,7 @@ def _read_checkpoint(
         found.problems.append(Problem(name, items[0].offset, what))
     if not found.problems:
         return None
-    # A segment that was rewritten does not declare these places any more.
+    # A rewritten segment no longer contains the declarations of these stores.
     for number, place in found.state.places.items():
         older.state.add_place(number, PlaceState(place.by_priority, place.is_stream))
     return older

@@ -1,11 +1,11 @@
-"""Reading segments and checkpoints record by record, going on behind what is damaged.
+"""Read-only scanning of segments and checkpoints, record by record, skipping corrupt data.
 
-`LogScanner` goes through the files of a log as `Recovery` does, but collects the problems instead
-of raising the first. A segment whose header is damaged is still read: its name says where it
-begins.
+`LogScanner` reads a log's files with `Recovery`, but collects the problems instead of raising the
+first one. A segment with a corrupt header is still read, because its file name gives its start
+position.
 
-What is whole is found by its checksums and by where it has to stand. Nothing is searched for inside
-of bodies, where somebody may have published what looks like a record. It changes nothing.
+Intact records are identified by their checksums and their expected locations. The scanner never
+searches inside message bodies, because a published body may look like a record.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ UNFINISHED = "the checkpoint does not end where it should"
 
 
 class Problem(NamedTuple):
-    """Something that is not what was written."""
+    """The location and description of a piece of corruption."""
 
     file: str
     offset: int
@@ -37,7 +37,7 @@ class Problem(NamedTuple):
 
     @classmethod
     def of(cls, error: LogDamaged) -> Problem:
-        """The problem that an error tells of."""
+        """Create a problem from a `LogCorrupt` error."""
         return cls(error.file, error.offset, error.what)
 
     def __str__(self) -> str:
@@ -45,7 +45,7 @@ class Problem(NamedTuple):
 
 
 class Record(NamedTuple):
-    """A whole record. `position` is that in the log; in a checkpoint it is 0."""
+    """An intact record. `position` is its log position, or 0 in a checkpoint."""
 
     file: str
     offset: int
@@ -55,34 +55,39 @@ class Record(NamedTuple):
 
 
 class DamagedRange(NamedTuple):
-    """Bytes of a file that cannot be read, from `start` up to `end`."""
+    """An unreadable range of a file, from offset `start` up to `end`."""
 
     file: str
     start: int
     end: int
     what: str
     kind: int = 0
-    """What kind of record it seems to have been; 0: nobody knows."""
+    """The apparent record kind, or 0 if it is unknown."""
     payload: bytes = b""
-    """What is there of its payload, of which some is wrong."""
+    """The payload as it was read, which is partly wrong."""
 
     @property
     def problem(self) -> Problem:
-        """As it is reported."""
+        """This range as a `Problem` for reports."""
         return Problem(self.file, self.start, self.what)
 
 
 Item: TypeAlias = Record | DamagedRange
 
 
-# -- records that stand one behind the other
+# -- Consecutive records
 
 
 def records_of(data: bytes, file: str, offset: int, position: int, search: bool) -> Iterator[Item]:
-    """The records that bytes consist of, which begin at an offset of a file.
+    """Yield the intact records and the corrupt ranges in `data`.
 
-    `position` is that of the first one in the log, 0 for a checkpoint. With `search` more of them
-    are looked for behind damage that hides where the next one begins: for what has no bodies.
+    Args:
+        data: A sequence of encoded records.
+        file: The name of the file that contains the data.
+        offset: The offset of the data in that file.
+        position: The log position of the first record, or 0 for a checkpoint.
+        search: If corruption hides the start of the next record, search for it. This is only safe
+            for data without message bodies.
     """
     at = 0
     while at < len(data):
@@ -108,7 +113,9 @@ def _continues(data: bytes, at: int) -> bool:
 
 
 def _behind(data: bytes, at: int, search: bool) -> tuple[int, tuple[int, bytes] | None]:
-    """Where it goes on behind a damaged record; and the record, if only its length was wrong."""
+    """Return the offset after a corrupt record, and the record itself if only its
+    length was wrong.
+    """
     start = at + record.HEADER_SIZE
     if start > len(data):
         return len(data), None
@@ -133,11 +140,16 @@ def _leads_to_the_end(data: bytes, at: int) -> bool:
     return at == len(data)
 
 
-# -- checkpoints and segments
+# -- Checkpoints and segments
 
 
 def checkpoint_items(files: FileSystem, name: str) -> Iterator[Item]:
-    """What is in a checkpoint. Raises LogVersionUnknown and OSError."""
+    """Yield the records and corrupt ranges of a checkpoint.
+
+    Raises:
+        LogVersionUnknown: The checkpoint has a newer format.
+        OSError: The file cannot be read.
+    """
     start = checkpoint.HEADER_SIZE
     try:
         checkpoint.read(files, name)
@@ -160,7 +172,7 @@ def checkpoint_items(files: FileSystem, name: str) -> Iterator[Item]:
 
 
 def sparse_items(file: File, segment: Segment) -> Iterator[Item]:
-    """The records of a sparse segment, as its index has them. Raises OSError."""
+    """Yield the records that a sparse segment's index lists. Raises `OSError` if a read fails."""
     assert segment.index is not None
     data = file.read(0, segment.size)
     spans = pairwise([*segment.index.offsets, segment.size])
@@ -173,9 +185,12 @@ def sparse_items(file: File, segment: Segment) -> Iterator[Item]:
 
 
 def dense_items(frames: Frames) -> Iterator[Item]:
-    """The records of a dense segment, those in damaged frames included. Raises OSError.
+    """Yield the records of a dense segment, including the intact records in corrupt frames.
 
-    Afterwards `frames.end` and `frames.torn` say how the segment ends.
+    Afterwards, `frames.end` and `frames.torn` describe the end of the segment.
+
+    Raises:
+        OSError: The file cannot be read.
     """
     segment = frames.segment
     frames.end = frames.start
@@ -193,7 +208,7 @@ def dense_items(frames: Frames) -> Iterator[Item]:
 
 
 def _damaged_frame(frames: Frames, position: int, what: str) -> Generator[Item, None, int]:
-    """Yields what is whole in the frame at a position, and returns the position behind it."""
+    """Yield the records and corrupt ranges of a corrupt frame, and return the position after it."""
     file, segment = frames.file, frames.segment
     offset = segment.place(position)
     header = frame.parse(file.read(offset, FRAME_HEADER))
@@ -217,8 +232,10 @@ def _damaged_frame(frames: Frames, position: int, what: str) -> Generator[Item, 
 
 
 def _next_frame(frames: Frames, offset: int) -> tuple[int, int]:
-    """The position of the frame behind a damaged one, and how many bytes of records may lie
-    between them.
+    """Return the position of the frame after a corrupt one, and the maximum size of its records.
+
+    The size is that of the corrupt frame's records, as derived from the distance between the
+    frames.
     """
     file, segment, limit = frames.file, frames.segment, frames.limit
     stop = frames.size if limit is None else min(frames.size, segment.place(limit))
@@ -234,25 +251,28 @@ def _next_frame(frames: Frames, offset: int) -> tuple[int, int]:
     return after, stop - offset - FRAME_HEADER - FRAME_END
 
 
-# -- a directory
+# -- Data directories
 
 
 class LogScanner:
-    """The segments of a directory. `since` is the position of the checkpoint, 0 without one.
+    """A scanner for all segments in a data directory.
 
-    Raises LogVersionUnknown and OSError.
+    `since` is the position of the checkpoint, or 0 if there is none. The constructor and all
+    methods may raise `LogVersionUnknown` and `OSError`.
     """
 
     def __init__(self, files: FileSystem, since: int = 0) -> None:
         self.problems: list[Problem] = []
         self.recovery = Recovery(files, since, newest_identity(files), self._note)
-        """Which files there are; once `items` were read, also where and how the log ends."""
+        """The log's files and, once `items` is exhausted, where and how the log ends."""
 
     def _note(self, error: LogDamaged) -> None:
         self.problems.append(Problem.of(error))
 
     def items(self, start: int = 0) -> Iterator[Item]:
-        """Everything in the segments that end behind a position."""
+        """Yield the records and corrupt ranges of all segments that end at or after position
+        `start`.
+        """
         recovery = self.recovery
         for segment in recovery.segments:
             if segment.end < start and segment is not recovery.segments[-1]:
@@ -269,12 +289,12 @@ class LogScanner:
                 self.problems.append(Problem(segment.name, min(segment.size, frames.size), what))
 
     def log(self) -> Log:
-        """To read records by their positions; to be closed. Nothing may be written to it."""
+        """Return a read-only `Log` for reading records by position. The caller must close it."""
         return self.recovery.log(bytes(16))
 
 
 def newest_identity(files: FileSystem) -> bytes | None:
-    """The identity in the newest checkpoint whose header is whole."""
+    """Return the log identity from the newest checkpoint that has an intact header, if any."""
     for name in checkpoint.find(files):
         try:
             return checkpoint.read(files, name).identity

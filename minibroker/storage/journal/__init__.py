@@ -1,9 +1,11 @@
-"""What has to outlive a broker: its facts as records of the log, and back.
+"""The journal: converts a broker's durable state to log records, and restores it from them.
 
-`journal` takes what the model reports and gives it out in batches, through the `places` of queues;
-`kinds`, `facts` and `messages` are the formats, `state` what records amount to, `capture` and
-`checkpoint` the same in one file, `opening` opens a directory, `restore` fills a broker from it.
-`reader` gives queues their messages back, `log_clock` is the time by which all of it is due.
+- `Journal` collects the changes that the model reports, directly or through queue stores, and hands
+  them out in batches.
+- `kinds`, `journal_records` and `messages` define the record formats.
+- `state` replays records into plain data, and `restore` builds the broker model from that data.
+- `capture` and `checkpoint` save the whole state in one file, and `opening` opens a data directory.
+- `reader` loads messages from the log for queues, and `log_clock` keeps the log's own time.
 """
 
 from .journal import Journal

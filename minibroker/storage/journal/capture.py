@@ -1,7 +1,8 @@
-"""A broker as the records of a checkpoint, and which records of the log it needs.
+"""Captures a broker's state as checkpoint records, and finds the log records that are still live.
 
-Both functions are called under the broker's lock, and only copy lists there: an entry, a page and a
-binding do not change. The work is done when their result is iterated, without the lock.
+`capture` and `live_positions` are called with the broker lock held, but only copy lists at that
+point, which is enough because entries, pages and bindings do not change. The expensive work happens
+without the lock, when the result is iterated.
 """
 
 from __future__ import annotations
@@ -26,15 +27,16 @@ from .journal import Journal, number_of
 from .places import HeldPlace, row
 
 PAGES = 4096
-"""Pages in one record."""
+"""Maximum number of pages in one record."""
 Records: TypeAlias = Callable[[list[Entry]], Iterator[Fact]]
-"""Makes the records of a queue, given its unacked entries."""
+"""A function that builds a queue's checkpoint records, given the queue's unacked entries."""
 
 
 def capture(model: BrokerModel) -> Iterator[Fact]:
-    """Everything that has to outlive the process.
+    """Return the checkpoint records for all of a broker's durable state.
 
-    To be called just when a batch was taken: it is what the log amounts to with that batch.
+    Call this immediately after taking a batch, so that the result matches the log up to and
+    including that batch.
     """
     found: list[Fact] = [facts.limits_set(None, model.limits)]
     found += [facts.fact(kinds.VHOST_ADDED, name) for name in model.vhosts]
@@ -86,7 +88,7 @@ def _exchange(vhost: VHost, exchange: Exchange) -> Iterator[Fact]:
         yield facts.loose(place.number, 0, held)
 
 
-# -- the entries of a queue
+# -- Queue entries
 
 
 def _queues(queues: dict[BaseQueue, Records], handed_out: list[Entry]) -> Iterator[Fact]:
@@ -98,7 +100,7 @@ def _queues(queues: dict[BaseQueue, Records], handed_out: list[Entry]) -> Iterat
 
 
 def _queue(queue: BaseQueue) -> Records:
-    """Notes what a queue has now."""
+    """Copy a queue's current contents, and return a function that builds its records later."""
     if isinstance(queue, Stream):
         offsets = queue.offsets
         pieces = [(0, piece) for piece in offsets.pieces()]
@@ -127,12 +129,16 @@ def _entries(
     retries: list[list[object]],
     unacked: list[Entry],
 ) -> Iterator[Fact]:
-    """What came back to a quorum queue has another number than its record: it needs a row."""
+    """Yield the checkpoint records of a classic or quorum queue.
+
+    An entry that was requeued in a quorum queue needs a requeue row, because its sequence number
+    differs from the one in its message record.
+    """
     rows: list[list[object]] = []
     pieces: list[tuple[int, Piece]] = []
     delivered = [entry.seq for entry in unacked]
     for entry in sorted(unacked, key=first_number):
-        if isinstance(entry, QuorumEntry):  # if it came back unseen, its counts do not tell
+        if isinstance(entry, QuorumEntry):  # Its counts do not show whether it was requeued unseen.
             rows.append([0, *row(entry, None, False)])
         else:
             pieces.append((queue.ready.level_of(entry.message.properties.priority), entry))
@@ -153,7 +159,7 @@ def _entries(
 
 
 def _levels(queue: BaseQueue, pieces: Iterable[tuple[int, Piece]]) -> Iterator[Fact]:
-    """Pages as they are; and one by one, in the order of their numbers, what is held."""
+    """Yield records for a queue's pages, then for its in-memory entries in sequence order."""
     number = number_of(queue)
     pages: dict[int, list[Page]] = {}
     held: dict[int, list[tuple[int, int, int]]] = {}
@@ -173,13 +179,14 @@ def _levels(queue: BaseQueue, pieces: Iterable[tuple[int, Piece]]) -> Iterator[F
         yield facts.loose(number, priority, sorted(entries))
 
 
-# -- what is needed of the log
+# -- Live records
 
 
 def needed(model: BrokerModel, journal: Journal, base: int, end: int) -> Iterator[int]:
-    """The positions from `base` up to `end` of records that somebody needs, in order.
+    """Return the positions of the live message records from `base` up to `end`, in ascending order.
 
-    Also of those that were settled since the last commit: after a crash they would be there again.
+    Messages that were settled since the last commit count as live, because a crash would restore
+    them.
     """
     messages = list(journal.dropped)
     pieces: list[Piece] = list(journal.dropped_pages)

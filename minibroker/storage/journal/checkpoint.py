@@ -1,6 +1,7 @@
-"""A checkpoint: one file with everything that the log up to a position amounts to.
+"""Checkpoint files, each of which stores the broker's state at one log position.
 
-A header, records, and a last one that counts them; nothing of it is used unless all of it is whole.
+A checkpoint consists of a header, the records, and a final record that contains the record count. A
+broker only uses a checkpoint that is completely intact.
 """
 
 from __future__ import annotations
@@ -21,38 +22,40 @@ MAGIC = b"\x89MBCKP\r\n"
 VERSION = 4
 _FIELDS = struct.Struct("<8sHQ16s")
 _COUNT = struct.Struct("<Q")
-HEADER_SIZE = _FIELDS.size + 4  # with the checksum
+HEADER_SIZE = _FIELDS.size + 4  # Including the checksum.
 SUFFIX = ".checkpoint"
 
 
 def checkpoint_name(position: int) -> str:
-    """The file name of the checkpoint at a position: in order when sorted."""
+    """Return the file name of the checkpoint at a position. The names sort by position."""
     return f"{position:020d}{SUFFIX}"
 
 
 def is_checkpoint(name: str) -> bool:
-    """Whether a file name is that of a checkpoint."""
+    """Return whether `name` is the file name of a checkpoint."""
     return is_numbered(name, SUFFIX)
 
 
 def find(files: FileSystem) -> list[str]:
-    """The checkpoints that are there, newest first. Raises OSError."""
+    """Return the file names of all checkpoints, newest first. Raises `OSError` if listing fails."""
     return sorted(filter(is_checkpoint, files.list()), reverse=True)
 
 
 @dataclass(slots=True)
 class Checkpoint:
-    """A checkpoint as it was read."""
+    """A checkpoint file that has been read into memory."""
 
     name: str
     position: int
-    """The log from here on tells what happened since."""
+    """The log position from which records must be replayed on top of this checkpoint."""
     identity: bytes
     data: bytes
-    """The whole file."""
+    """The contents of the whole file."""
 
     def records(self) -> Iterator[tuple[int, int, bytes]]:
-        """Offset, kind and payload of its records. Raises LogDamaged when one is damaged."""
+        """Yield the offset, kind and payload of each record. Raises `LogCorrupt` at a
+        corrupt one.
+        """
         at = HEADER_SIZE
         for count, (offset, kind, payload) in enumerate(record.scan(self.data, at)):
             at = offset + record.HEADER_SIZE + len(payload)
@@ -67,7 +70,13 @@ class Checkpoint:
 
 
 def read(files: FileSystem, name: str) -> Checkpoint:
-    """Read a checkpoint. Raises LogDamaged, LogVersionUnknown and OSError."""
+    """Read a checkpoint file and validate its header.
+
+    Raises:
+        LogCorrupt: The header is corrupt.
+        LogVersionUnknown: The checkpoint has a newer format.
+        OSError: The file cannot be read.
+    """
     with closing(files.open(name)) as file:
         data = file.read(0, files.list()[name])
     values = unpack_header(_FIELDS, MAGIC, VERSION, data, name)
@@ -78,7 +87,7 @@ def read(files: FileSystem, name: str) -> Checkpoint:
 
 
 def write(files: FileSystem, position: int, identity: bytes, facts: Iterable[Fact]) -> int:
-    """Write a checkpoint, in one step as far as anybody can see. Its size. Raises OSError."""
+    """Write a checkpoint atomically and return its size in bytes. Raises `OSError` on failure."""
     name = checkpoint_name(position)
     try:
         with closing(files.create(name + TEMPORARY)) as file:
@@ -90,7 +99,7 @@ def write(files: FileSystem, position: int, identity: bytes, facts: Iterable[Fac
         files.rename(name + TEMPORARY, name)
     except OSError:
         with suppress(OSError):
-            files.delete(name + TEMPORARY)  # on a full disk it would take the last room
+            files.delete(name + TEMPORARY)  # On a full disk, it would use up the remaining space.
         raise
     return size
 

@@ -1,8 +1,8 @@
-"""All records other than messages: their values as bytes, and back.
+"""Encoding and decoding of all journal records other than messages.
 
-`fact` makes most of them, as MessagePack; the other functions take the values out of an object of
-the model. Long lists of numbers are arrays of 64 bits, little-endian; AMQP tables are encoded as
-AMQP does it. `values_of` reads any of them.
+Most records are MessagePack arrays built by `make_record`; the other builders extract the values
+from a model object. Long lists of integers are stored as little-endian 64-bit arrays, and field
+tables use the AMQP encoding. `decode_values` decodes any of these records.
 """
 
 from __future__ import annotations
@@ -26,31 +26,32 @@ from ..segments.record import numbers, to_bytes
 from . import kinds
 
 Fact = tuple[int, bytes]
-"""Kind and payload of a record."""
+"""The kind and payload of a record."""
 NUMBER = struct.Struct("<I")
 _LEVEL = struct.Struct("<II")
-"""The number of a place, and a priority in it."""
+"""The layout of a store ID followed by a priority."""
 
 
 def packed(values: object) -> bytes:
-    """Values as MessagePack. Raises TypeError or ValueError for what it cannot carry."""
+    """Encode values as MessagePack. Raises `TypeError` or `ValueError` for an unsupported value."""
     try:
         data = msgpack.packb(values)
     except OverflowError:
         raise ValueError(f"a number does not fit 64 bits: {values!r:.200}") from None
-    assert data is not None  # which only a stream gives
+    assert data is not None  # Only a streaming packer returns None.
     return bytes(data)
 
 
 def fact(kind: int, *values: object) -> Fact:
-    """A record that is MessagePack: `kinds.FIELDS` says of which values."""
+    """Build a record with a MessagePack payload. `kinds.FIELDS` lists the values of each kind."""
     return kind, packed(values)
 
 
 def values_of(kind: int, payload: bytes) -> list[Any]:
-    """The values in a record, as `kinds.FIELDS` names them.
+    """Decode a record's payload into the values that `kinds.FIELDS` lists for its kind.
 
-    Raises ValueError for an unknown kind, and one of `messages.NONSENSE` for a wrong payload.
+    Raises `ValueError` for an unknown kind, and one of `messages.DECODE_ERRORS` for an invalid
+    payload.
     """
     if kind not in kinds.FIELDS:
         raise ValueError(f"unknown kind of record: {kind}")
@@ -72,16 +73,16 @@ def _page(first: int, count: int, weight: int, seqs: bytes | None, positions: by
     return Page(found, numbers(positions), weight)
 
 
-# -- the entries of a place
+# -- Queue store entries
 
 
 def settled(place: int, seqs: Iterable[int]) -> Fact:
-    """Entries of a place are done with."""
+    """Build the record that marks entries of a store as settled."""
     return kinds.SETTLED, NUMBER.pack(place) + to_bytes(array("Q", seqs))
 
 
 def delivered(place: int, seqs: Iterable[int]) -> Fact:
-    """Consumers have entries of a place."""
+    """Build the record that marks entries of a store as delivered to a consumer."""
     return kinds.DELIVERED, NUMBER.pack(place) + to_bytes(array("Q", seqs))
 
 
@@ -93,15 +94,22 @@ def place(
     size: int = 0,
     rows: Sequence[object] = (),
 ) -> Fact:
-    """A place: the last number in it, whether entries expire, where a stream begins and its bytes.
+    """Build the checkpoint record that describes a queue store.
 
-    `rows` tell what came back to a quorum queue: see `places.row`; the old number is 0 here.
+    Args:
+        number: The store ID.
+        last_seq: The highest sequence number assigned so far.
+        expiring: Whether any entry may expire.
+        first: The first offset, for a stream.
+        size: The total body size in bytes, for a stream.
+        rows: The requeued entries of a quorum queue (see `requeue_row`), each preceded by 0 as its
+            old sequence number.
     """
     return fact(kinds.PLACE, number, last_seq, expiring, first, size, rows)
 
 
 def pages(number: int, priority: int, several: Sequence[Page]) -> Fact:
-    """Entries of a place, by whole pages."""
+    """Build a checkpoint record that lists whole pages of a store's entries."""
     rows = [
         (
             page.seqs[0],
@@ -116,16 +124,19 @@ def pages(number: int, priority: int, several: Sequence[Page]) -> Fact:
 
 
 def loose(number: int, priority: int, entries: Sequence[tuple[int, int, int]]) -> Fact:
-    """Entries of a place one by one: number, position and share, in the order of numbers."""
+    """Build a checkpoint record that lists individual entries of a store.
+
+    `entries` contains (sequence number, position, share) tuples in sequence order.
+    """
     columns = b"".join(to_bytes(array("Q", column)) for column in zip(*entries, strict=True))
     return kinds.LOOSE, _LEVEL.pack(number, priority) + columns
 
 
-# -- what there is
+# -- Declarations
 
 
 def exchange_added(vhost: str, exchange: Exchange, place: int) -> Fact:
-    """There is an exchange; place 0: it holds nothing."""
+    """Build the record that declares an exchange. `store_id` is 0 unless it holds messages."""
     return fact(
         kinds.EXCHANGE_ADDED,
         vhost,
@@ -139,7 +150,7 @@ def exchange_added(vhost: str, exchange: Exchange, place: int) -> Fact:
 
 
 def queue_added(queue: BaseQueue, place: int) -> Fact:
-    """There is a queue."""
+    """Build the record that declares a queue."""
     declaration = queue.declaration
     return fact(
         kinds.QUEUE_ADDED,
@@ -155,7 +166,7 @@ def queue_added(queue: BaseQueue, place: int) -> Fact:
 
 
 def bound(kind: int, vhost: str, binding: Binding) -> Fact:
-    """There is a binding (`kinds.BOUND`), or there is not any more (`kinds.UNBOUND`)."""
+    """Build the record that adds (`kinds.BOUND`) or removes (`kinds.UNBOUND`) a binding."""
     return fact(
         kind,
         vhost,
@@ -168,14 +179,17 @@ def bound(kind: int, vhost: str, binding: Binding) -> Fact:
 
 
 def user_added(user: User) -> Fact:
-    """There is a user, with these tags and limit of connections."""
+    """Build the record that adds or updates a user, with its tags and connection limit."""
     return fact(kinds.USER_ADDED, user.name, sorted(user.tags), user.connections)
 
 
 def permissions_set(
     user: str, vhost: str, permissions: Permissions | None, topics: Iterable[TopicPermissions]
 ) -> Fact:
-    """What a user may do in a virtual host; None: it may not connect there."""
+    """Build the record that sets a user's permissions in a virtual host.
+
+    If `permissions` is `None`, the user may not connect to the virtual host.
+    """
     return fact(
         kinds.PERMISSIONS_SET,
         user,
@@ -186,7 +200,7 @@ def permissions_set(
 
 
 def policy_set(vhost: str, policy: Policy, operator: bool) -> Fact:
-    """There is a policy."""
+    """Build the record that sets a policy or an operator policy."""
     return fact(
         kinds.POLICY_SET,
         vhost,
@@ -200,5 +214,5 @@ def policy_set(vhost: str, policy: Policy, operator: bool) -> Fact:
 
 
 def limits_set(vhost: str | None, limits: Limits) -> Fact:
-    """How many there may be in a virtual host, or with None in the whole broker."""
+    """Build the record that sets a virtual host's limits, or the broker's if `vhost` is `None`."""
     return fact(kinds.LIMITS_SET, vhost, limits.queues, limits.exchanges, limits.connections)

@@ -1,7 +1,7 @@
-"""The journal: what has to outlive the process, as records that wait for the next commit.
+"""The journal: buffers changes to durable state until the next commit.
 
-The model reports here, under the broker's lock; `take` gives everything since the last commit to
-whoever writes.
+The model reports changes here with the broker lock held. The committing thread collects all changes
+since the last commit with `Journal.take_batch`.
 """
 
 from __future__ import annotations
@@ -32,9 +32,11 @@ if TYPE_CHECKING:
     from ..commit.committer import Committer
 
 BATCH = 4 << 20
-"""Bytes that wait for a commit before publishers have to wait, too."""
+"""The number of uncommitted bytes above which publishers are blocked."""
 FULL_MARK = 1 << 61
-"""Twice this is added to `Journal.room` once the committer was told that there is none."""
+"""Twice this value is added to `Journal.bytes_left` once the committer knows that the batch is
+full.
+"""
 PLACES: dict[str, type[QueuePlace[Any]]] = {
     "classic": QueuePlace,
     "quorum": QuorumPlace,
@@ -44,39 +46,41 @@ PLACES: dict[str, type[QueuePlace[Any]]] = {
 
 @dataclass(slots=True, eq=False)
 class Batch:
-    """Everything since the last commit: one frame of the log."""
+    """All changes since the last commit. A batch is written as one frame of the log."""
 
     items: list[Item]
-    """New entries and other facts, in order, until they are encoded."""
+    """New entries and other records, in order and not yet encoded."""
     outcomes: list[Fact | Callable[[], Fact]]
-    """What became of other entries. Some of it can be told only when the new ones have places."""
+    """Records of deliveries, requeues and settlements. A callable builds its record once the new
+    messages have positions.
+    """
     confirms: dict[Channel | Commit, int]
-    """Which publishes wait for the commit: the last one of each channel."""
+    """The publishes that await this commit: the last sequence number for each channel."""
     queues: list[BaseQueue]
-    """The queues that something happened to."""
+    """The queues that changed."""
     dropped: list[Message]
-    """Messages of which a place is done with."""
+    """The messages that a store no longer needs, once for each store."""
     dropped_pages: list[Page]
-    """Pages of which all places are done with."""
+    """The pages whose entries were all discarded."""
     position: int = 0
-    """Where the frame begins; 0: it is not encoded."""
+    """The log position of the frame, or 0 until the batch is encoded."""
     parts: list[bytes] = field(default_factory=list)
-    """Records, to be joined."""
+    """The encoded records, as byte strings to be concatenated."""
     entries: int = 0
-    """How many places the new messages have."""
+    """The number of store entries that refer to the new messages."""
     weight: int = 0
-    """Bytes of the new messages."""
+    """The size of the new message records, in bytes."""
     changes: list[tuple[Segment, int, int]] | None = None
-    """What is left to tell the segments once it is on the disk."""
+    """The segment usage updates that remain to be applied after the batch is synced."""
 
 
 class Journal:
-    """Where virtual hosts report what must outlive the process. Nothing here waits for a disk.
+    """The in-memory buffer to which virtual hosts report changes to durable state.
 
-    Not thread-safe: the broker's lock is held around every call.
+    No method waits for the disk. Not thread-safe: callers must hold the broker lock.
 
-    What is reported is kept as it is, and becomes records when a batch is taken: a loop over a
-    thousand messages takes a third of the time that a thousand calls do.
+    Changes are buffered as objects and encoded only when a batch is written, because one loop over
+    a thousand messages takes a third of the time of a thousand separate calls.
     """
 
     def __init__(
@@ -87,43 +91,48 @@ class Journal:
         clock: LogClock,
         compress_over: int | None = None,
     ) -> None:
-        """`next_place` is the number of the next place.
+        """Initialize an empty journal.
 
-        Bodies of `compress_over` bytes or more are compressed; None: none.
+        `next_store_id` is the ID for the next queue store. Bodies of at least
+        `compression_threshold` bytes are compressed; `None` disables compression.
         """
         self.log = log
         self.reader = MessageReader(log)
         self.committer = committer
         self.clock = clock
         self.alarm = clock.model.alarm
-        """Who counts what is in memory."""
+        """The memory alarm, which counts the messages in memory."""
         self.next_place = next_place
         self.items: list[Item] = []
-        """New entries and other facts, in order."""
+        """New entries and other records, in order."""
         self.confirms: dict[Channel | Commit, int] = {}
-        """The publishes that wait for the commit: the last one of each channel."""
+        """The publishes that await the next commit: the last sequence number for each channel."""
         self.touched: list[Place] = []
         self.dropped: list[Message] = []
         self.dropped_pages: list[Page] = []
         self.most = BATCH
-        """Bytes waiting for a commit above which `committer.full` is called, once a batch."""
+        """The pending size, in bytes, above which `Committer.on_journal_full` is called, once per
+        batch.
+        """
         self.room = self.most
-        """What is left of them: whoever adds a message takes its bytes off, and calls `tell_full`
-        when there is none."""
+        """The remainder of `max_bytes`. Code that adds a message subtracts its size, and calls
+        `signal_full` if the result is negative.
+        """
         self.taken: Batch | None = None
-        """What was taken, until the log has it."""
+        """The batch that has been taken but not yet appended to the log."""
         self._outcomes: list[Fact | Callable[[], Fact]] = []
-        """What places have told of the next batch."""
+        """The records that stores have contributed to the next batch."""
         self._work_announced = False
         self._encoder = Encoder(compress_over)
 
-    # -- messages
+    # -- Messages
 
     def entered_again(self, entry: Entry) -> None:
-        """A place got an entry of a message that has a place already: they share its record.
+        """Add an entry whose message is already in another store, sharing the record if possible.
 
-        If something was reported in between, the message gets a record more, as a copy: what it
-        caused in one queue happened before it came to the next one.
+        If another change was reported in between, the message is copied into a second record. This
+        preserves the order: the message's effects in one queue happened before it reached the next
+        queue.
         """
         message = entry.message
         items = self.items
@@ -139,9 +148,11 @@ class Journal:
             items.append(entry)
 
     def takes_back(self, entry: Entry) -> bool:
-        """Whether an entry that its queue is done with was the last thing to be written: it is not.
+        """Discard a settled entry if it is the last pending item, and return whether it was
+        discarded.
 
-        A message that goes on at once, through any number of queues, is written where it stays.
+        A message that passes straight through any number of queues is therefore written only for
+        the queue in which it stays.
         """
         if self.items and self.items[-1] is entry and not self._outcomes:
             self.items.pop()
@@ -149,14 +160,14 @@ class Journal:
         return False
 
     def tell_full(self) -> None:
-        """So much waits for the commit that those who add to it should wait."""
-        self.room += 2 * FULL_MARK  # so that it is said once for each batch
+        """Notify the committer that the batch is full, so that it blocks publishers."""
+        self.room += 2 * FULL_MARK  # Ensures that this happens only once per batch.
         self.committer.full()
 
-    # -- what there is
+    # -- Declarations
 
     def append(self, fact: Fact) -> None:
-        """Add a record."""
+        """Add a record to the next batch."""
         self.items.append(fact)
         if not self._work_announced:
             self._announce_work()
@@ -166,13 +177,13 @@ class Journal:
         self.committer.has_work()
 
     def touch(self, place: Place) -> None:
-        """A place has something to say when the next batch is taken."""
+        """Register a store that has changes to contribute to the next batch."""
         self.touched.append(place)
         if not self._work_announced:
             self._announce_work()
 
     def exchange_added(self, vhost: str, exchange: Exchange) -> None:
-        """There is a new durable exchange; one that holds messages gets its place now."""
+        """Record a new durable exchange. A delayed exchange also gets its store here."""
         place = 0
         if isinstance(exchange, DelayedExchange):
             place = self.next_place
@@ -181,71 +192,75 @@ class Journal:
         self.append(facts.exchange_added(vhost, exchange, place))
 
     def exchange_removed(self, vhost: str, exchange: Exchange) -> None:
-        """It is gone, with all its bindings."""
+        """Record that an exchange and all its bindings were deleted."""
         self.append(facts.fact(kinds.EXCHANGE_REMOVED, vhost, exchange.name))
 
     def new_place(self, declaration: QueueDeclaration) -> QueuePlace[Any]:
-        """Where a durable queue that is about to be made reports its entries."""
+        """Create the store, with a new ID, for a durable queue that is about to be created."""
         kind = str(declaration.arguments.get("x-queue-type", "classic"))
         self.next_place += 1
         return self.place(kind, self.next_place - 1)
 
     def place(self, kind: str, number: int) -> QueuePlace[Any]:
-        """The place of that number, for a queue of that kind."""
+        """Create the store object with ID `number` for a queue of type `kind`."""
         return PLACES[kind](self, number)
 
     def queue_added(self, queue: BaseQueue) -> None:
-        """There is a new durable queue."""
+        """Record a new durable queue."""
         self.append(facts.queue_added(queue, number_of(queue)))
 
     def queue_removed(self, queue: BaseQueue) -> None:
-        """It is gone, with its entries and bindings."""
+        """Record that a queue was deleted, along with its entries and bindings."""
         place = queue.place
         assert isinstance(place, QueuePlace)
-        place.forget()  # what became of its entries is said by that it is gone
+        place.forget()  # The deletion record supersedes the entries' pending changes.
         self.append(facts.fact(kinds.QUEUE_REMOVED, place.number))
 
     def parameter_set(self, vhost: str, component: str, name: str, value: object) -> None:
-        """A parameter has another value; with None it is gone."""
+        """Record a runtime parameter's new value, or its removal if `value` is `None`."""
         self.append(facts.fact(kinds.PARAMETER_SET, vhost, component, name, value))
 
     def bound(self, vhost: str, binding: Binding) -> None:
-        """There is a new binding between durable ends."""
+        """Record a new binding between a durable source and a durable destination."""
         self.append(facts.bound(kinds.BOUND, vhost, binding))
 
     def unbound(self, vhost: str, binding: Binding) -> None:
-        """It is gone."""
+        """Record that a binding was removed."""
         self.append(facts.bound(kinds.UNBOUND, vhost, binding))
 
-    # -- committing
+    # -- Committing
 
     @property
     def size(self) -> int:
-        """Bytes of messages that wait for the commit, about."""
+        """The approximate size, in bytes, of the messages that await the next commit."""
         return self.most - (self.room if self.room < FULL_MARK else self.room - 2 * FULL_MARK)
 
     @property
     def dropped_size(self) -> int:
-        """Bytes of the messages that are done with, and held until the commit; by the last one."""
+        """The size, in bytes, of the settled messages held until the commit, estimated from the
+        last one.
+        """
         dropped = self.dropped
         return len(dropped) * (len(dropped[-1].body) + RECORD) if dropped else 0
 
     @property
     def has_work(self) -> bool:
-        """Whether anything happened since the last commit."""
+        """Whether anything has changed since the last commit."""
         return bool(self.items or self.touched)
 
     def stop(self) -> None:
-        """Nothing will be taken any more: what is reported from now on is forgotten."""
+        """Discard all changes from now on, because no more batches will be taken."""
         self.taken = None
         for name in ("items", "touched", "dropped", "dropped_pages"):
-            setattr(self, name, deque(maxlen=1))  # whoever reports looks at the last one
+            # Code that reports a change may read the last item.
+            setattr(self, name, deque(maxlen=1))
 
     def take(self) -> Batch:
-        """Everything since the last commit. What happens from now on is the next one.
+        """Return all changes since the last commit, and start a new batch.
 
-        Or what was taken already, if the log has not got it. An interrupt from the keyboard loses
-        nothing: it comes at a call or in a loop, and whatever has to go together has none.
+        If the previous batch has not reached the log yet, return that batch again. A
+        `KeyboardInterrupt` loses nothing: it can only be raised at a call or in a loop, and the
+        statements that must run together contain neither.
         """
         if self.taken is not None:
             return self.taken
@@ -274,10 +289,10 @@ class Journal:
         return batch
 
     def encode(self, batch: Batch) -> None:
-        """Make records of a batch, for the end of the log.
+        """Encode a batch as records positioned at the end of the log.
 
-        To be called without the lock, so that others are served meanwhile: nothing of what was
-        taken changes any more.
+        Call this without the broker lock, so that other threads can run. That is safe because the
+        contents of a batch do not change after it is taken.
         """
         begin = self.log.end
         parts, batch.entries, batch.weight = self._encoder.encode(batch.items, begin + FRAME_HEADER)
@@ -287,6 +302,6 @@ class Journal:
 
 
 def number_of(queue: BaseQueue) -> int:
-    """The number of a queue's place."""
+    """Return the ID of a durable queue's store."""
     assert isinstance(queue.place, QueuePlace)
     return queue.place.number

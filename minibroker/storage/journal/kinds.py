@@ -1,23 +1,23 @@
-"""The kinds of records in the log and in checkpoints: a number each. A number is never used again.
+"""The record kinds used in the log and in checkpoints. A kind's number is never reused.
 
-Source: docs/log-format.md, which says what is in each.
+docs/log-format.md specifies the contents of each kind.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-# What happens to messages: in the log.
+# Message events, in the log.
 MESSAGE: Final = 1
 SETTLED: Final = 2
 DELIVERED: Final = 3
 RETURNED: Final = 4
 STREAM: Final = 5
 
-# What time it is: in both.
+# The current time, in the log and in checkpoints.
 TIME: Final = 6
 
-# What there is: in the log as it changes, in a checkpoint as it was.
+# Declarations: each change in the log, and the current state in checkpoints.
 VHOST_ADDED: Final = 16
 VHOST_REMOVED: Final = 17
 EXCHANGE_ADDED: Final = 18
@@ -36,7 +36,7 @@ USER_REMOVED: Final = 30
 PERMISSIONS_CLEARED: Final = 31
 PARAMETER_SET: Final = 32
 
-# What was in a place: in checkpoints alone.
+# The contents of queue stores, in checkpoints only.
 PLACE: Final = 40
 PAGES: Final = 41
 LOOSE: Final = 42
@@ -71,4 +71,4 @@ FIELDS = {
     PAGES: "place priority pages",
     LOOSE: "place priority seqs positions shares",
 }
-"""The names of the values in each kind of record but a message: see `facts.values_of`."""
+"""The field names of each record kind other than `MESSAGE`, in the order of `decode_values`."""

@@ -1,9 +1,9 @@
-"""By which time a broker with a log goes: what the log knows of it, and the clocks of the system.
+"""The log's own clock, which keeps expiry times and delays correct when the wall clock is wrong.
 
-The time of a log goes on while a broker has it open, whatever becomes of the wall clock. What
-passed between two brokers is counted as the wall clock tells it, if that can be right: not if it
-says less than the log knows. Then nothing passed, until the wall clock gets the right time. See
-decision 29.
+While a broker has the log open, log time advances steadily, regardless of changes to the wall
+clock. The time during which the log was closed is measured with the wall clock. If the wall clock
+is earlier than its last recorded reading, it must be wrong, and no time is considered to have
+passed until it is corrected. See docs/design/storage.md.
 """
 
 from __future__ import annotations
@@ -21,18 +21,18 @@ from .facts import Fact
 from .opening import OpenedLog
 
 YOUNGEST = 1_767_225_600_000
-"""2026-01-01, UTC. A wall clock that says less is wrong: this library is younger."""
+"""2026-01-01 UTC. An earlier wall clock reading must be wrong, because it predates this library."""
 SLIGHT = 100
-"""Milliseconds that the wall clock may be off: a log goes by it where there is no more."""
+"""The clock difference, in milliseconds, up to which the log simply follows the wall clock."""
 OFTEN = 1000
-"""Milliseconds after which a log is told the time again, if it is written at all."""
+"""Milliseconds after which the time is recorded again, if the log is being written anyway."""
 LOOK = 1000
-"""Milliseconds between two looks at a wall clock that has to be set yet."""
+"""Milliseconds between checks of a wall clock that has not been corrected yet."""
 
 
 @dataclass(slots=True)
 class ClockReading:
-    """When a log ended at a position: its own time, and what the wall clock said."""
+    """The log time and the wall clock time at the moment the log ended at `position`."""
 
     position: int
     time: int
@@ -41,7 +41,9 @@ class ClockReading:
 
 @dataclass(slots=True)
 class Step:
-    """Entries below a position are due so many milliseconds earlier than was written."""
+    """A correction that makes entries below `position` due `earlier` milliseconds before their
+    stored time.
+    """
 
     position: int
     earlier: int
@@ -49,33 +51,40 @@ class Step:
 
 @dataclass(slots=True, eq=False)
 class LogTime:
-    """The time of one log. All times are milliseconds since the epoch.
+    """The time state of one log. All times are in milliseconds since the epoch.
 
-    `time` and `wall` are what its own and the wall clock said when it was told the last time.
+    `time` and `wall` are the last recorded readings of the log's own clock and of the wall clock.
     """
 
     time: int = YOUNGEST
     wall: int = YOUNGEST
     doubts: list[ClockReading] = field(default_factory=list)
-    """Ends of the log at which the wall clock said more than it did later, oldest first, each
-    before the one that came after it: what passed since then is not known yet."""
+    """Readings taken when the log was closed, after which the wall clock was found to be earlier.
+
+    The time that has passed since these readings is not known yet. They are ordered oldest first,
+    and each has a later wall clock time than the next.
+    """
     steps: list[Step] = field(default_factory=list)
-    """In the order of their positions."""
+    """The corrections to stored times, ordered by position."""
     opened: int = 0
-    """When the log was opened: `open` sets it."""
+    """The log time at which the log was opened. Set by `open`."""
     special: bool = False
-    """Whether the log needs all this, because its time does not follow from the wall clock."""
+    """Whether log time cannot be derived from the wall clock, so that it must always
+    be recorded.
+    """
     _known: tuple[int, int] = field(init=False)
-    """What the log was told the last time."""
+    """The log time and wall clock time in the most recent time record."""
     _is_told: bool = False
-    """Whether that was since it was opened."""
+    """Whether a time record has been written since the log was opened."""
 
     def __post_init__(self) -> None:
         self._known = self.time, self.wall
 
     @classmethod
     def restored(cls, known: list[Any] | None) -> Self:
-        """From what `values` gave; None: of a log that was written by the wall clock."""
+        """Create the state from the result of `values`, or from `None` if the log has no time
+        record.
+        """
         if known is None:
             return cls()
         time, wall, doubts, steps = known
@@ -85,28 +94,35 @@ class LogTime:
 
     @classmethod
     def of(cls, known: list[Any] | None, wall: int, end: int) -> Self:
-        """As `restored`, for a log that ends at a position and is opened at `wall`."""
+        """Create the state for a log that ends at position `end` and is opened at wall clock time
+        `wall`.
+
+        `known` is the log's last time record, as for `from_values`.
+        """
         if known is None and not end and wall < YOUNGEST:
             return cls(wall, wall, [ClockReading(0, wall, YOUNGEST)])
         return cls.restored(known)
 
     def moved(self) -> list[Any]:
-        """As `values`, for a log that has the same messages at other positions.
+        """Return the values of a time record for a rebuilt log, whose messages have new positions.
 
-        Those about which there are doubts go on from their next opening.
+        For messages whose elapsed time is unresolved, time resumes when the log is next opened.
         """
         doubts = [[0, moment.time, moment.wall] for moment in self.doubts]
         return [self.time, self.wall, doubts, []]
 
     def values(self) -> list[Any]:
-        """All there is to know, as lists of numbers."""
+        """Return the whole state as the values of a time record."""
         doubts = [list(astuple(each)) for each in self.doubts]
         return [self.time, self.wall, doubts, [list(astuple(each)) for each in self.steps]]
 
-    # -- what passed while nobody had it open
+    # -- Time that passed while the log was closed
 
     def open(self, wall: int, begin: int, end: int) -> int:
-        """The log is opened, and has the positions from `begin` to `end`: what time is it there?"""
+        """Account for the time since the log was closed, and return the current log time.
+
+        `wall` is the wall clock time. The log covers the positions from `begin` to `end`.
+        """
         self.steps = [each for each in self.steps if each.position > begin]
         if len(self.doubts) > 1 and self.doubts[-1].wall < YOUNGEST:
             self.doubts.pop()
@@ -114,7 +130,7 @@ class LogTime:
             self.doubts.append(ClockReading(end, self.time, self.wall))
         place = self._believed(wall)
         if place is not None and self.doubts[place].position == end:
-            # All there is was there by then, so the time itself goes on.
+            # No record is newer than this reading, so log time itself can advance.
             moment = self.doubts[place]
             self.time = max(self.time, moment.time + wall - moment.wall)
             del self.doubts[place:]
@@ -127,23 +143,29 @@ class LogTime:
         return self.time
 
     def look(self, time: int, wall: int) -> Step | None:
-        """Whether the wall clock got the right time meanwhile, and what follows from it."""
+        """Check whether the wall clock has been corrected, and return the resulting correction, if
+        any.
+        """
         place = self._believed(wall - (time - self.opened))
         self.time, self.wall = time, wall
         return None if place is None else self._catch_up(place, wall)
 
     def _believed(self, wall: int) -> int | None:
-        """The first end of the log that does not lie after `wall`, when it was opened."""
+        """Return the index of the first unresolved reading that is not later than `wall`.
+
+        `wall` is the wall clock time at which the log was opened.
+        """
         for place, moment in enumerate(self.doubts):
-            # Of two clocks that are both behind, one from 1970 tells nothing about the other.
+            # A reading from 1970 cannot be compared with a plausible one, even if both are behind.
             if moment.wall <= wall and not (place and moment.wall < YOUNGEST <= wall):
                 return place
         return None
 
     def _catch_up(self, place: int, wall: int) -> Step | None:
-        """What is older than a moment is due by the wall clock: it has been right since then.
+        """Resolve a reading now that the wall clock is correct, and return the correction, if any.
 
-        Of what came later, under a clock that was wrong, nobody knows how long it was there.
+        Entries older than the reading become due according to the wall clock. Newer entries were
+        written under a wrong clock, so their true age is unknown and they are not corrected.
         """
         moment = self.doubts[place]
         del self.doubts[place:]
@@ -156,37 +178,41 @@ class LogTime:
         self.steps.insert(bisect_right(self.steps, step.position, key=attrgetter("position")), step)
         return step
 
-    # -- what was written
+    # -- Stored times
 
     def read(self, position: int, time: int) -> int:
-        """The time that a record at a position tells, as it counts now."""
+        """Return a time stored in the record at `position`, with all corrections applied."""
         for step in reversed(self.steps):
             if step.position <= position:
                 break
             time -= step.earlier
-        return max(time, 1)  # 0 means never
+        return max(time, 1)  # 0 would mean "never".
 
     def is_news(self, time: int, wall: int) -> bool:
-        """Whether the log, which is written anyway, should be told what time it is."""
+        """Return whether a batch that is being written anyway should include a time record."""
         return not self._is_told or self.went_on(time, wall)
 
     def went_on(self, time: int, wall: int) -> bool:
-        """Whether the log knows another time by more than it may."""
+        """Return whether the last time record is too old, or the wall clock has been
+        changed since.
+        """
         before, wall_before = self._known
         return time - before >= OFTEN or abs((wall - time) - (wall_before - before)) > SLIGHT
 
     def tell(self, time: int, wall: int) -> list[Any]:
-        """What to write down now: see `of`."""
+        """Store the given readings and return the values for a new time record."""
         self._known = self.time, self.wall = time, wall
         self._is_told = True
         return self.values()
 
 
 class LogClock:
-    """The clock of one broker's log. Called under the broker's lock."""
+    """The connection between a broker's model and its log's time. Requires the broker lock."""
 
     def __init__(self, storage: OpenedLog, model: BrokerModel) -> None:
-        """Lets `model` go by the log's time. Nothing of the log may be in it yet."""
+        """Switch `model` to log time. The log's contents must not have been restored
+        into it yet.
+        """
         self.model = model
         clock = model.now
         self._wall = clock if model.wall is None else model.wall
@@ -195,7 +221,7 @@ class LogClock:
         self.times = LogTime.of(storage.state.times, said, log.end)
         ahead = self.times.open(said, begin, log.end) - clock()
         self.ahead = ahead if abs(ahead) > SLIGHT else 0
-        """Milliseconds that the log's time is ahead of the broker's clock."""
+        """The number of milliseconds by which log time is ahead of the broker's clock."""
         if self.ahead:
             model.now = lambda: clock() + ahead
         self._timer = model.timers.new(self._look)
@@ -205,24 +231,27 @@ class LogClock:
         return self.model.now(), self._wall()
 
     def when(self, position: int, time: int) -> int | None:
-        """The time that a record at a position tells, as it counts now; None: there is none."""
+        """Return a time stored in the record at `position`, corrected, or `None` if `time` is 0."""
         return self.times.read(position, time) if time else None
 
     def fact(self) -> Fact:
-        """What time it is, for the log to know."""
+        """Build a time record with the current log time and wall clock time."""
         return facts.fact(kinds.TIME, *self.times.tell(*self._both()))
 
     def is_news(self, timed: bool) -> bool:
-        """Whether the next batch should say what time it is; `timed`: something in it has one."""
+        """Return whether the next batch needs a time record.
+
+        `timed` is true if the batch affects entries that have an expiry time, a due time or an age.
+        """
         return (timed or self.times.special) and self.times.is_news(*self._both())
 
     @property
     def has_news(self) -> bool:
-        """Whether the log has to be told the time, though nothing happened."""
+        """Whether a new time record is needed even though there are no other changes."""
         return is_timed(self.model) and self.times.went_on(*self._both())
 
     def _watch(self) -> None:
-        """Look again soon, while the wall clock may still get the right time."""
+        """Schedule another check of the wall clock while unresolved readings remain."""
         if self.model.wall is not None and self.times.doubts:
             self._timer.set(self.model.now() + LOOK)
 
@@ -236,7 +265,9 @@ class LogClock:
 
 
 def is_timed(model: BrokerModel) -> bool:
-    """Whether anything expires, is due or has an age, so that the log has to know the time."""
+    """Return whether any entry has an expiry time, a due time or an age, and so depends on log
+    time.
+    """
     for vhost in model.vhosts.values():
         for exchange in vhost.exchanges.values():
             if isinstance(exchange, DelayedExchange) and exchange.held:
@@ -250,16 +281,16 @@ def is_timed(model: BrokerModel) -> bool:
 
 
 def _bring_forward(model: BrokerModel, step: Step) -> None:
-    """Let everything that a step is about, and is held as objects, be due as much earlier.
+    """Apply a time correction to all affected entries that are in memory.
 
-    What is not held gets the right time when it is loaded.
+    Paged-out entries are corrected when they are loaded.
     """
     for vhost in model.vhosts.values():
         for exchange in vhost.exchanges.values():
             if isinstance(exchange, DelayedExchange):
                 exchange.bring_forward(step.position, step.earlier)
         for entry in vhost.handed_out():
-            # Whoever has it does not see when it would expire.
+            # Safe to change while unacked: the consumer cannot see the expiry time.
             if isinstance(entry, MarkedEntry):
                 entry.bring_forward(step.position, step.earlier)
         for queue in list(vhost.queues.values()):

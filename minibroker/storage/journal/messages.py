@@ -1,9 +1,11 @@
-"""A message and its places as one record of the log, and back.
+"""Encoding and decoding of message records.
 
-    | flags | priority | n exchange | n routing key | n places | n header |
-    | exchange | routing key | header | marks, if flagged | places ... | body
+One record contains a message and a reference to each queue store that received it:
 
-A place is a number, with a sequence number and one number more.
+    | flags | priority | n exchange | n routing key | n references | n header |
+    | exchange | routing key | header | marks, if flagged | references ... | body
+
+A store reference consists of a store ID, a sequence number and a time.
 """
 
 from __future__ import annotations
@@ -30,13 +32,16 @@ NONSENSE = (
     *(ValueError, LookupError, TypeError, ArithmeticError),
     *(struct.error, SyntaxInvalid, lz4.block.LZ4BlockError),
 )
-"""What is raised when the contents of a record are not what its kind says."""
+"""The exceptions that decoding raises when a record's payload does not match its kind."""
 FIXED = struct.Struct("<BhHIHI")
 PLACE = struct.Struct("<IQQ")
-"""Number of the place, sequence number in it, and when the entry expires (0: never), when it is
-due, or when it was published: milliseconds since the epoch."""
+"""The layout of a store reference: store ID, sequence number and time.
+
+The time, in milliseconds since the epoch, is the entry's expiry time (0 for never), its due time in
+a delayed exchange, or its publish time in a stream.
+"""
 NUMBER = struct.Struct("<I")
-"""The first field of a place."""
+"""The layout of the first field of a store reference."""
 MARKS = struct.Struct("<I")
 MARKED = 1
 COMPRESSED = 2
@@ -44,32 +49,36 @@ SPILLED = 4
 PRIORITIES = range(256)
 NO_PRIORITY = -1
 PENDING = -1
-"""The position of a message that is to be written with the next commit."""
+"""The placeholder position of a message that will be written by the next commit."""
 Item: TypeAlias = "Any"
-"""An entry, or kind and payload of another record."""
+"""An item of a batch: an entry, or the kind and payload of another record."""
 MOST_PLACES = 0xFFFF
-"""Places in one record."""
+"""Maximum number of store references in one record."""
 LONGEST = 1024
-"""Bytes of a beginning that is remembered: one with large headers takes room, and is rarer."""
+"""Maximum size, in bytes, of a cached prefix. Prefixes with large headers use more memory and
+repeat less.
+"""
 MEMO = 1024
-"""Beginnings of records that are remembered: most messages begin as another one did."""
+"""Maximum number of cached record prefixes. Most messages have the same prefix as an
+earlier one.
+"""
 
 
 class PlacedMessage(NamedTuple):
-    """A message as it was read, and what the log said of its place."""
+    """A decoded message, with its sequence number and time in one store."""
 
     message: Message
     seq: int
     time: int
-    """The third number of the place."""
+    """The time field of the store reference."""
 
 
 def _encoded(properties: Properties) -> bytes:
-    """The properties as AMQP carries them, made once.
+    """Return the AMQP encoding of the properties, and cache it on the object.
 
-    They were encoded when the message was published. Whoever changed them since, such as a consumer
-    of a message that was dead-lettered then, must not end the log: what cannot be carried is left
-    out.
+    The properties were encodable when the message was published, but the application may have
+    modified them since, for example as the consumer of a message that is then dead-lettered. That
+    must not abort the log, so values that cannot be encoded are omitted.
     """
     try:
         return encoded_once(properties)
@@ -96,14 +105,17 @@ def _is_sound(**values: Any) -> bool:
 
 
 class SharedMessage(NamedTuple):
-    """A message with more than one place."""
+    """A pending message that has entries in more than one store."""
 
     message: Message
     entries: list[Item]
 
 
 class Encoder:
-    """Makes records. Bodies of `threshold` bytes or more are compressed; None: none."""
+    """The encoder that turns the items of a batch into records.
+
+    Bodies of at least `threshold` bytes are compressed; `None` disables compression.
+    """
 
     __slots__ = ("_memo", "_threshold")
 
@@ -112,10 +124,14 @@ class Encoder:
         self._memo: dict[tuple[str, str, bytes], tuple[bytes, int]] = {}
 
     def encode(self, items: list[Item], position: int) -> tuple[list[bytes], int, int]:
-        """Records of what has to be kept, the first one at a position of the log.
+        """Encode items as consecutive records, starting at log position `position`.
 
-        Gives their parts, how many places the messages have, and their bytes. Each message learns
-        its position, and what share of its record a place has.
+        Also sets each message's `position`, and its `share`: the record size divided by the number
+        of stores.
+
+        Returns:
+            The byte strings to concatenate, the number of store entries, and the total size of the
+            message records.
         """
         parts: list[bytes] = []
         entries = weight = 0
@@ -129,7 +145,7 @@ class Encoder:
                 parts.append(record.encode(*item))
                 position += len(parts[-1])
                 continue
-            # Delivering may have put another message into an entry of a quorum queue.
+            # A delivery may have replaced the message in a quorum queue's entry.
             message = item.published if kind is QuorumEntry else item.message
             message.position = position
             body = message.body
@@ -144,7 +160,7 @@ class Encoder:
                 ):
                     prefix, crc = self._prefix_of(message)
                     exchange, key = message.exchange, message.routing_key
-                    header = message.properties.encoded  # which may be there only now
+                    header = message.properties.encoded  # May have been encoded just now.
                     fixed = len(prefix) + PLACE.size
                 place = pack_place(item.queue.place.number, item.seq, item.expires or 0)
                 length = fixed + len(body)
@@ -158,7 +174,9 @@ class Encoder:
         return parts, entries, weight
 
     def _prefix_of(self, message: Message) -> tuple[bytes, int]:
-        """How the record of a message with one place begins, and the checksum up to there."""
+        """Return the record prefix for a message with one store reference, and the prefix's
+        checksum.
+        """
         properties = message.properties
         header = _encoded(properties) + properties.sections
         key = message.exchange, message.routing_key, header
@@ -173,7 +191,9 @@ class Encoder:
         return found
 
     def _in_general(self, message: Message, entries: list[Item], parts: list[bytes]) -> int:
-        """The record of any message, with any number of places; its length."""
+        """Append the record for any message and any number of stores to `parts`, and return its
+        size.
+        """
         places = [
             PLACE.pack(each.queue.place.number, each.seq, each.expires or 0) for each in entries
         ]
@@ -217,7 +237,7 @@ def _pack_marks(message: MarkedMessage) -> bytes:
 
 
 _beginnings: dict[bytes, tuple[str, str, Properties]] = {}
-"""What the beginnings of records mean, which are the same again and again."""
+"""A cache of decoded record prefixes, which repeat often."""
 
 
 def _begins(data: bytes, lengths: tuple[int, int, int]) -> tuple[str, str, Properties]:
@@ -240,7 +260,11 @@ def _begins(data: bytes, lengths: tuple[int, int, int]) -> tuple[str, str, Prope
 
 
 def find_place(payload: bytes, at: int, places: int, place: int) -> tuple[int, int]:
-    """Sequence number and time of a place, among so many that stand at `at`. Raises ValueError."""
+    """Return the sequence number and time for a store, from the references at offset `at`.
+
+    Raises:
+        ValueError: The record has no reference to the store.
+    """
     wanted, end = NUMBER.pack(place), at + places * PLACE.size
     found = payload.find(wanted, at, end)
     while found >= 0:
@@ -252,9 +276,10 @@ def find_place(payload: bytes, at: int, places: int, place: int) -> tuple[int, i
 
 
 def places_of(payload: bytes) -> list[tuple[int, int, int, int]]:
-    """Of the places of a message: where in the record it stands, number, seq and time.
+    """Return the offset, store ID, sequence number and time of each store reference in a record.
 
-    Raises struct.error for what is no message.
+    Raises:
+        struct.error: The payload is not a message.
     """
     flags, _, exchange, key, places, header = FIXED.unpack_from(payload)
     at = FIXED.size + exchange + key + header
@@ -271,9 +296,10 @@ def decode(
     place: int,
     find: Callable[[bytes, int, int, int], tuple[int, int]] = find_place,
 ) -> PlacedMessage:
-    """The message of a record, and where in that place it is.
+    """Decode a message record, along with its sequence number and time in the given store.
 
-    Raises ValueError for a record that has no such place.
+    Raises:
+        ValueError: The record has no reference to the store.
     """
     flags, _, exchange_length, key_length, places, header = FIXED.unpack_from(payload)
     at = FIXED.size + exchange_length + key_length + header

@@ -1,6 +1,6 @@
-"""A directory with a broker's log and checkpoints: opening it, and what is in it.
+"""Opens a data directory: reads the newest checkpoint and replays the log after it.
 
-Whoever calls owns the directory.
+The caller must hold the directory lock.
 """
 
 from __future__ import annotations
@@ -16,24 +16,26 @@ from .messages import NONSENSE
 from .state import State, apply, replay
 
 VERIFIED = 64 << 20
-"""Bytes up to which opening reads everything to see whether it is whole; a larger log is looked at
-where it is read, and by `minibroker log check`."""
+"""The directory size, in bytes, up to which opening verifies every file.
+
+A larger log is verified only as it is read, and by `minibroker log check`.
+"""
 
 
 @dataclass(slots=True)
 class OpenedLog:
-    """What was found in a directory."""
+    """An opened log and the state recovered from it."""
 
     log: Log
     state: State
     checkpoint: int
-    """The position of the newest checkpoint; 0 without one."""
+    """The position of the newest checkpoint, or 0 if there is none."""
     checkpoint_size: int
-    """Bytes of it."""
+    """The size of that checkpoint, in bytes."""
     records: int
-    """How many records were replayed."""
+    """The number of log records that were replayed."""
     torn: tuple[str, int] | None
-    """File and offset of a write that was never finished, and was cut off."""
+    """The file and offset of a torn write that was truncated, if any."""
 
 
 def open_storage(
@@ -43,10 +45,20 @@ def open_storage(
     *,
     to_write: bool = True,
 ) -> OpenedLog:
-    """Read a directory and get it ready to be written to, or leave it as it is.
+    """Open the log in a data directory and recover its state.
 
-    `identity` is for a new log: 16 bytes that no other log has. Raises LogDamaged, naming file and
-    offset, LogVersionUnknown and OSError; then nothing was changed.
+    If the log is rejected, no file has been changed.
+
+    Args:
+        files: The data directory.
+        identity: 16 unique bytes, used if the log is new.
+        segment_size: The size in bytes at which a new segment is started.
+        writable: Prepare the directory for writing. If false, no file is changed.
+
+    Raises:
+        LogCorrupt: The log is corrupt. The error gives the file and offset.
+        LogVersionUnknown: The log has a newer format.
+        OSError: A file cannot be read or written.
     """
     state, records, where = State(), 0, ("log", 0)
     names = checkpoint.find(files)
@@ -54,7 +66,8 @@ def open_storage(
     since = 0 if newest is None else newest.position
     try:
         if newest is not None:
-            state.vhosts.clear()  # it names them all
+            # A checkpoint lists every virtual host, including the default one.
+            state.vhosts.clear()
             for offset, kind, payload in newest.records():
                 where = newest.name, offset
                 apply(state, kind, payload)

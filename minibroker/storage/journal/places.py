@@ -1,7 +1,7 @@
-"""Where a durable queue, or an exchange that holds messages, reports what becomes of its entries.
+"""Queue stores, to which durable queues and delayed exchanges report changes to their entries.
 
-A place is known in the log by its number. It remembers what happened since the last commit, and
-loads from the log what its queue does not hold as objects.
+The log identifies a store by its ID, which the log format calls `place`. A store buffers the
+changes since the last commit, and loads paged-out entries from the log.
 """
 
 from __future__ import annotations
@@ -26,21 +26,25 @@ if TYPE_CHECKING:
     from .journal import Journal
 
 OFTEN = 0xFF
-"""Every 256th transient message is a reason to look at the queue."""
+"""The mask that selects every 256th transient message, at which the queue is checked
+for spilling.
+"""
 RECORD = 100
-"""Bytes that a record takes besides the body, about."""
+"""The approximate size of a message record without its body, in bytes."""
 
 
 QueueT = TypeVar("QueueT", bound=Queue | Stream)
 
 
 class Place:
-    """A number in the log, and what happened to its entries since the last commit."""
+    """The base class of stores: a store ID, and the changes to its entries since the
+    last commit.
+    """
 
     __slots__ = ("came_back", "delivered", "journal", "number", "settled", "touched")
 
     keeps_all: ClassVar[bool] = False
-    """Whether messages are kept that were not published to outlive the broker."""
+    """Whether transient messages are persisted, too."""
 
     def __init__(self, journal: Journal, number: int) -> None:
         self.journal = journal
@@ -48,13 +52,15 @@ class Place:
         self.settled: list[int] = []
         self.delivered: list[int] = []
         self.came_back: list[tuple[int, QuorumEntry, int | None, bool]] = []
-        """What a quorum queue got back: old number, new entry, when it is due, to the tail."""
+        """A quorum queue's requeued entries: (old sequence number, new entry, due time, to the
+        tail).
+        """
         self.touched = False
-        """Whether it is on the journal's list of places that have something to say."""
+        """Whether the store is in the journal's list of stores with pending changes."""
 
     @property
     def timed(self) -> bool:
-        """Whether its entries have a time that has to be understood after a restart."""
+        """Whether the entries have times that must be interpreted after a restart."""
         return True
 
     def _touch(self) -> None:
@@ -62,14 +68,15 @@ class Place:
         self.journal.touch(self)
 
     def entered(self, entry: Entry) -> None:
-        """There is a new entry."""
+        """Record a new entry. A transient message is skipped unless `stores_transient` is set."""
         message = entry.message
         if message.properties.delivery_mode != PERSISTENT:
             if not self.keeps_all:
                 if not entry.seq & OFTEN:
                     self.passed_over(entry)
                 return
-            # One of its own: queues that do not keep it would take its position for theirs.
+            # Copy the message, or queues that do not persist it would see its position and assume
+            # that they did.
             message = entry.message = copied(message)
         if not self.touched:
             self._touch()
@@ -84,10 +91,10 @@ class Place:
             journal.tell_full()
 
     def passed_over(self, entry: Entry) -> None:
-        """Another 256 entries of transient messages have come, about."""
+        """Handle the arrival of about 256 more transient messages. Does nothing by default."""
 
     def settle(self, seq: int, message: Message) -> None:
-        """An entry is done with."""
+        """Record that the entry with sequence number `seq` is settled."""
         if message.position:
             if not self.touched:
                 self._touch()
@@ -95,14 +102,16 @@ class Place:
             self.journal.dropped.append(message)
 
     def tell(self, outcomes: list[Fact | Callable[[], Fact]]) -> None:
-        """Add what happened since the last commit, besides new messages; it is forgotten here.
+        """Move the pending requeues, deliveries and settlements into `outcomes` as records.
 
-        Both or neither: without a call between them no interrupt comes. See `Journal.take`.
+        Adding the records and clearing the lists is atomic, because no call separates them at which
+        an interrupt could be raised. See `Journal.take_batch`.
         """
         news: list[Fact | Callable[[], Fact]] = []
-        if self.came_back:  # first: settled and delivered are numbers that it may have got by that
+        # Requeues come first: the other records may use the new sequence numbers.
+        if self.came_back:
             news.append(partial(_returned, self.number, self.came_back))
-        # What is settled already need not be known to have been delivered.
+        # The delivery of an entry that is already settled need not be recorded.
         delivered = set(self.delivered).difference(self.settled)
         if delivered:
             news.append(facts.delivered(self.number, delivered))
@@ -116,7 +125,7 @@ class Place:
 
 
 class QueuePlace(Place, Generic[QueueT]):
-    """What all kinds of queues report, and how their entries are loaded."""
+    """The store of a durable queue: records changes to its entries and loads paged-out ones."""
 
     __slots__ = ("queue",)
 
@@ -124,20 +133,20 @@ class QueuePlace(Place, Generic[QueueT]):
 
     @property
     def timed(self) -> bool:
-        """Whether an entry expires, is due, or has an age."""
+        """Whether any entry has an expiry time, a due time or an age."""
         return self.queue.timed
 
-    # -- what happens to entries
+    # -- Entry events
 
     def handed(self, entry: Entry) -> None:
-        """A consumer has an entry."""
+        """Record that an entry was delivered to a consumer."""
         if entry.message.position:
             if not self.touched:
                 self._touch()
             self.delivered.append(entry.seq)
 
     def left(self, entry: Entry) -> None:
-        """The queue is done with an entry."""
+        """Record that an entry has left the queue, because it was settled or dropped."""
         message = entry.message
         if message.position:
             if message.position < 0 and not self.delivered and self.journal.takes_back(entry):
@@ -148,21 +157,25 @@ class QueuePlace(Place, Generic[QueueT]):
             self.journal.dropped.append(message)
 
     def returned(self, entry: Entry, new: Entry, due: int | None, to_the_tail: bool) -> None:
-        """Only quorum queues count."""
+        """Record that an entry was requeued. Does nothing here: only quorum queues persist this."""
 
     def forget(self) -> None:
-        """The queue is gone: what happened since the last commit does not matter."""
+        """Discard the pending deliveries and settlements, because the queue has been deleted."""
         self.settled = []
         self.delivered = []
 
-    # -- what is not held as objects
+    # -- Paging
 
     def can_park(self, entry: Entry) -> bool:
-        """Whether the log has all there is to know of an entry: it never went out."""
+        """Return whether an entry can be rebuilt from its record: it is written and was never
+        delivered.
+        """
         return entry.message.position > 0 and not (entry.redelivered or entry.deliveries)
 
     def passed_over(self, entry: Entry) -> None:
-        """There may be so many that they have to be spilled, and be waited for."""
+        """Schedule spilling if the queue is long, and count the transient messages toward the batch
+        size.
+        """
         if self.queue.message_count <= HELD:
             return
         if not self.touched:
@@ -172,9 +185,12 @@ class QueuePlace(Place, Generic[QueueT]):
             self.journal.tell_full()
 
     def spill(self, entries: Iterable[Entry]) -> bool:
-        """Write transient messages into the log, so that they need not be held: whether any are.
+        """Write transient messages to the log so that they can be paged out.
 
-        Entries that came back are passed over, as the log does not know that.
+        Requeued entries are skipped, because the record would not preserve their redelivery state.
+
+        Returns:
+            Whether any message was spilled.
         """
         found = [
             entry
@@ -185,7 +201,8 @@ class QueuePlace(Place, Generic[QueueT]):
         for entry in found:
             if alarm is not None:
                 alarm.left(entry)
-            entry.message = spilled(entry.message)  # one of its own: other queues may hold it
+            # A copy, because other queues may share the message.
+            entry.message = spilled(entry.message)
             entry.message.position = PENDING
             if alarm is not None:
                 alarm.entered(entry)
@@ -196,24 +213,27 @@ class QueuePlace(Place, Generic[QueueT]):
         return bool(found)
 
     def page_end(self, position: int) -> int:
-        """A page lies in one segment, so that what it takes there is known."""
+        """Return the end position of the segment that contains `position`.
+
+        A page must not span segments, so that its size can be attributed to one segment.
+        """
         return self.journal.log.find(position).end
 
     def parked(self, page: Page, entries: list[Entry]) -> None:
-        """The entries of a page are not held in memory any more."""
+        """Remove the entries of a paged-out page from the memory alarm's count."""
         alarm = self.journal.alarm
         if alarm is not None:
             for entry in entries:
                 alarm.left(entry)
 
     def load(self, page: Page) -> list[Entry]:
-        """The entries of a page. Raises InternalError when the log cannot be read."""
+        """Load a page's entries from the log. Raises `InternalError` if the log cannot be read."""
         revive, number = self.queue.revive, self.number
         entries: list[Entry] = []
         when = self.journal.clock.when
         try:
             read = self.journal.reader.read(page.positions, number)
-            # The numbers of the page count: see `restore._out_of_order`.
+            # The page's sequence numbers override the records': see `restore._out_of_order`.
             for (message, _, time), seq in zip(read, page.seqs, strict=True):
                 entries.append(revive(message, seq, when(message.position, time)))
         except (LogDamaged, OSError, ValueError) as error:
@@ -222,14 +242,14 @@ class QueuePlace(Place, Generic[QueueT]):
         return entries
 
     def unparked(self, entries: list[Entry]) -> None:
-        """Entries that were loaded are held in memory from now on."""
+        """Add loaded entries, which now stay in memory, to the memory alarm's count."""
         alarm = self.journal.alarm
         if alarm is not None:
             for entry in entries:
                 alarm.entered(entry)
 
     def discarded(self, page: Page) -> None:
-        """The entries of a page are settled, without being loaded."""
+        """Record that all entries of a page are settled, without loading them."""
         if not self.touched:
             self._touch()
         self.settled.extend(page.seqs)
@@ -237,30 +257,30 @@ class QueuePlace(Place, Generic[QueueT]):
 
 
 class QuorumPlace(QueuePlace[QuorumQueue]):
-    """The place of a quorum queue: every message is kept, and how often it came back."""
+    """The store of a quorum queue, which persists all messages and their delivery counts."""
 
     __slots__ = ()
 
     keeps_all = True
 
     def entered(self, entry: Entry) -> None:
-        """There is a new entry."""
+        """Record a new entry, and keep a reference to its message as it was published."""
         assert isinstance(entry, QuorumEntry)
         super().entered(entry)
         entry.published = entry.message
 
     def handed(self, entry: Entry) -> None:
-        """A consumer has an entry."""
+        """Record that an entry was delivered to a consumer."""
         if not self.touched:
             self._touch()
         self.delivered.append(entry.seq)
 
     def left(self, entry: Entry) -> None:
-        """The queue is done with an entry."""
+        """Record that an entry has left the queue, because it was settled or dropped."""
         self.settle(entry.seq, self.queue.original(entry))
 
     def returned(self, entry: Entry, new: Entry, due: int | None, to_the_tail: bool) -> None:
-        """An entry came back as another one."""
+        """Record that `entry` was requeued as the entry `new`."""
         assert isinstance(new, QuorumEntry)
         if not self.touched:
             self._touch()
@@ -268,7 +288,7 @@ class QuorumPlace(QueuePlace[QuorumQueue]):
 
 
 class StreamPlace(QueuePlace[Stream]):
-    """The place of a stream: every message is kept, and only retention lets go of it."""
+    """The store of a stream, which persists all messages until retention removes them."""
 
     __slots__ = ("let_go",)
 
@@ -279,21 +299,23 @@ class StreamPlace(QueuePlace[Stream]):
         self.let_go = False
 
     def left(self, entry: Entry) -> None:
-        """Retention let go of the oldest entry."""
+        """Record that retention has removed the oldest entry."""
         self.let_go = True
         if not self.touched:
             self._touch()
         self.journal.dropped.append(entry.message)
 
     def discarded(self, page: Page) -> None:
-        """Retention let go of a page."""
+        """Record that retention has removed a page."""
         self.let_go = True
         if not self.touched:
             self._touch()
         self.journal.dropped_pages.append(page)
 
     def tell(self, outcomes: list[Fact | Callable[[], Fact]]) -> None:
-        """Add where the stream begins now, if that changed."""
+        """Add a record with the stream's first offset and size to `outcomes`, if
+        retention has run.
+        """
         begins = facts.fact(kinds.STREAM, self.number, self.queue.offsets.first, self.queue.size)
         if self.let_go:
             outcomes += [begins]
@@ -303,7 +325,7 @@ class StreamPlace(QueuePlace[Stream]):
 
 @dataclass(slots=True, eq=False)
 class HeldEntry:
-    """A message that an exchange holds, in the shape of an entry."""
+    """A message held by a delayed exchange, with the attributes of a queue entry."""
 
     queue: HeldPlace
     message: Message
@@ -312,35 +334,36 @@ class HeldEntry:
 
 
 class HeldPlace(Place):
-    """The place of an exchange that holds messages until they are due."""
+    """The store of a delayed exchange, which holds messages until they are due."""
 
     __slots__ = ()
 
     @property
     def place(self) -> HeldPlace:
-        """Itself: it stands where an entry has its queue."""
+        """This store itself, so that it can serve as the `queue` of a `DelayedEntry`."""
         return self
 
     def held(self, message: Message, arrival: int, due: int) -> None:
-        """The exchange holds a message until a time."""
+        """Record that the exchange holds a message until the time `due`."""
         self.entered(cast("Entry", HeldEntry(self, message, arrival, due)))
 
     def released(self, message: Message, arrival: int) -> None:
-        """The exchange does not hold it any more."""
+        """Record that the exchange has released a message."""
         self.settle(arrival, message)
 
 
 def _returned(number: int, came_back: list[tuple[int, QuorumEntry, int | None, bool]]) -> Fact:
-    """Told when the messages have their positions."""
+    """Build the record for requeued entries. The messages must already have their positions."""
     rows = [[seq, *row(entry, due, to_tail)] for seq, entry, due, to_tail in came_back]
     return facts.fact(kinds.RETURNED, number, rows)
 
 
 def row(entry: Entry, due: int | None, to_the_tail: bool) -> list[object]:
-    """What a quorum queue knows of an entry that came back.
+    """Return the values that describe a requeued entry of a quorum queue.
 
-    Its new number, position and share of its message, deliveries, acquired, when it is due or None,
-    and whether it goes to the tail. In a record its old number stands before them.
+    They are the new sequence number, the message's position and share, the `deliveries` and
+    `acquired` counts, the due time or `None`, and whether the entry goes to the tail. In a record,
+    the old sequence number precedes them.
     """
     assert isinstance(entry, QuorumEntry)
     message = entry.published

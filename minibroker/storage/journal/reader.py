@@ -1,7 +1,7 @@
-"""Reading messages back, also those that went to thousands of queues.
+"""Loads messages from the log, efficiently even if they were routed to thousands of queues.
 
-The record of such a message lists all its places. If each queue read and searched all of it, the
-time would grow with the square of their number.
+The record of such a message lists all its stores. If every queue read and searched the whole
+record, the time would be quadratic in the number of queues.
 """
 
 from __future__ import annotations
@@ -12,24 +12,32 @@ from ..segments.log import Log
 from .messages import FIXED, MOST_PLACES, PLACE, PlacedMessage, decode, find_place
 
 MANY = 32
-"""Places from which on a record is kept for the other queues."""
+"""The minimum number of store references for which a record is cached for the other queues."""
 KEPT = 8 << 20
-"""Bytes of such records that are kept at the most."""
+"""Maximum total size of the cached records, in bytes."""
 
 
 class MessageReader:
-    """Reads the messages of pages from one log. Not thread-safe."""
+    """A reader that loads the messages of pages from one log. Not thread-safe."""
 
     def __init__(self, log: Log) -> None:
         self._log = log
         self._payloads: dict[int, bytes] = {}
-        """By position: what stands there never changes."""
+        """Cached payloads by position. The record at a position never changes."""
         self._size = 0
         self._offsets: dict[int, int] = {}
-        """Where each place stood among those of a record: it mostly does in the next one, too."""
+        """The offset of each store's reference in a recent record. It is usually the same in the
+        next.
+        """
 
     def read(self, positions: Sequence[int], place: int) -> list[PlacedMessage]:
-        """The messages at ascending positions. Raises LogDamaged, OSError and ValueError."""
+        """Return the messages at the given ascending positions, as entries of one store.
+
+        Raises:
+            LogCorrupt: A record is corrupt or missing.
+            OSError: A segment cannot be read.
+            ValueError: A record has no reference to the store.
+        """
         kept = self._payloads
         payloads = {each: kept[each] for each in positions if each in kept}
         missing = [each for each in positions if each not in payloads]
@@ -47,13 +55,15 @@ class MessageReader:
             self._size += len(payload)
 
     def _find(self, payload: bytes, at: int, places: int, place: int) -> tuple[int, int]:
-        """As `find_place`, with a look at where the place stood before."""
+        """Return a store's sequence number and time from a record, trying the cached
+        offset first.
+        """
         if places >= MANY:
             size = places * PLACE.size
             if place not in self._offsets:
                 listed = enumerate(PLACE.iter_unpack(payload[at : at + size]))
                 if len(self._offsets) > MOST_PLACES:
-                    self._offsets.clear()  # of queues that are gone, too
+                    self._offsets.clear()  # Also drops the offsets of deleted queues.
                 self._offsets.update((each[0], index * PLACE.size) for index, each in listed)
             offset = self._offsets.get(place, size)
             if offset < size:

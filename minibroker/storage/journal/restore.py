@@ -1,7 +1,7 @@
-"""A broker's virtual hosts, queues and messages from what outlived the process.
+"""Restores a broker's virtual hosts, queues and messages from a replayed state.
 
-Only a model that nobody uses yet is filled. What follows from the restart itself, such as that
-consumers of before are gone, happens at the end, with the journal in place.
+The model must not be in use yet. The effects of the restart itself, such as requeuing the messages
+of consumers that no longer exist, are applied last, once the journal is attached.
 """
 
 from __future__ import annotations
@@ -35,15 +35,17 @@ from .state import Level, PlaceState, QueueState, ReturnedEntry, State
 
 @dataclass(slots=True)
 class RemainingLevel:
-    """What is left of a level."""
+    """The unsettled entries of one priority level."""
 
     pages: list[Page] = field(default_factory=list)
-    """In the order of their numbers, each within one segment of the log."""
+    """The pages of ready entries, in sequence order. Each page is within one segment."""
     out: list[tuple[int, int, int]] = field(default_factory=list)
-    """Number, position and share of what consumers had."""
+    """The sequence number, position and share of each entry that was unacked."""
 
     def account(self, log: Log) -> None:
-        """Tell the segments that they are needed. Raises LogDamaged if one ends too early."""
+        """Add the entries to their segments' live counts. Raises `LogCorrupt` if a segment is too
+        short.
+        """
         for page in self.pages:
             log.find(page.positions[-1])
             log.account(page.positions[0], len(page), page.weight)
@@ -52,10 +54,14 @@ class RemainingLevel:
 
 
 def merged(levels: Iterable[Level], gone: set[int], log: Log) -> Level:
-    """Several levels that go out together, as one, in the order of numbers.
+    """Merge priority levels that the queue treats as one into a single level in sequence order.
 
-    Without those in `gone`, where it takes pages apart: they may overlap, for it was another
-    profile that kept them apart. Raises LogDamaged and OSError.
+    Levels that a different profile kept separate can overlap, so their pages are split into single
+    entries, omitting the entries in `settled`.
+
+    Raises:
+        LogCorrupt: A record is corrupt or missing.
+        OSError: A segment cannot be read.
     """
     first, *others = levels
     if not others:
@@ -73,10 +79,18 @@ def merged(levels: Iterable[Level], gone: set[int], log: Log) -> Level:
 def remaining(
     level: Level, gone: set[int], out: set[int], breaks: list[int], log: Log
 ) -> RemainingLevel:
-    """What is left without the numbers in `gone`, and apart from those in `out`.
+    """Group the unsettled entries of a level into pages.
 
-    No page goes across a number in `breaks`: something else comes there. Raises LogDamaged and
-    OSError.
+    Args:
+        level: The replayed entries.
+        settled: The sequence numbers to omit.
+        unacked: The sequence numbers to list separately, outside of the pages.
+        breaks: The sequence numbers that no page may span, because another entry goes there.
+        log: The log that contains the messages.
+
+    Raises:
+        LogCorrupt: A record is corrupt or missing.
+        OSError: A segment cannot be read.
     """
     found = RemainingLevel()
     away = sorted(gone | out)
@@ -105,18 +119,20 @@ def remaining(
 
 
 def _out_of_order(level: Level) -> list[int]:
-    """The numbers of entries whose messages lie before that of the entry in front of them.
+    """Return the sequence numbers of entries whose position is lower than the previous entry's.
 
-    Earlier versions wrote what came back unseen to a quorum queue that way, with its new number.
+    Earlier versions stored entries that were requeued unseen in a quorum queue this way, under
+    their new sequence number.
     """
     neighbours = zip(level.seqs[1:], pairwise(level.positions), strict=True)
     return [seq for seq, (before, position) in neighbours if position < before]
 
 
 def _rows(page: Page, gone: set[int], log: Log) -> Iterator[tuple[int, int, int]]:
-    """The entries of a page that are not gone, one by one: their records know what each takes.
+    """Yield the sequence number, position and share of each unsettled entry of a page.
 
-    The records of the others may be gone as well.
+    The shares are computed from the records. Settled entries are not read, because their records
+    may have been compacted away.
     """
     left = [each for each in zip(page.seqs, page.positions, strict=True) if each[0] not in gone]
     read = log.read([position for _, position in left])
@@ -126,7 +142,7 @@ def _rows(page: Page, gone: set[int], log: Log) -> Iterator[tuple[int, int, int]
 
 
 def _cut(level: Level, start: int, stop: int, log: Log) -> Iterator[Page]:
-    """Pages of the entries from one index up to another."""
+    """Yield pages for a level's single entries, from index `start` up to `stop`."""
     while start < stop:
         end = min(start + PAGE, stop)
         last_segment = log.find(level.positions[start]).end
@@ -144,8 +160,11 @@ def _cut(level: Level, start: int, stop: int, log: Log) -> Iterator[Page]:
 
 
 def restore(state: State, journal: Journal) -> None:
-    """Fill a broker. Raises LogDamaged and OSError when the log cannot be read, or does not fit
-    together.
+    """Restore a state into the broker model that `journal` belongs to.
+
+    Raises:
+        LogCorrupt: The log is corrupt, or its records are inconsistent.
+        OSError: A segment cannot be read.
     """
     try:
         _restore(state, journal)
@@ -203,7 +222,8 @@ def _restore_settings(state: State, model: BrokerModel) -> None:
         policy = Policy(name, pattern, table, priority, apply_to)
         model.vhosts[vhost].policies.set(policy, operator)
     for each in model.vhosts.values():
-        list(each.apply_policies(*each.policies.list()))  # to the predeclared exchanges
+        # Applies them to the predeclared exchanges.
+        list(each.apply_policies(*each.policies.list()))
 
 
 def _restore_exchange(state: State, vhost: VHost, values: list[Any], journal: Journal) -> None:
@@ -253,7 +273,7 @@ def _fill_stream(stream: Stream, state: PlaceState, log: Log) -> None:
 
 @dataclass(slots=True)
 class _QueueFiller:
-    """Sorts what is left of a place into the parts of a queue that is no stream."""
+    """A helper that restores a store's unsettled entries into a classic or quorum queue."""
 
     queue: Queue
     state: PlaceState
@@ -263,7 +283,10 @@ class _QueueFiller:
     lost: list[Entry] = field(default_factory=list)
 
     def fill(self) -> list[Entry]:
-        """Returns what consumers of a quorum queue had: they are gone, and that counts."""
+        """Fill the queue, and return a quorum queue's unacked entries.
+
+        The caller must requeue these entries: losing the consumer counts as a failed delivery.
+        """
         state, log = self.state, self.place.journal.log
         tail = [
             seq
@@ -286,7 +309,7 @@ class _QueueFiller:
         return self.lost
 
     def _by_level(self) -> dict[int, list[Level]]:
-        """Which priorities go out together, by the one that stands for them."""
+        """Group the stored priority levels by the queue's level that they map to."""
         found: dict[int, list[Level]] = {}
         for priority, level in self.state.levels.items():
             key = self.queue.ready.level_of(None if priority == NO_PRIORITY else priority)
@@ -294,7 +317,7 @@ class _QueueFiller:
         return found
 
     def _put_unacked(self, seq: int, position: int) -> None:
-        """A consumer had it when the process ended."""
+        """Restore an entry that was unacked when the process ended."""
         message, expires = self._load(position)
         entry: Entry
         if isinstance(self.queue, QuorumQueue):
@@ -306,7 +329,7 @@ class _QueueFiller:
         self.place.unparked([entry])
 
     def _put_row(self, seq: int, row: ReturnedEntry) -> None:
-        """It had come back to a quorum queue."""
+        """Restore an entry that had been requeued in a quorum queue."""
         queue = self.queue
         assert isinstance(queue, QuorumQueue)
         self.place.journal.log.account(row.position, 1, row.share)
@@ -325,6 +348,6 @@ class _QueueFiller:
             self.came_back.append(entry)
 
     def _load(self, position: int) -> tuple[Message, int | None]:
-        """A message, and when its entry expires."""
+        """Load the message at a position, and return it with its entry's expiry time."""
         [(message, _, expires)] = self.place.journal.reader.read([position], self.place.number)
         return message, self.place.journal.clock.when(position, expires)

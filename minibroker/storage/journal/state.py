@@ -1,7 +1,7 @@
-"""What a broker was when its log ended: built from a checkpoint and the records after it.
+"""The broker state at the end of a log, built from a checkpoint and the records after it.
 
-Plain data: `restore` makes the objects of the model of it. `replay` and `apply` take records in the
-order in which they were written; whoever reads them has checked that they are whole.
+The state is plain data, from which `restore` builds the model objects. `replay` and `apply` expect
+records in the order in which they were written, with their checksums already verified.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from .facts import NUMBER, values_of
 from .messages import COMPRESSED, FIXED, MARKED, MARKS, PLACE, SPILLED
 
 MANY = 1 << 16
-"""Settled entries after which those that are known one by one are forgotten."""
+"""The number of newly settled entries after which settled entries are pruned during replay."""
 SETTINGS = {
     kinds.LIMITS_SET: ("limits", 1),
     kinds.PARAMETER_SET: ("parameters", 3),
@@ -27,10 +27,12 @@ SETTINGS = {
     kinds.PERMISSIONS_SET: ("permissions", 2),
     kinds.POLICY_SET: ("policies", 3),
 }
-"""Records whose values are kept as they are: in which dict, and how many of them are the key."""
+"""Record kinds whose values are stored unchanged: the `State` attribute, and the number of key
+fields.
+"""
 
 BindingKey = tuple[str, str, bool, str, str, bytes]
-"""Virtual host, source, whether to a queue, destination, routing key, arguments."""
+"""Virtual host, source, whether the destination is a queue, destination, routing key, arguments."""
 
 
 def _numbers() -> array[int]:
@@ -39,7 +41,7 @@ def _numbers() -> array[int]:
 
 @dataclass(slots=True)
 class Level:
-    """Entries of one priority in the order of their numbers: whole pages, and then single ones."""
+    """The entries of one priority in sequence order: whole pages, followed by single entries."""
 
     pages: list[Page] = field(default_factory=list)
     seqs: array[int] = field(default_factory=_numbers)
@@ -47,11 +49,11 @@ class Level:
     shares: array[int] = field(default_factory=_numbers)
 
     def rows(self) -> Iterator[tuple[int, int, int]]:
-        """Number, position and share of each single entry."""
+        """Return an iterator over the sequence number, position and share of each single entry."""
         return zip(self.seqs, self.positions, self.shares, strict=True)
 
     def fill(self, rows: Iterable[tuple[int, int, int]]) -> None:
-        """Have these single entries, and no others."""
+        """Replace the single entries with `rows`."""
         columns = zip(*rows, strict=True)
         found = [array("Q", column) for column in columns] or [_numbers() for _ in range(3)]
         self.seqs, self.positions, self.shares = found
@@ -59,41 +61,43 @@ class Level:
 
 @dataclass(slots=True)
 class ReturnedEntry:
-    """An entry that came back to a quorum queue, and what the queue counted."""
+    """An entry that was requeued in a quorum queue, with its delivery counts."""
 
     position: int
     share: int
     deliveries: int
     acquired: int
     due: int | None
-    """When its retry is (milliseconds since the epoch); None: it waits for nothing."""
+    """The time of its delayed retry, in milliseconds since the epoch, or `None` if it is ready."""
     to_the_tail: bool
 
 
 @dataclass(slots=True)
 class PlaceState:
-    """The entries of one queue, or the messages that one exchange holds."""
+    """The replayed entries of one queue or delayed exchange."""
 
     by_priority: bool = False
-    """Whether the entries are kept apart by priority."""
+    """Whether the entries are separated by priority."""
     is_stream: bool = False
     levels: dict[int, Level] = field(default_factory=dict)
-    """By the priority in the records; by 0 where that is all the same."""
+    """The levels, by the priority in the records. Without `by_priority`, the only key is 0."""
     settled: set[int] = field(default_factory=set)
     delivered: set[int] = field(default_factory=set)
     rows: dict[int, ReturnedEntry] = field(default_factory=dict)
     last_seq: int = 0
     expiring: bool = False
-    """Whether an entry may have an expiry."""
+    """Whether any entry may have an expiry time."""
     first: int = 0
-    """The first offset of a stream."""
+    """The first offset, for a stream."""
     size: int = 0
-    """Bytes of the bodies in a stream."""
+    """The total body size in bytes, for a stream."""
     _kept: int = 0
-    """How many of `settled` could not be forgotten the last time, for pages may have them."""
+    """The size of `settled` after the last pruning. Numbers are kept while pages may
+    contain them.
+    """
 
     def level(self, priority: int) -> Level:
-        """The level of a priority."""
+        """Return the level for a priority, creating it if necessary."""
         key = priority if self.by_priority else 0
         level = self.levels.get(key)
         if level is None:
@@ -101,7 +105,7 @@ class PlaceState:
         return level
 
     def settle(self, seqs: array[int]) -> None:
-        """Entries are done with."""
+        """Mark the entries with these sequence numbers as settled."""
         self.settled.update(seqs)
         if self.rows:
             for seq in seqs:
@@ -110,7 +114,7 @@ class PlaceState:
             self._forget_settled()
 
     def _forget_settled(self) -> None:
-        """Drop what is settled; what stands in pages is looked at in the end."""
+        """Remove the settled single entries. Settled entries in pages are removed by `restore`."""
         for level in self.levels.values():
             level.fill([row for row in level.rows() if row[0] not in self.settled])
         self.delivered -= self.settled
@@ -119,7 +123,9 @@ class PlaceState:
         self._kept = len(self.settled)
 
     def come_back(self, rows: list[list[Any]]) -> None:
-        """Entries came back to a quorum queue, each with another number."""
+        """Apply a quorum queue's requeue rows, each of which gives an entry a new
+        sequence number.
+        """
         for old, new, *counts in rows:
             self.rows.pop(old, None)
             self.settled.add(old)
@@ -129,7 +135,7 @@ class PlaceState:
 
 @dataclass(slots=True)
 class QueueState:
-    """A durable queue."""
+    """The declaration of a durable queue."""
 
     place: int
     vhost: str
@@ -139,19 +145,19 @@ class QueueState:
     kind: str
     by_priority: bool
     arguments: bytes
-    """As AMQP encodes a table."""
+    """The queue arguments, encoded as an AMQP field table."""
 
 
 @dataclass(slots=True)
 class State:
-    """Everything that outlived the process; lists are the values of records, see `facts`."""
+    """The complete durable state of a broker. List values are the decoded fields of a record."""
 
     vhosts: dict[str, None] = field(default_factory=lambda: {"/": None})
     times: list[Any] | None = None
-    """What the log knows of the time, as `LogTime.values` gives it."""
+    """The fields of the last time record, as returned by `LogTime.values`."""
     exchanges: dict[tuple[str, str], list[Any]] = field(default_factory=dict)
     queues: dict[int, QueueState] = field(default_factory=dict)
-    """By the number of their place."""
+    """The queues, by store ID."""
     bindings: dict[BindingKey, None] = field(default_factory=dict)
     users: dict[str, list[Any]] = field(default_factory=dict)
     passwords: dict[str, list[Any]] = field(default_factory=dict)
@@ -162,71 +168,71 @@ class State:
     places: dict[int, PlaceState] = field(default_factory=dict)
     next_place: int = 1
     _bound: dict[tuple[str, bool, str], dict[BindingKey, None]] = field(default_factory=dict)
-    """The bindings of each end: see `ends_of`."""
+    """The bindings of each source and destination: see `ends_of`."""
 
     def settings(self, kind: int) -> dict[Any, list[Any]]:
-        """The records of one of the kinds in `SETTINGS`, by their keys."""
+        """Return the stored records of a kind listed in `SETTINGS`, by key."""
         found: dict[Any, list[Any]] = getattr(self, SETTINGS[kind][0])
         return found
 
     def add_exchange(self, vhost: str, name: str, *values: Any) -> None:
-        """There is an exchange, with a place if the last value is not 0."""
+        """Add an exchange, and a store for it if the last value, the store ID, is not 0."""
         self.exchanges[vhost, name] = [vhost, name, *values]
         if values[-1]:
             self.add_place(values[-1], PlaceState())
 
     def add_queue(self, queue: QueueState) -> None:
-        """There is a queue, with an empty place."""
+        """Add a queue with an empty store."""
         self.queues[queue.place] = queue
         self.add_place(queue.place, PlaceState(queue.by_priority, queue.kind == "stream"))
 
     def add_place(self, number: int, place: PlaceState) -> None:
-        """There is a place; numbers are never used again."""
+        """Add a store, and ensure that its ID is never assigned again."""
         self.places[number] = place
         self.next_place = max(self.next_place, number + 1)
 
     def bind(self, key: BindingKey) -> None:
-        """There is a binding."""
+        """Add a binding."""
         self.bindings[key] = None
         for end in ends_of(key):
             self._bound.setdefault(end, {})[key] = None
 
     def unbind(self, key: BindingKey) -> None:
-        """It is gone; one that there is not is ignored."""
+        """Remove a binding, if it exists."""
         if key in self.bindings:
             del self.bindings[key]
             for end in ends_of(key):
                 self._bound[end].pop(key, None)
 
     def remove_end(self, vhost: str, is_queue: bool, name: str) -> None:
-        """A queue or exchange is gone: its bindings are, too."""
+        """Remove all bindings of a deleted queue or exchange."""
         for key in list(self._bound.get((vhost, is_queue, name), ())):
             self.unbind(key)
         self._bound.pop((vhost, is_queue, name), None)
 
     def remove_exchange(self, vhost: str, name: str) -> None:
-        """An exchange is gone, with what it held."""
+        """Remove an exchange with its bindings and delayed messages."""
         values = self.exchanges.pop((vhost, name), None)
         if values is not None:
             self.places.pop(values[-1], None)
         self.remove_end(vhost, False, name)
 
     def remove_queue(self, place: int) -> None:
-        """A queue is gone, with its entries."""
+        """Remove a queue with its entries and bindings."""
         queue = self.queues.pop(place, None)
         self.places.pop(place, None)
         if queue is not None:
             self.remove_end(queue.vhost, True, queue.name)
 
     def remove_user(self, name: str) -> None:
-        """A user is gone, with its permissions."""
+        """Remove a user with its password and permissions."""
         self.users.pop(name, None)
         self.passwords.pop(name, None)
         for key in [key for key in self.permissions if key[0] == name]:
             del self.permissions[key]
 
     def remove_vhost(self, name: str) -> None:
-        """A virtual host is gone, with all that is in it."""
+        """Remove a virtual host and everything in it."""
         self.vhosts.pop(name, None)
         self.limits.pop(name, None)
         for place in [each.place for each in self.queues.values() if each.vhost == name]:
@@ -234,7 +240,7 @@ class State:
         for vhost, exchange in [key for key in self.exchanges if key[0] == name]:
             self.remove_exchange(vhost, exchange)
         for key in [key for key in self.bindings if key[0] == name]:
-            self.unbind(key)  # those between predeclared exchanges
+            self.unbind(key)  # Bindings between predeclared exchanges.
         for user in [key for key in self.permissions if key[1] == name]:
             del self.permissions[user]
         for policy in [key for key in self.policies if key[0] == name]:
@@ -244,15 +250,16 @@ class State:
 
 
 def ends_of(key: BindingKey) -> tuple[tuple[str, bool, str], tuple[str, bool, str]]:
-    """Source and destination of a binding: virtual host, whether it is a queue, name."""
+    """Return a binding's source and destination, each as (virtual host, is a queue, name)."""
     vhost, source, to_queue, destination, _, _ = key
     return (vhost, False, source), (vhost, to_queue, destination)
 
 
 def replay(state: State, position: int, records: bytes) -> int:
-    """Apply the records of a frame; `position` is that of the first one. How many there were.
+    """Apply the records of one frame to `state`, and return their number.
 
-    A message, which is what nearly every record is, takes one call.
+    `position` is the log position of the first record. Nearly all records are messages, so each of
+    them is handled with a single function call.
     """
     offset = count = 0
     end = len(records)
@@ -281,10 +288,10 @@ def _message(state: State, records: bytes, start: int, length: int, position: in
         at += PLACE.size
         place = state.places.get(number)
         if place is None:
-            continue  # its queue is gone
+            continue  # The queue has been deleted.
         if flags & SPILLED:
-            # It was there to be out of memory, for that process alone. Its number is taken: what
-            # is said of it further on must not be meant for another one.
+            # A spilled message was only written to save memory, and is not restored. Reserve its
+            # sequence number, so that later records about it are not applied to another entry.
             place.last_seq = max(place.last_seq, seq)
             continue
         level = place.levels.get(0) if not place.by_priority else None
@@ -295,25 +302,26 @@ def _message(state: State, records: bytes, start: int, length: int, position: in
         level.shares.append(share)
         if seq > place.last_seq:
             place.last_seq = seq
-        else:  # numbers of spilled messages were given again: what was said is of those
+        # A spilled message's number was reused. The earlier records referred to that message.
+        else:
             place.settled.discard(seq)
             place.delivered.discard(seq)
         if time:
             place.expiring = True
         if place.is_stream:
-            size = start + length - body  # lz4 puts the size before a compressed body
+            size = start + length - body  # A compressed body starts with its uncompressed size.
             place.size += NUMBER.unpack_from(records, body)[0] if flags & COMPRESSED else size
 
 
 def apply(state: State, kind: int, payload: bytes) -> None:
-    """Apply a record that is no message.
+    """Apply a record other than a message to `state`.
 
-    Raises KeyError for one of a checkpoint whose place is not there, and one of
-    `messages.NONSENSE` for one that is wrong.
+    Raises `KeyError` if a checkpoint record refers to an unknown store, and one of
+    `messages.DECODE_ERRORS` if the record is invalid.
     """
     values = values_of(kind, payload)
     if kind in {kinds.SETTLED, kinds.DELIVERED, kinds.RETURNED, kinds.STREAM}:
-        if values[0] in state.places:  # otherwise it was deleted since
+        if values[0] in state.places:  # Otherwise the queue has been deleted.
             _apply_to_place(state.places[values[0]], kind, values[1:])
     elif kind in {kinds.PLACE, kinds.PAGES, kinds.LOOSE}:
         _apply_to_place(state.places[values[0]], kind, values[1:])
@@ -373,4 +381,4 @@ OF_STATE: dict[int, Callable[..., object]] = {
     kinds.POLICY_REMOVED: lambda state, *key: state.policies.pop(key, None),
     kinds.NEXT_PLACE: _set_next_place,
 }
-"""What each other kind does to a state with the values in it."""
+"""The handler for each remaining record kind, called with the state and the record's values."""

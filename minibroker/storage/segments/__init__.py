@@ -1,9 +1,11 @@
-"""An append-only log of bytes in the files of one directory.
+"""An append-only log of byte records, stored as segment files in one directory.
 
-`filesystem` has the five methods that everything goes through, `record`, `frame` and `segment`
-the formats, `log` writing and reading, `recovery` opening, `reclaim` giving space back, `space` how
-large files are and what is kept free, `lock` the one owner, `windows` files that cannot be renamed
-while they are open. The format is specified in docs/log-format.md.
+- `filesystem` defines the five operations through which all file access goes.
+- `record`, `frame` and `segment` define the formats, which docs/log-format.md specifies.
+- `log` appends and reads records, and `recovery` opens an existing log.
+- `rewrite` reclaims disk space, and `space` sizes the segments and the disk reserve.
+- `lock` gives one process exclusive use of the directory.
+- `windows` handles systems on which open files cannot be renamed.
 """
 
 from .filesystem import FileSystem

@@ -1,6 +1,6 @@
-"""The files of one directory, behind five methods, so that a test can let any of them fail.
+"""File access for one directory, through a five-method interface that tests can make fail.
 
-Names are plain file names in that one directory.
+All names are plain file names within that directory.
 """
 
 from __future__ import annotations
@@ -14,68 +14,70 @@ from typing import Protocol
 from ...common.userfiles import absolute
 
 PIECE = 1 << 20
-"""Bytes of a large file that are copied or written at a time."""
+"""The number of bytes copied or written at a time for a large file."""
 TEMPORARY = ".tmp"
-"""The suffix of files that were being written: without a rename they mean nothing."""
+"""The suffix of files that are still being written. Such a file is ignored until it is renamed."""
 is_temporary = re.compile(r"([0-9]+\.(segment|checkpoint)|reserve)(\.tmp|\.[0-9]+)*\.tmp").fullmatch
-"""Whether a name is that of such a file of a log, and not of somebody else's."""
+"""Matches the names of the log's own temporary files, but not other programs' `.tmp` files."""
 FLAGS = os.O_RDWR | getattr(os, "O_CLOEXEC", 0) | getattr(os, "O_BINARY", 0)
 _sync_data = getattr(os, "fdatasync", os.fsync)
 
 
 class File(Protocol):
-    """One open file. Offsets and sizes are bytes. Everything may raise OSError."""
+    """An open file. Offsets and sizes are in bytes. Every method may raise `OSError`."""
 
     def read(self, offset: int, size: int) -> bytes:
-        """What is there, shorter than `size` only at the end of the file."""
+        """Read `size` bytes at `offset`. The result is shorter only at the end of the file."""
         ...
 
     def write(self, offset: int, data: bytes) -> None:
-        """Write all of it, or raise; how much was written is then unknown."""
+        """Write all of `data` at `offset`. After an error, an unknown part of it has
+        been written.
+        """
         ...
 
     def sync(self) -> None:
-        """Return when everything written is on the disk. Once it failed, nothing is certain."""
+        """Flush all written data to disk. After an error, the file's contents cannot be trusted."""
         ...
 
     def resize(self, size: int) -> None:
-        """Cut the file, or give it more room, which reads as zeros."""
+        """Truncate the file, or extend it with zeros, to `size` bytes."""
         ...
 
     def close(self) -> None:
-        """Give it back; closing twice does nothing."""
+        """Close the file. Closing it again has no effect."""
         ...
 
 
 class FileSystem(Protocol):
-    """The files of one directory. Everything may raise OSError.
+    """The files of one directory. Every method may raise `OSError`.
 
-    What `create`, `rename` and `delete` did to the directory is on the disk when they return.
+    The directory changes made by `create`, `rename` and `delete` are on disk when they return.
     """
 
     def list(self) -> dict[str, int]:
-        """The files that are there, with their sizes in bytes."""
+        """Return the size in bytes of each file, by name."""
         ...
 
     def open(self, name: str) -> File:
-        """Open a file that is there, for reading and writing."""
+        """Open an existing file for reading and writing."""
         ...
 
     def create(self, name: str) -> File:
-        """Make an empty file, in place of one with this name."""
+        """Create and open an empty file, replacing any file with the same name."""
         ...
 
     def rename(self, old: str, new: str) -> None:
-        """Give a file another name, in place of one with that name, in one step."""
+        """Rename a file atomically, replacing any file with the new name."""
         ...
 
     def delete(self, name: str) -> None:
-        """Remove a file; one that is not there is no error."""
+        """Delete a file, if it exists."""
         ...
 
 
 class DiskFile:
-    """A file of the operating system."""
+    """A `File` that is backed by an operating system file descriptor."""
 
     __slots__ = ("_descriptor", "name")
 
@@ -84,7 +86,7 @@ class DiskFile:
         self.name = name
 
     def read(self, offset: int, size: int) -> bytes:
-        """See `File`."""
+        """Read `size` bytes at `offset`. The result is shorter only at the end of the file."""
         parts: list[bytes] = []
         while size > 0:
             part = os.pread(self._descriptor, min(size, 1 << 30), offset)
@@ -96,61 +98,65 @@ class DiskFile:
         return parts[0] if len(parts) == 1 else b"".join(parts)
 
     def write(self, offset: int, data: bytes) -> None:
-        """See `File`."""
+        """Write all of `data` at `offset`."""
         written = os.pwrite(self._descriptor, data, offset)
         while written < len(data):
             rest = memoryview(data)[written:]
             written += os.pwrite(self._descriptor, rest, offset + written)
 
     def sync(self) -> None:
-        """See `File`."""
+        """Flush all written data to disk."""
         _sync_data(self._descriptor)
 
     def resize(self, size: int) -> None:
-        """See `File`."""
+        """Truncate the file, or extend it with zeros, to `size` bytes."""
         current = os.fstat(self._descriptor).st_size
         if size > current and hasattr(os, "posix_fallocate"):
-            # Room that is there already makes fdatasync 1.3 times as fast as appending (ext4),
-            # and a full disk shows here, before anything is written.
+            # Preallocation makes fdatasync 1.3 times as fast as appending does (on ext4). It also
+            # detects a full disk before any data is written.
             os.posix_fallocate(self._descriptor, current, size - current)
         elif size != current:
             os.ftruncate(self._descriptor, size)
 
     def close(self) -> None:
-        """See `File`."""
+        """Close the file. Closing it again has no effect."""
         descriptor, self._descriptor = self._descriptor, -1
         if descriptor >= 0:
             os.close(descriptor)
 
 
 class DiskFileSystem:
-    """A directory of the operating system, made if it is not there."""
+    """A `FileSystem` for a directory on disk. The directory is created if it does not exist."""
 
     def __init__(self, directory: str | bytes | os.PathLike[str]) -> None:
         self.directory = absolute(directory)
         made = [each for each in (self.directory, *self.directory.parents) if not each.exists()]
         self.directory.mkdir(parents=True, exist_ok=True)
         for each in made:
-            with suppress(PermissionError):  # it may be allowed to be passed through alone
+            with suppress(PermissionError):  # The parent may be traversable but not readable.
                 sync_directory(each.parent)
 
     def list(self) -> dict[str, int]:
-        """See `FileSystem`."""
+        """Return the size in bytes of each file, by name."""
         with os.scandir(self.directory) as entries:
             return {entry.name: entry.stat().st_size for entry in entries if entry.is_file()}
 
     def free(self) -> int | None:
-        """Bytes that may still be written here; None: the system does not tell. Raises OSError."""
+        """Return the free disk space in bytes, or `None` if the system does not report it.
+
+        Raises:
+            OSError: The file system cannot be queried.
+        """
         found = os.statvfs(self.directory)
         return found.f_bavail * found.f_frsize if found.f_blocks else None
 
     def open(self, name: str) -> DiskFile:
-        """See `FileSystem`."""
+        """Open an existing file for reading and writing."""
         return DiskFile(os.open(self.directory / name, FLAGS), name)
 
     def create(self, name: str) -> DiskFile:
-        """See `FileSystem`."""
-        # A new file and not the old one cut: after a failed sync nothing of it may be used again.
+        """Create and open an empty file, replacing any file with the same name."""
+        # Delete instead of truncating: no part of a file may be reused after a failed fsync.
         with suppress(FileNotFoundError):
             (self.directory / name).unlink()
         file = DiskFile(os.open(self.directory / name, FLAGS | os.O_CREAT | os.O_EXCL, 0o600), name)
@@ -162,19 +168,21 @@ class DiskFileSystem:
         return file
 
     def rename(self, old: str, new: str) -> None:
-        """See `FileSystem`."""
+        """Rename a file atomically, replacing any file with the new name."""
         (self.directory / old).replace(self.directory / new)
         sync_directory(self.directory)
 
     def delete(self, name: str) -> None:
-        """See `FileSystem`."""
+        """Delete a file, if it exists."""
         with suppress(FileNotFoundError):
             (self.directory / name).unlink()
             sync_directory(self.directory)
 
 
 def copy_file(source: File, files: FileSystem, name: str, size: int) -> None:
-    """Copy so many bytes of a file into a new one of that name, and sync that. Raises OSError."""
+    """Copy the first `size` bytes of `source` to a new file and sync it. Raises `OSError` on
+    failure.
+    """
     with closing(files.create(name)) as target:
         for offset in range(0, size, PIECE):
             target.write(offset, source.read(offset, min(PIECE, size - offset)))
@@ -182,9 +190,9 @@ def copy_file(source: File, files: FileSystem, name: str, size: int) -> None:
 
 
 def sync_directory(directory: Path) -> None:
-    """Return when what was done to the names in a directory is on the disk. Raises OSError."""
+    """Flush a directory's entries to disk. Raises `OSError` on failure."""
     if os.name == "nt":  # pragma: no cover -- Windows
-        return  # a directory cannot be opened there, and its changes are journalled
+        return  # Windows cannot open a directory, and it journals directory changes.
     descriptor = os.open(directory, os.O_RDONLY)
     try:
         os.fsync(descriptor)

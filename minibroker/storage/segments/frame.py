@@ -1,13 +1,13 @@
-"""A frame: all records of one commit, written at once. What is torn, and what is damaged.
+"""Frames, each of which holds the records of one commit, and the detection of torn writes.
 
     0       4          12         20       24       28         32
     | magic | position | synced   | length | CRC-32 | CRC of   | records ... | end mark
     |       |          |          |        | of the | these 28 |             | 4 bytes
     |       |          |          |        | records|          |             |
 
-`position` is the position of the frame in the log, so a frame cannot be taken for another one.
-`synced` is the position up to which the log was on the disk for certain when the frame was
-written: what is broken below that was damaged later, above it a write may have been torn. Numbers
+`position` is the frame's own log position, so that one frame cannot be mistaken for another.
+`synced` is the position up to which the log was known to be on disk when the frame was written.
+Unreadable data below that position is corruption; above it, the cause may be a torn write. Integers
 are little-endian.
 """
 
@@ -24,18 +24,18 @@ from .segment import Segment
 
 MAGIC = b"\xf1MBf"
 END = b"\xf1end"
-"""What a frame ends with: a write that was cut short leaves zeros, or nothing, here."""
+"""The end mark of a frame. After a torn write, it is missing or reads as zeros."""
 _FIELDS = struct.Struct("<4sQQII")
 _CRC = struct.Struct("<I")
 HEADER_SIZE = _FIELDS.size + _CRC.size
 OVERHEAD = HEADER_SIZE + len(END)
 SECTOR = 512
-"""Bytes that a disk writes as a whole, at the least."""
+"""The smallest unit that a disk writes atomically, in bytes."""
 
 
 @dataclass(slots=True)
 class Header:
-    """The header of a frame."""
+    """The decoded header of a frame."""
 
     position: int
     synced: int
@@ -44,18 +44,18 @@ class Header:
 
     @property
     def end(self) -> int:
-        """The position behind the frame."""
+        """The log position just after the frame."""
         return self.position + OVERHEAD + self.length
 
 
 def encode(position: int, synced: int, records: bytes) -> bytes:
-    """A frame as bytes."""
+    """Encode a frame that contains the given encoded records."""
     fields = _FIELDS.pack(MAGIC, position, synced, len(records), crc32(records))
     return b"".join((fields, _CRC.pack(crc32(fields)), records, END))
 
 
 def parse(data: bytes, offset: int = 0) -> Header | None:
-    """The header at an offset, None if there is none or it is damaged."""
+    """Return the frame header at `offset`, or `None` if it is missing or corrupt."""
     if len(data) - offset < HEADER_SIZE:
         return None
     fields = data[offset : offset + _FIELDS.size]
@@ -66,10 +66,11 @@ def parse(data: bytes, offset: int = 0) -> Header | None:
 
 
 def resembles(data: bytes, position: int, offset: int) -> bool:
-    """Whether damaged bytes, at this offset of their file, were a header for this position once.
+    """Return whether invalid bytes were once a complete header for the frame at `position`.
 
-    Then they were changed, for a write that was cut short leaves zeros where the checksum is, or
-    in one of two sectors.
+    If so, they are corrupt and not torn, because a torn write leaves zeros in the checksum or in
+    one of the two sectors that the header spans. `offset` is the location of the bytes in their
+    file.
     """
     if len(data) < HEADER_SIZE or not any(data[_FIELDS.size : HEADER_SIZE]):
         return False
@@ -81,49 +82,53 @@ def resembles(data: bytes, position: int, offset: int) -> bool:
 
 
 def is_torn(records: bytes, end: bytes, offset: int) -> bool:
-    """Whether records with a wrong checksum, at this offset of their file, may be a torn write.
+    """Return whether records with a wrong checksum could be the result of a torn write.
 
-    Such a write leaves zeros at its end, or in whole sectors; anything else was written and
-    changed afterwards.
+    A torn write leaves zeros in the end mark or in whole sectors. Any other mismatch means that the
+    data was written completely and changed later. `offset` is the location of the records in their
+    file.
     """
     if not any(end):
         return True
-    data = records + end  # the last sector may end within the mark
+    data = records + end  # The last sector may end inside the end mark.
     first = -offset % SECTOR
     return any(not any(data[start : start + SECTOR]) for start in range(first, len(data), SECTOR))
 
 
 BLOCK = 1 << 20
-"""Bytes that are read at a time."""
+"""The number of bytes read at a time."""
 
 
 @dataclass(slots=True)
 class Frames:
-    """The frames of one dense segment, from a position on, up to `limit`.
+    """An iterable over the frames of one dense segment, from position `start` up to `limit`.
 
-    After iterating, `end` is the position behind the last good frame, and `torn` whether something
-    lies behind it that was never written to its end. Iterating raises LogDamaged for anything that
-    was whole once, and where frames do not lead up to the limit; OSError when reading fails.
+    After iteration, `end` is the position after the last valid frame, and `torn` is true if a torn
+    write follows it. Iteration raises `LogCorrupt` if data that was once intact is now invalid or
+    if the frames do not reach the limit, and `OSError` if a read fails.
     """
 
     file: File
     segment: Segment
     start: int
     size: int
-    """Bytes of the file, which may be more than the segment's content."""
+    """The file size in bytes, which may exceed the segment's content."""
     limit: int | None = None
-    """The position at which the next segment takes over; None for the last one."""
+    """The position at which the next segment starts, or `None` for the last segment."""
     may_end_before: bool = False
-    """Whether the segment may end before the limit: what came next may be deleted since, and what
-    is left behind the end be of a write that failed."""
+    """Whether the frames may end before the limit.
+
+    This is the case if the next segment may have been deleted, and the rest of this file may be
+    left over from a failed write.
+    """
     end: int = 0
     torn: bool = False
     synced: int = 0
-    """What the last good frame knew to be on the disk."""
+    """The `synced` position of the last valid frame."""
     _window: tuple[int, bytes] = field(init=False, default=(0, b""))
 
     def __iter__(self) -> Iterator[tuple[int, bytes]]:
-        """The position of the first record, and the records, of each frame in turn."""
+        """Yield, for each frame, the position of its first record and its encoded records."""
         self.end = self.start
         while self.limit is None or self.end < self.limit:
             records = self._next()
@@ -135,7 +140,7 @@ class Frames:
             raise self._damaged("frames are missing before the next segment")
 
     def _next(self) -> bytes | None:
-        """The records of the frame at `end`; None where the log ends."""
+        """Return the records of the frame at `end`, or `None` at the end of the log."""
         offset = self.segment.place(self.end)
         head = self._read(offset, HEADER_SIZE)
         header = parse(head)
@@ -145,8 +150,8 @@ class Frames:
             self._end_here("a frame is missing", torn=any(head))
             return None
         if self.may_end_before and self.limit is not None and header.end > self.limit:
-            return None  # it was given up: others were written from its position on
-        # Of a corrupt length that passed its checksum nothing may be allocated.
+            return None  # This frame was abandoned, and other frames were written at its position.
+        # Limit the read, in case a corrupt length has passed the checksum.
         length = min(header.length + len(END), self.size - offset - HEADER_SIZE)
         data = self._read(offset + HEADER_SIZE, length)
         records, mark = data[: header.length], data[header.length :]
@@ -160,7 +165,7 @@ class Frames:
         return None
 
     def _read(self, offset: int, size: int) -> bytes:
-        """As the file's own, reading ahead: small frames stand close together."""
+        """Read from the file through a read-ahead buffer, because frames are often small."""
         start, window = self._window
         if offset < start or offset + size > start + len(window):
             start, window = offset, self.file.read(offset, max(size, BLOCK))
@@ -168,7 +173,9 @@ class Frames:
         return window[offset - start : offset - start + size]
 
     def _end_here(self, what: str, torn: bool) -> None:
-        """The log ends at `end`, unless a later frame knew that it was on the disk."""
+        """Treat `end` as the end of the log, or raise `LogCorrupt` if a later frame shows it was
+        synced.
+        """
         offset = self.segment.place(self.end)
         for later in frames_behind(self.file, self.segment, offset + 1, self.size):
             torn = True
@@ -177,11 +184,13 @@ class Frames:
         self.torn = torn or self._is_used(offset)
 
     def _is_cut(self, head: bytes, offset: int) -> bool:
-        """Whether writing a header ended within its checksum: nothing but zeros follows."""
+        """Return whether a write stopped inside the header's checksum, so that only
+        zeros follow.
+        """
         return not head[-1] and not self._is_used(offset + len(head))
 
     def _is_used(self, offset: int) -> bool:
-        """Whether anything but zeros stands in the file from an offset on."""
+        """Return whether the file contains any non-zero byte at or after `offset`."""
         for start in range(offset, self.size, BLOCK):
             if any(self.file.read(start, min(BLOCK, self.size - start))):
                 return True
@@ -192,7 +201,7 @@ class Frames:
 
 
 def frames_behind(file: File, segment: Segment, offset: int, size: int) -> Iterator[Header]:
-    """The headers of frames that stand in the file from an offset on."""
+    """Search the file from `offset` up to `size`, and yield each valid frame header."""
     overlap = HEADER_SIZE - 1
     for start in range(offset, size, BLOCK):
         data = file.read(start, min(BLOCK + overlap, size - start))

@@ -1,6 +1,7 @@
-"""One owner of a directory: a lock that the operating system lets go of when its process ends.
+"""An exclusive lock on a data directory, which the operating system releases when the process
+exits.
 
-What is written in the file only says who it is; a copy of the directory is not locked.
+The process ID in the lock file is only informational. A copy of the directory is not locked.
 """
 
 from __future__ import annotations
@@ -18,27 +19,34 @@ from ...errors import LogLocked
 try:
     import fcntl
 except ImportError:  # pragma: no cover -- Windows
-    fcntl = None  # type: ignore[assignment]  # asked for below
-# By its name: type checkers look for what it has on this system, which is nothing.
+    fcntl = None  # type: ignore[assignment]  # checked before use
+# Imported by name, because type checkers see the module as empty on other platforms.
 msvcrt: Any = import_module("msvcrt") if os.name == "nt" else None
 
 
 LOCK_FILE = "lock"
 PATIENCE = 1.0
-"""Seconds that a process waits for a directory which one has that it was forked from: that one may
-be ending just now, as that of a program does that makes itself a daemon."""
+"""Seconds that a forked child waits for an ancestor process to release the directory.
+
+The ancestor may be about to exit, as the parent of a daemonizing program does.
+"""
 LOOK = 0.01
-"""Seconds between two looks meanwhile."""
+"""Seconds between attempts to take the lock during that wait."""
 _BYTE = 1 << 30
-"""The byte that is locked on Windows, where nobody else can read what is: far behind the text."""
+"""The offset of the byte that is locked on Windows.
+
+Other processes cannot read a locked byte there, so it is far beyond the process ID.
+"""
 _parents: set[bytes] = set()
-"""The ids of those that had a directory when this process was forked from them."""
+"""The IDs of the ancestor processes that held a directory lock when they forked."""
 
 
 class DirectoryLock:
-    """The lock of a directory, taken when it is made.
+    """An exclusive lock on a data directory, acquired by the constructor.
 
-    Raises LogLocked that names the process that has it, OSError when the file cannot be opened.
+    Raises:
+        LogLocked: The directory is already locked. The message includes the owner's process ID.
+        OSError: The lock file cannot be opened.
     """
 
     def __init__(self, directory: str | os.PathLike[str]) -> None:
@@ -72,16 +80,17 @@ class DirectoryLock:
         os.write(descriptor, b"%d\n" % os.getpid())
 
     def release(self) -> None:
-        """Let go of it; twice does nothing."""
+        """Release the lock. Releasing it again has no effect."""
         descriptor, self._descriptor = self._descriptor, None
         if descriptor is not None:
             with suppress(OSError):
                 os.close(descriptor)
 
     def forked(self, parent: int) -> None:
-        """In a forked child: the parent keeps it, and the child does not when the parent ends.
+        """Close the inherited descriptor in a forked child.
 
-        See `forks.ForkAware`.
+        The parent keeps the lock, and the child must not hold it after the parent exits. See
+        `forks.ForkAware`.
         """
         if self._descriptor is not None:
             _parents.add(b"%d" % parent)
@@ -95,7 +104,7 @@ class DirectoryLock:
 
 
 def _lock(descriptor: int) -> bool:
-    """Take the lock; False: somebody has it."""
+    """Try to take the lock without blocking, and return whether that succeeded."""
     try:
         if fcntl is None:
             os.lseek(descriptor, _BYTE, os.SEEK_SET)

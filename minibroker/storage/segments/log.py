@@ -1,8 +1,9 @@
-"""An append-only log of records: a sequence of segments.
+"""An append-only log of records, stored as a sequence of segments.
 
-A position is a number of bytes from the beginning of the log's life; it never changes, whatever
-happens to the files. One thread at a time appends and syncs; reading and accounting may be done
-meanwhile by another one that holds the lock of whoever owns the log.
+A position is the number of bytes appended since the log was created. A record's position never
+changes, even if its file is rewritten. Only one thread appends and syncs at a time. Meanwhile,
+another thread may read records and update usage counts, provided that it holds the lock of the
+log's owner.
 """
 
 from __future__ import annotations
@@ -19,24 +20,26 @@ from .filesystem import File, FileSystem
 from .segment import HEADER_SIZE, Segment, encode_header
 
 SEGMENT_SIZE = 64 << 20
-"""Bytes after which a new segment is begun."""
+"""The default size, in bytes, at which a new segment is started."""
 FRAME_HEADER = frame.HEADER_SIZE
-"""From the position of a frame to that of its first record."""
+"""The distance in bytes from the start of a frame to its first record."""
 FRAME_END = len(frame.END)
-"""From behind its last record to the next frame."""
+"""The distance in bytes from the end of a frame's last record to the next frame."""
 ROOM = 4 << 20
-"""Bytes of room that a segment gets at a time, before they are needed."""
+"""Maximum number of bytes that are preallocated for a segment at a time."""
 MOST_ROOM = 8
-"""A segment never gets more room than this many times what it holds, at the least `LEAST_ROOM`."""
+"""Limits preallocation to this multiple of the segment's content, but at least
+`MIN_PREALLOCATION`.
+"""
 LEAST_ROOM = 64 << 10
 MOST_FILES = 32
-"""Files that are kept open for reading: a log has one for each 64 MiB."""
+"""Maximum number of segment files kept open for reading. A log has one file per 64 MiB."""
 LEAST, MOST = 4 << 10, 256 << 10
-"""Bytes that are read at a time."""
+"""The bounds of the read-ahead size, in bytes."""
 
 
 class Readers:
-    """The files that are open for reading, those used last. Not thread-safe."""
+    """An LRU cache of the segment files that are open for reading. Not thread-safe."""
 
     __slots__ = ("_files", "_open")
 
@@ -45,7 +48,7 @@ class Readers:
         self._open: OrderedDict[str, File] = OrderedDict()
 
     def file(self, segment: Segment) -> File:
-        """The file of a segment. Raises OSError."""
+        """Return a segment's file, opening it if necessary. Raises `OSError` if that fails."""
         name = segment.name
         file = self._open.get(name)
         if file is None:
@@ -57,25 +60,29 @@ class Readers:
         return file
 
     def forget(self, segment: Segment) -> None:
-        """The file of a segment is another one from now on, or gone."""
+        """Close a segment's cached file, because the file has been replaced or deleted."""
         file = self._open.pop(segment.name, None)
         if file is not None:
             with suppress(OSError):
                 file.close()
 
     def close(self) -> None:
-        """Close all of them."""
+        """Close all cached files."""
         while self._open:
             self._open.popitem()[1].close()
 
 
 def read_records(file: File, segment: Segment, positions: Sequence[int]) -> list[tuple[int, bytes]]:
-    """Kind and payload of the records of one segment at ascending positions.
+    """Return the kind and payload of the records at the given ascending positions in one segment.
 
-    Records that lie close together are read together. Raises LogDamaged and OSError.
+    Records that are close together are fetched with a single read.
+
+    Raises:
+        LogCorrupt: A record is corrupt or missing.
+        OSError: The file cannot be read.
     """
     spread = (positions[-1] - positions[0]) // max(len(positions) - 1, 1)
-    # Where every record is far from the next one, reading ahead would read what is not needed.
+    # If the records are far apart, reading ahead would mostly fetch unneeded data.
     ahead = min(MOST, 2 * spread * len(positions) + LEAST) if spread < MOST // 8 else LEAST
     records: list[tuple[int, bytes]] = []
     start, window = 0, b""
@@ -99,10 +106,10 @@ def read_records(file: File, segment: Segment, positions: Sequence[int]) -> list
 
 
 class Log:
-    """The log in one directory. `Recovery` opens it.
+    """The append-only log in one directory. Use `Recovery` to open an existing one.
 
-    Whatever raises OSError while writing leaves the log in need of `sync`, which writes what is
-    not certain to be on the disk into a new segment, and may be called until it succeeds.
+    After any `OSError` while writing, call `sync`. It writes all data that may not be on disk into
+    a new segment, and can be retried until it succeeds.
     """
 
     def __init__(
@@ -113,46 +120,47 @@ class Log:
         end: int,
         segment_size: int = SEGMENT_SIZE,
     ) -> None:
-        """`segments` in ascending order, the last one of them to be continued at `end`."""
+        """Initialize the log from `segments`, in ascending order. Appending continues at `end`."""
         self.files = files
         self.identity = identity
         self.segments = segments
         self.segment_size = segment_size
         self.end = end
-        """The position behind the last frame."""
+        """The position after the last frame."""
         self.synced = end
-        """The position up to which everything is on the disk."""
+        """The position up to which all data is on disk."""
         self.broken = False
-        """Whether writing failed, so that the next `sync` has to begin a new segment."""
+        """Whether a write has failed, so that the next `sync` must start a new segment."""
         self._unsynced: list[tuple[int, bytes]] = []
         self._file: File | None = None
         self._room = 0
         self._rolled = False
-        """Whether the last segment is finished, so that the next frame begins another one."""
+        """Whether the last segment is finished, so that the next frame starts a new one."""
         self._readers = Readers(files)
 
-    # -- writing
+    # -- Writing
 
     def append(self, records: Iterable[bytes]) -> None:
-        """Write records as one frame at `end`, without waiting for the disk.
+        """Write encoded records as one frame at `end`, without an fsync.
 
-        Raises OSError; they are kept all the same, and `sync` will write them.
+        Raises:
+            OSError: The write failed. The frame is kept in memory, and `sync` will write it.
         """
         position = self.end
         encoded = frame.encode(position, self.synced, b"".join(records))
         end = position + len(encoded)
-        self._unsynced += [(position, encoded)]  # no call, at which an interrupt could come
+        self._unsynced += [(position, encoded)]  # Not `append`: a call could be interrupted.
         self.end = end
         if self.broken:
             return
         try:
             self._write(position, encoded)
-        except BaseException:  # an interrupt leaves as much in doubt as a full disk
+        except BaseException:  # After an interrupt, the file is as uncertain as after a disk error.
             self.broken = True
             raise
 
     def sync(self) -> None:
-        """Return when all that was appended is on the disk. Raises OSError."""
+        """Flush all appended frames to disk. Raises `OSError` on failure."""
         try:
             if self.broken:
                 self._begin_anew()
@@ -169,7 +177,7 @@ class Log:
 
     @property
     def unsynced(self) -> int:
-        """Bytes that were appended and may not be on the disk yet."""
+        """The number of appended bytes that may not be on disk yet."""
         return self.end - self.synced
 
     def _write(self, position: int, encoded: bytes) -> None:
@@ -183,9 +191,12 @@ class Log:
         segment.end = position + len(encoded)
 
     def roll(self) -> None:
-        """Finish the last segment: all of it is on the disk, and it gives back its room.
+        """Finish the last segment: release its preallocated space and sync it.
 
-        The next frame begins another one. Raises OSError.
+        The next frame starts a new segment.
+
+        Raises:
+            OSError: The segment cannot be truncated or synced.
         """
         if self.broken:
             self.sync()
@@ -221,7 +232,7 @@ class Log:
         return self._file
 
     def _extend(self, segment: Segment, frames: bytes) -> None:
-        """Write at the end of the last segment, whose file gets its room ahead of time."""
+        """Write frames at the end of the last segment, preallocating space as needed."""
         file = self._opened(segment)
         needed = segment.size + len(frames)
         if needed > self._room:
@@ -232,20 +243,22 @@ class Log:
             except OSError:
                 if wanted == needed:
                     raise
-                wanted = needed  # the disk is nearly full: no more than it takes
+                wanted = needed  # The disk is nearly full, so allocate only the required space.
                 file.resize(wanted)
             self._room = wanted
         file.write(segment.size, frames)
         segment.size = needed
 
     def _begin_anew(self) -> None:
-        """Write what is not certain into a new segment: a file whose sync failed is not trusted.
+        """Write all unsynced frames into a new segment, because a file is not trusted after a
+        failure.
 
-        The system may take pages that it could not write for written ever after.
+        After a failed fsync, the operating system may mark the unwritten pages as clean and never
+        write them.
         """
         self._forget_file()
         if self.segments and self.segments[-1].base >= self.synced:
-            self._readers.forget(self.segments.pop())  # nothing in it is certain
+            self._readers.forget(self.segments.pop())  # None of its data is known to be on disk.
         elif self.segments and self.segments[-1].index is None:
             last = self.segments[-1]
             last.end_at(self.synced)
@@ -260,19 +273,23 @@ class Log:
             with suppress(OSError):
                 file.close()
 
-    # -- reading
+    # -- Reading
 
     def find(self, position: int) -> Segment:
-        """The segment that a position is in. Raises LogDamaged if there is none. O(log n)."""
+        """Return the segment that contains a position, in O(log n). Raises `LogCorrupt` if none
+        does.
+        """
         place = bisect_right(self.segments, position, key=attrgetter("base")) - 1
         if place >= 0 and position < self.segments[place].end:
             return self.segments[place]
         raise LogDamaged(f"nothing is at position {position}", "log", position)
 
     def read(self, positions: Sequence[int]) -> list[tuple[int, bytes]]:
-        """Kind and payload of the records at these positions, in ascending order.
+        """Return the kind and payload of the records at the given ascending positions.
 
-        Raises LogDamaged, naming file and offset, and OSError.
+        Raises:
+            LogCorrupt: A record is corrupt or missing. The error gives the file and offset.
+            OSError: A segment cannot be read.
         """
         records: list[tuple[int, bytes]] = []
         start = 0
@@ -284,29 +301,31 @@ class Log:
             start = stop
         return records
 
-    # -- what is needed of it
+    # -- Space accounting
 
     def account(self, position: int, entries: int, weight: int) -> None:
-        """So many more places need the segment of a position, or fewer, and so many bytes."""
+        """Add to the live entry and byte counts of the segment at `position`. Values may be
+        negative.
+        """
         segment = self.find(position)
         segment.entries += entries
         segment.weight += weight
 
     @property
     def size(self) -> int:
-        """Bytes of all segments."""
+        """The total size of all segments, in bytes."""
         return sum(segment.size for segment in self.segments)
 
     @property
     def weight(self) -> int:
-        """Bytes of all records that are needed."""
+        """The total size of all live records, in bytes."""
         return sum(segment.weight for segment in self.segments)
 
     def take_dead(self, before: int, busy: list[Segment]) -> list[Segment]:
-        """Forget the segments that nobody needs and that end at or below a position.
+        """Remove and return the segments that have no live entries and end at or below `before`.
 
-        Those in `busy` are kept, and always the last one that is on the disk for certain: without
-        it nothing would tell where the log ended. Their files are to be deleted.
+        The caller must delete their files. Segments in `busy` are kept. So is the last segment that
+        is known to be on disk, because nothing else would show where the log ends.
         """
         certain = not self.segments or self.segments[-1].base < self.synced
         dead = [
@@ -321,11 +340,15 @@ class Log:
         return dead
 
     def replace(self, old: list[Segment], new: Segment, file_name: str) -> None:
-        """Put a sparse segment, written to a file of that name, in the place of others.
+        """Replace the segments `old` with the sparse segment `new`, which was written to
+        `file_name`.
 
-        The first of the old ones has its name from now on; the files of the rest are to be
-        deleted. Nobody may read meanwhile. Raises OSError; the files of all old ones have to be
-        kept then, whether or not they are in use any more.
+        The file is renamed over the first old segment, and the caller must delete the other old
+        files. No thread may read the log during this call.
+
+        Raises:
+            OSError: The rename failed or may not be on disk. The caller must then keep all old
+                files, even if the log no longer uses them.
         """
         failed: OSError | None = None
         try:
@@ -333,7 +356,7 @@ class Log:
         except OSError as error:
             if file_name in self.files.list():
                 raise
-            failed = error  # it is there, only perhaps not on the disk
+            failed = error  # The rename happened, but it may not be on disk.
         new.entries = sum(segment.entries for segment in old)
         new.weight = sum(segment.weight for segment in old)
         for segment in old:
@@ -344,7 +367,7 @@ class Log:
             raise failed
 
     def close(self) -> None:
-        """Give all files back. What was appended and not synced is left to the system."""
+        """Close all files, without syncing. Unsynced data is left to the operating system."""
         self._forget_file()
         self._readers.close()
 
@@ -359,9 +382,10 @@ class Log:
 
 
 def cut(files: FileSystem, segment: Segment) -> None:
-    """Let the file of a dense segment end with what counts of it, if that can be done.
+    """Truncate a dense segment's file to its valid content, ignoring errors.
 
-    Otherwise where the next segment begins says where it ends, and opening tries again.
+    If this fails, the start of the next segment still marks the end, and the truncation is retried
+    when the log is next opened.
     """
     with suppress(OSError), closing(files.open(segment.name)) as file:
         file.resize(segment.size)

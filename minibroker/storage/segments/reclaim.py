@@ -1,7 +1,7 @@
-"""Which segments are worth rewriting, and rewriting them: what is still needed into one file.
+"""Segment rewriting: selects mostly unused segments and copies their live records into one file.
 
-It is given the positions that are needed. It writes into a temporary file only, so that it can be
-given up at any point.
+The caller supplies the positions of the live records. Only a temporary file is written, so a
+rewrite can be abandoned at any point.
 """
 
 from __future__ import annotations
@@ -15,27 +15,37 @@ from .log import Log
 from .segment import HEADER_SIZE, Index, Segment, encode_header
 
 SLICE = 1 << 20
-"""Bytes that one step of rewriting copies, about."""
+"""The approximate number of bytes copied by one rewrite step."""
 TOGETHER = 64
-"""Records that are read at one time."""
+"""The number of records read at a time."""
 MOST = 1 << 31
-"""Bytes of segments that are rewritten into one: an index has 32 bits for an offset."""
+"""Maximum total size, in bytes, of segments merged into one. Index offsets have 32 bits."""
 SMALL = 8
-"""A sparse segment under an eighth of the usual size is worth being merged with others."""
+"""A sparse segment below an eighth of the normal segment size is worth merging with
+its neighbors.
+"""
 
 
 def worth_rewriting(log: Log, before: int, most: int | None = None) -> list[Segment]:
-    """Neighbouring segments that end at or below a position, to be rewritten into one.
+    """Select a run of adjacent segments to rewrite into one, in O(segments).
 
-    Of each of them, or of one of them and some small ones beside it, less than half is needed.
-    `most` is how many bytes there is room for. An empty list: nothing is to gain. O(segments).
+    Each selected segment is either less than half live or a small sparse segment. A run needs at
+    least one of the former, or many of the latter.
+
+    Args:
+        log: The log to compact.
+        before: Only consider segments that end at or below this position.
+        max_bytes: The disk space available for the new segment, if it is limited.
+
+    Returns:
+        The segments, or an empty list if no rewrite is worthwhile.
     """
     size = log.segment_size if most is None else min(most, log.segment_size)
     best: list[Segment] = []
     run: list[Segment] = []
     for segment in log.segments[:-1]:
         together = [*run, segment]
-        # By weight they may seem small: of a record with many places each one weighs little.
+        # Live bytes can understate the size: each store counts only its share of a shared record.
         fits = (
             sum(each.weight for each in together) <= size
             and sum(each.size for each in together) <= MOST
@@ -60,10 +70,10 @@ def _is_small(log: Log, segment: Segment) -> bool:
 
 
 class Rewrite:
-    """Neighbouring segments on their way into one sparse segment.
+    """A rewrite of adjacent segments into one sparse segment.
 
-    `positions` are those of the records that are needed, in ascending order. Iterating copies them
-    a slice at a time, and yields the bytes copied; everything raises LogDamaged and OSError.
+    `positions` lists the live records in ascending order. Iterating copies them one slice at a time
+    and yields the size of each slice. It may raise `LogCorrupt` and `OSError`.
     """
 
     def __init__(self, log: Log, old: list[Segment], positions: list[int]) -> None:
@@ -78,7 +88,7 @@ class Rewrite:
         index = self.new.index
         assert index is not None
         files, identity = self._log.files, self._log.identity
-        # Another log on the same files: others read through that of the broker meanwhile.
+        # Use a separate `Log`, because other threads keep reading through the broker's.
         old = Log(files, identity, self.old, self.new.end)
         with closing(files.create(self.file_name)) as file, closing(old):
             file.write(0, encode_header(self.new, identity))
@@ -98,7 +108,9 @@ class Rewrite:
 
 
 def slices(log: Log, positions: list[int]) -> Iterator[dict[int, tuple[int, bytes]]]:
-    """Kind and payload of the records at ascending positions, about `SLICE` bytes at a time."""
+    """Yield the kind and payload of the given records by position, about
+    `SLICE_BYTES` at a time.
+    """
     taken: dict[int, tuple[int, bytes]] = {}
     size = 0
     for first in range(0, len(positions), TOGETHER):

@@ -1,10 +1,10 @@
-"""One record: its length, a checksum, its kind, and bytes.
+"""The record format: length, checksum, kind and payload.
 
     0        4        8     9
     | length | CRC-32 | kind | payload ...
 
-`length` is that of the payload, the checksum is of kind and payload; numbers are little-endian.
-There is no kind 0: bytes that are all zero would be a record of it.
+`length` is the size of the payload, and the checksum covers the kind and the payload. Integers are
+little-endian. Kind 0 is invalid, because a run of zero bytes would otherwise be a valid record.
 """
 
 from __future__ import annotations
@@ -20,12 +20,14 @@ HEADER_SIZE = HEADER.size
 
 
 def encode(kind: int, payload: bytes) -> bytes:
-    """A record as bytes. `kind` is 1 to 255; the CRC starts with it, which costs nothing."""
+    """Encode a record. `kind` is 1 to 255, and seeds the CRC, which covers it at no extra cost."""
     return HEADER.pack(len(payload), crc32(payload, kind), kind) + payload
 
 
 def parse(data: bytes, offset: int = 0) -> tuple[int, bytes] | None:
-    """Kind and payload of the record at an offset, None if it is damaged or not all there."""
+    """Return the kind and payload of the record at `offset`, or `None` if it is corrupt or
+    incomplete.
+    """
     if len(data) - offset < HEADER_SIZE:
         return None
     length, crc, kind = HEADER.unpack_from(data, offset)
@@ -36,14 +38,16 @@ def parse(data: bytes, offset: int = 0) -> tuple[int, bytes] | None:
 
 
 def scan(data: bytes, offset: int = 0) -> Iterator[tuple[int, int, bytes]]:
-    """Offset, kind and payload of the records from an offset on, up to one that is damaged."""
+    """Yield the offset, kind and payload of each record from `offset` up to the first
+    invalid one.
+    """
     while (found := parse(data, offset)) is not None:
         yield offset, *found
         offset += HEADER_SIZE + len(found[1])
 
 
 def to_bytes(values: array[int]) -> bytes:
-    """An array as bytes, the lowest byte of each number first."""
+    """Encode an integer array as little-endian bytes."""
     if byteorder == "big":
         values = values[:]
         values.byteswap()
@@ -51,7 +55,7 @@ def to_bytes(values: array[int]) -> bytes:
 
 
 def numbers(payload: bytes, start: int = 0, code: str = "Q") -> array[int]:
-    """The array that bytes are, from an offset on."""
+    """Decode little-endian bytes, from offset `start`, into an array with type code `code`."""
     values = array(code, payload[start:])
     if byteorder == "big":
         values.byteswap()

@@ -1,6 +1,6 @@
-"""Opening a log: which files belong to it, where it ends, and what was damaged.
+"""Log recovery: determines which files belong to the log, where it ends and whether it is corrupt.
 
-The owner says from which position on it needs the records.
+The caller specifies the position from which it needs the records.
 """
 
 from __future__ import annotations
@@ -27,39 +27,43 @@ from .segment import (
 
 
 def refuse(error: LogDamaged) -> None:
-    """What a broker does with a log that is damaged."""
+    """Raise the error. This is the default corruption handler, which brokers use."""
     raise error
 
 
 @dataclass(slots=True)
 class Recovery:
-    """The log of a directory while it is opened.
+    """The process of opening the log in a directory.
 
-    `since` is the position from which on its owner needs the frames, `identity` what every file
-    has to carry (None: whatever the first one carries). First iterate `frames`, then `finish`.
-    Everything raises LogVersionUnknown and OSError; nothing is changed before `finish`.
+    `since` is the position from which the caller needs frames. `identity` is the log identity that
+    every file must have, or `None` to take it from the first file.
+
+    Iterate over `frames` first, then call `finish`. No file is changed before `finish`. The
+    constructor and all methods may raise `LogVersionUnknown` and `OSError`.
     """
 
     files: FileSystem
     since: int = 0
     identity: bytes | None = None
     damaged: Callable[[LogDamaged], None] = refuse
-    """Told of each file that is off. Where it returns, the others are looked at all the same."""
+    """Called for each corrupt file. If it returns instead of raising, the remaining
+    files are read.
+    """
     sizes: dict[str, int] = field(init=False, default_factory=dict)
-    """All files, with their bytes."""
+    """The size in bytes of every file in the directory, by name."""
     segments: list[Segment] = field(init=False, default_factory=list)
-    """In ascending order; all but those of before `since` without a gap."""
+    """The segments in ascending order. There may be gaps only before `since`."""
     superfluous: list[str] = field(init=False, default_factory=list)
-    """Files that the log does not need any more."""
+    """Files that the log no longer needs."""
     unindexed: list[Segment] = field(init=False, default_factory=list)
-    """Sparse segments whose index is damaged: nothing is found in them."""
+    """Sparse segments whose records cannot be located because the index is corrupt."""
     has_gap: bool = field(init=False, default=False)
-    """Whether a segment is missing behind `since`."""
+    """Whether a segment is missing after `since`."""
     end: int = field(init=False, default=0)
     torn: tuple[str, int] | None = field(init=False, default=None)
-    """File and offset of a write that was never finished, and will be cut off."""
+    """The file and offset of a torn write, which `finish` truncates."""
     _synced: int = field(init=False, default=0)
-    """The position up to which everything is on the disk for certain."""
+    """The position up to which all data is known to be on disk."""
 
     def __post_init__(self) -> None:
         self.end = self._synced = self.since
@@ -72,16 +76,17 @@ class Recovery:
             if segment is None:
                 continue
             if before is not None and before.index is not None and segment.base < before.end:
-                # Merged into the one before it; only deleting it was not done any more.
+                # It was merged into the previous segment, but not yet deleted.
                 self.superfluous.append(name)
             else:
                 self.segments.append(segment)
         for segment, after in zip(self.segments, self.segments[1:], strict=False):
             if segment.index is None and after.base < segment.end:
-                segment.end_at(after.base)  # what came behind was given up, and written again
+                # The rest was abandoned and written again in the next segment.
+                segment.end_at(after.base)
         self._check_gaps()
 
-    # -- which segments there are
+    # -- Finding the segments
 
     def _read_header(self, name: str, last: bool) -> Segment | None:
         size = self.sizes[name]
@@ -110,7 +115,7 @@ class Recovery:
         return segment
 
     def _after_checkpoint(self) -> list[Segment]:
-        """The segments that end behind `since`, and always the last one."""
+        """Return the segments that end after `since`, always including the last one."""
         return [each for each in self.segments[:-1] if each.end > self.since] + self.segments[-1:]
 
     def _check_gaps(self) -> None:
@@ -127,10 +132,12 @@ class Recovery:
                 self.damaged(LogDamaged(what, segment_name(position), 0))
             position = max(segment.end, position)
 
-    # -- what is in them
+    # -- Reading the segments
 
     def frames(self) -> Iterator[tuple[int, bytes]]:
-        """The frames from `since` on: the position of the first record, and the records."""
+        """Yield, for each frame from `since` on, the position of its first record and
+        its records.
+        """
         for segment in self._after_checkpoint():
             if segment.index is None:
                 start, size = max(segment.base, self.since), self.sizes[segment.name]
@@ -141,7 +148,9 @@ class Recovery:
 
     @contextmanager
     def reading(self, segment: Segment, start: int) -> Iterator[Frames]:
-        """The frames of a dense segment from a position on; once read, they say how it ends."""
+        """Open a frame reader for a dense segment at position `start`, and record its
+        end on exit.
+        """
         last, size = segment is self.segments[-1], self.sizes[segment.name]
         limit = None if last else segment.end
         with closing(self.files.open(segment.name)) as file:
@@ -156,7 +165,7 @@ class Recovery:
                 self.torn = segment.name, segment.size
 
     def verify(self) -> None:
-        """Read also what lies before `since`. Raises LogDamaged for the first thing that is off."""
+        """Verify the data before `since`, too. Raises `LogCorrupt` at the first corruption."""
         for segment in self.segments:
             if segment.index is not None:
                 self._verify_sparse(segment)
@@ -175,10 +184,11 @@ class Recovery:
             segment.end_at(frames.end)
 
     def _may_end_before(self, segment: Segment) -> bool:
-        """Whether nobody knows where a dense segment from before the checkpoint ends.
+        """Return whether the end of a dense segment from before the checkpoint is unknown.
 
-        What a failed write left may stand behind its end, and the next segment, which said so, be
-        deleted. It is known only if another segment begins just where the file ends.
+        The file may have data from a failed write after the segment's real end, and the next
+        segment, which marked that end, may have been deleted. The end is only known if another
+        segment starts exactly where the file ends.
         """
         size = self.sizes[segment.name]
         return segment.end <= self.since and all(
@@ -193,17 +203,19 @@ class Recovery:
             if record.parse(data, offset) is None:
                 raise LogDamaged("the record is damaged", segment.name, offset)
 
-    # -- what to go on with
+    # -- Resuming the log
 
     def log(self, identity: bytes, segment_size: int = SEGMENT_SIZE) -> Log:
-        """The log as it is; `identity` is for one that has no segment yet.
+        """Return the log without changing any file. `identity` is used if it has no segments yet.
 
-        All frames have to be read by then. To write to it takes `finish`.
+        All frames must have been read first. To write to the log, call `finish` instead.
         """
         return Log(self.files, self.identity or identity, self.segments, self.end, segment_size)
 
     def finish(self, identity: bytes, segment_size: int = SEGMENT_SIZE) -> Log:
-        """Cut off what was torn, delete what is superfluous, and give the log to go on with."""
+        """Truncate any torn write, delete obsolete files, and return the log, ready
+        for appending.
+        """
         for name in self.superfluous:
             self.files.delete(name)
         if self.segments and self.segments[-1].index is None:
@@ -211,15 +223,18 @@ class Recovery:
             with closing(self.files.open(last.name)) as file:
                 file.resize(last.size)
                 self._write_again(file, last)
-                file.sync()  # what is read back from memory now counts as being on the disk
+                # The replayed data may have come from the page cache, but now counts as synced.
+                file.sync()
         for segment in self.segments[:-1]:
             if segment.index is None and segment.size < self.sizes[segment.name]:
-                cut(self.files, segment)  # what a failed write left behind it
+                cut(self.files, segment)  # Remove the remains of a failed write.
         return self.log(identity, segment_size)
 
     def _write_again(self, file: File, last: Segment) -> None:
-        """Write what was never synced for certain: after a sync that failed in another process the
-        system may have it in memory, take it for written, and not write it in the next sync.
+        """Write the data that is not known to be synced again.
+
+        If an fsync failed in the previous process, the operating system may still cache this data
+        but consider it clean, so that the next fsync would not write it.
         """
         start = last.place(self._synced) if self._synced > last.base else 0
         for offset in range(start, last.size, PIECE):
@@ -227,20 +242,22 @@ class Recovery:
 
 
 def _never_finished(file: File, name: str, head: bytes, size: int) -> bool:
-    """Whether the last segment was begun and never synced: nothing in it was promised."""
+    """Return whether the last segment was created but never synced, and so has no durable data."""
     if was_written(head, name):
         return False
     base = position_of(name)
     frames = Frames(file, Segment(base, base, 0), base, size)
     try:
         list(frames)
-    except LogDamaged:  # a later frame knew that this was on the disk
+    except LogDamaged:  # A later frame shows that this data was on disk.
         return False
     return frames.end == base
 
 
 def _guess_segment(file: File, name: str, size: int) -> Segment:
-    """A segment of which nothing but the name and the rest of the file is known."""
+    """Reconstruct a segment with a corrupt header from its file name, size and index, if it has
+    one.
+    """
     base = position_of(name)
     segment = Segment(base, base + max(size - HEADER_SIZE, 0), size)
     with suppress(LogDamaged):

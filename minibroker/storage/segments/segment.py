@@ -1,8 +1,8 @@
-"""One file of the log: its header, and where in it a position is.
+"""Segment files: the header format, and the mapping from log positions to file offsets.
 
-A dense segment holds the frames of a range of positions, one behind the other. A sparse one holds
-of such a range only the records that were still needed when it was written, and an index. Numbers
-are little-endian.
+A dense segment contains the consecutive frames of a range of positions. A sparse segment contains
+only the records of its range that were live when it was written, followed by an index. Integers are
+little-endian.
 """
 
 from __future__ import annotations
@@ -30,41 +30,45 @@ SUFFIX = ".segment"
 
 
 def segment_name(base: int) -> str:
-    """The file name of the segment that begins at a position: in order when sorted."""
+    """Return the file name of the segment that starts at a position. The names sort by position."""
     return f"{base:020d}{SUFFIX}"
 
 
 def is_segment(name: str) -> bool:
-    """Whether a file name is that of a segment."""
+    """Return whether `name` is the file name of a segment."""
     return is_numbered(name, SUFFIX)
 
 
 def is_numbered(name: str, suffix: str) -> bool:
-    """Whether a file name is a position with that suffix."""
+    """Return whether `name` consists of a decimal position followed by `suffix`."""
     stem = name.removesuffix(suffix)
     return stem != name and stem.isascii() and stem.isdigit()
 
 
 def position_of(name: str) -> int:
-    """The position that the name of a segment or checkpoint tells."""
+    """Return the position in the file name of a segment or checkpoint."""
     return int(name.partition(".")[0])
 
 
 @dataclass(slots=True, eq=False)
 class Index:
-    """Where the records of a sparse segment are: positions in ascending order, file offsets."""
+    """The index of a sparse segment: record positions in ascending order, and their
+    file offsets.
+    """
 
     positions: array[int] = field(default_factory=lambda: array("Q"))
     offsets: array[int] = field(default_factory=lambda: array("I"))
 
     def encode(self) -> bytes:
-        """As bytes, which stand at the end of the file."""
+        """Encode the index as it is stored at the end of the segment file."""
         data = to_bytes(self.positions) + to_bytes(self.offsets)
         return data + _FOOTER.pack(len(self.positions), crc32(data), _END)
 
     @classmethod
     def parse(cls, data: bytes, name: str, offset: int) -> Index:
-        """From the bytes of a file that begin at `offset`. Raises LogDamaged."""
+        """Decode an index that was read from file `name` at `offset`. Raises `LogCorrupt` if
+        invalid.
+        """
         damaged = LogDamaged("the index is damaged", name, offset)
         if len(data) < _FOOTER.size:
             raise damaged
@@ -78,28 +82,30 @@ class Index:
 
 @dataclass(slots=True, eq=False)
 class Segment:
-    """One file. `base` and `end` are the positions it covers, `end` not included."""
+    """One file of the log, which covers the positions from `base` up to, but excluding, `end`."""
 
     base: int
     end: int
     size: int
-    """Bytes that its content takes in the file."""
+    """The size of the file's content in bytes, without preallocated space."""
     index: Index | None = None
-    """Where the records are, in a sparse segment."""
+    """The record index of a sparse segment, or `None` for a dense segment."""
     entries: int = 0
-    """How many places in queues need one of its records."""
+    """The number of store entries that refer to a record in this segment."""
     weight: int = 0
-    """Bytes of its records that are needed; what several places share counts in shares."""
+    """The size of the live records, in bytes. Each store counts its share of a shared record."""
     basis: int = 0
-    """What `weight` is compared with to see whether the segment is worth rewriting."""
+    """A sparse segment's `live_bytes` when it was written, the baseline for rewriting it again."""
 
     @property
     def name(self) -> str:
-        """Its file name."""
+        """The segment's file name."""
         return segment_name(self.base)
 
     def offset(self, position: int) -> int | None:
-        """Where in the file a record is; None if a sparse segment does not have it."""
+        """Return the file offset of the record at `position`, or `None` if a sparse segment lacks
+        it.
+        """
         if self.index is None:
             return self.place(position)
         place = bisect_left(self.index.positions, position)
@@ -108,11 +114,11 @@ class Segment:
         return self.index.offsets[place]
 
     def place(self, position: int) -> int:
-        """Where in the file of a dense segment a position is."""
+        """Return the file offset of a position in a dense segment."""
         return position - self.base + HEADER_SIZE
 
     def end_at(self, end: int) -> None:
-        """Let a dense segment end at a position, whatever stands behind it in its file."""
+        """Set the end position of a dense segment, ignoring any later data in its file."""
         self.end = end
         self.size = self.place(end)
 
@@ -124,7 +130,12 @@ class Segment:
 
 
 def read_index(file: File, segment: Segment) -> Index:
-    """The index at the end of a sparse segment's file. Raises LogDamaged and OSError."""
+    """Read the index at the end of a sparse segment's file.
+
+    Raises:
+        LogCorrupt: The index is corrupt.
+        OSError: The file cannot be read.
+    """
     end = max(segment.size - _FOOTER.size, 0)
     start = end - 12 * int.from_bytes(file.read(end, _FOOTER.size)[:8], "little")
     if start < HEADER_SIZE:
@@ -136,7 +147,7 @@ def read_index(file: File, segment: Segment) -> Index:
 
 
 def pack_header(layout: struct.Struct, magic: bytes, version: int, *values: object) -> bytes:
-    """How segments and checkpoints begin: magic, version, some values, and their checksum."""
+    """Encode a segment or checkpoint header: magic bytes, version, `values` and a checksum."""
     fields = layout.pack(magic, version, *values)
     return fields + _CRC.pack(crc32(fields))
 
@@ -144,9 +155,10 @@ def pack_header(layout: struct.Struct, magic: bytes, version: int, *values: obje
 def unpack_header(
     layout: struct.Struct, magic: bytes, known: int, data: bytes, name: str
 ) -> list[Any] | None:
-    """The values that `pack_header` got; None: they are damaged.
+    """Return the values that were passed to `pack_header`, or `None` if the header is corrupt.
 
-    Raises LogVersionUnknown for a version above `known`.
+    Raises:
+        LogVersionUnknown: The header's version is higher than `max_version`.
     """
     fields, crc = data[: layout.size], data[layout.size : layout.size + _CRC.size]
     if not fields.startswith(magic) or crc != _CRC.pack(crc32(fields)):
@@ -158,17 +170,20 @@ def unpack_header(
 
 
 def encode_header(segment: Segment, identity: bytes) -> bytes:
-    """The header of a segment's file. `identity` tells the logs of brokers apart: 16 bytes."""
+    """Encode a segment's file header. `identity` is the 16 bytes that identify the log."""
     kind = DENSE if segment.index is None else SPARSE
     end = 0 if segment.index is None else segment.end
     return pack_header(_FIELDS, MAGIC, VERSION, kind, segment.base, end, segment.basis, identity)
 
 
 def parse_header(data: bytes, name: str, size: int) -> tuple[Segment, bytes]:
-    """The segment that a file's first bytes tell of, and the identity.
+    """Decode a segment's file header, and return the segment and the log identity.
 
-    A sparse one comes with an empty index. Raises LogDamaged that names the file, and
-    LogVersionUnknown for a newer format.
+    A sparse segment is returned with an empty index.
+
+    Raises:
+        LogCorrupt: The header is corrupt.
+        LogVersionUnknown: The segment has a newer format.
     """
     values = unpack_header(_FIELDS, MAGIC, VERSION, data, name)
     if values is not None:
@@ -181,7 +196,7 @@ def parse_header(data: bytes, name: str, size: int) -> tuple[Segment, bytes]:
 
 
 def was_written(data: bytes, name: str) -> bool:
-    """Whether damaged first bytes of a file were a header once, and not only begun to be one."""
+    """Return whether a file's invalid first bytes were once a complete header, not a torn write."""
     if len(data) < HEADER_SIZE or not any(data[_FIELDS.size : HEADER_SIZE]):
         return False
     magic, _, _, base, *_ = _FIELDS.unpack_from(data)

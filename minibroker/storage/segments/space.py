@@ -1,8 +1,10 @@
-"""Room on the disk: how large the files of a log are, and what is kept free for when it is full.
+"""Disk space management: segment sizing and the disk reserve.
 
-A segment gives its room back as a whole, so a disk needs many of them, and a small one small ones.
-A log that cannot be written cannot even say that a message was consumed, so a full disk would stay
-full: what is kept free is for what consumers settle, a checkpoint, and a segment rewritten.
+Space is reclaimed a whole segment at a time, so a disk must hold many segments, and a small disk
+needs small ones.
+
+If the log could not be written at all, it could not even record acks, and a full disk would stay
+full. The disk reserve provides the space for acks, a checkpoint and one rewritten segment.
 """
 
 from __future__ import annotations
@@ -14,25 +16,27 @@ from .filesystem import FileSystem
 
 RESERVE_FILE = "reserve"
 SEGMENTS = 64
-"""How many segments a disk has room for, at the least."""
+"""The minimum number of segments that should fit on the disk."""
 LEAST_SEGMENT = 64 << 10
 LEAST_RESERVE, MOST_RESERVE = 64 << 10, 8 << 20
 RESERVED = 5
-"""A small disk keeps a fifth free: a checkpoint of the shortest messages takes a sixth of them."""
+"""A small disk reserves a fifth of its space: a checkpoint of tiny messages is a sixth of their
+size.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Sizes:
-    """Bytes of a segment, and of the room that is kept free for when the disk is full."""
+    """The segment size and the size of the disk reserve, in bytes."""
 
     segment: int
     reserve: int
 
     @classmethod
     def suiting(cls, room: int | None, segment: int) -> Sizes:
-        """For a log that has so much room, of which segments may take `segment` bytes at the most.
+        """Choose the sizes for a log that can use `capacity` bytes, or `None` if that is unknown.
 
-        None: it is not known how much there is.
+        `segment` is the maximum segment size.
         """
         reserve = min(max(segment // 8, LEAST_RESERVE), MOST_RESERVE)
         if room is None:
@@ -43,9 +47,10 @@ class Sizes:
 
 
 def room_of(files: FileSystem) -> int | None:
-    """Bytes that the files of a log have and may still take; None: it is not known.
+    """Return the size of the log's files plus the free disk space, in bytes, or `None` if unknown.
 
-    A file system may tell by a method `free`, which gives bytes or None.
+    A file system reports its free space through an optional `free` method, which returns a number
+    of bytes or `None`.
     """
     free = getattr(files, "free", None)
     try:
@@ -57,17 +62,17 @@ def room_of(files: FileSystem) -> int | None:
 
 @dataclass(slots=True, eq=False)
 class Reserve:
-    """An empty file of `size` bytes, which is deleted to make room when the disk is full."""
+    """A placeholder file of `size` bytes that is deleted to free space when the disk is full."""
 
     files: FileSystem
     size: int
     held: bool = False
-    """Whether the room is taken, and can be given back."""
+    """Whether the file is allocated, so that its space can be released."""
     error: OSError | None = None
-    """Why it could not be taken the last time."""
+    """The disk error that last prevented the allocation or forced the release."""
 
     def hold(self) -> bool:
-        """Take the room, if there is that much: whether it is held now."""
+        """Allocate the reserve if there is enough space, and return whether it is allocated."""
         if not self.held:
             try:
                 with closing(self.files.create(RESERVE_FILE)) as file:
@@ -81,6 +86,6 @@ class Reserve:
         return self.held
 
     def release(self) -> None:
-        """Give the room back. Raises OSError."""
+        """Delete the reserve file to free its space. Raises `OSError` on failure."""
         self.held = False
         self.files.delete(RESERVE_FILE)

@@ -1,8 +1,9 @@
-"""Files as Windows has them: one that is open can be neither renamed, replaced nor deleted.
+"""File access on Windows, where an open file cannot be renamed, replaced or deleted.
 
-So who does that closes the file behind the back of whoever reads it, and opens it again where its
-contents are then. Only `os` is asked, with what it has there, and a test puts one in its place that
-refuses what Windows refuses. Not tried on a real Windows.
+These operations therefore close the file without its readers noticing, and reopen it at the new
+location of its contents. This module only uses `os` functions that exist on Windows, and the tests
+replace `os` with a double that enforces the same restrictions. It has not been tested on real
+Windows.
 """
 
 from __future__ import annotations
@@ -22,18 +23,22 @@ Result = TypeVar("Result")
 
 _FLAGS = os.O_RDWR | getattr(os, "O_BINARY", 0)
 PATIENCE = 2.0
-"""Seconds for which it is tried again what others are in the way of: a virus scanner, a backup."""
+"""Seconds to keep retrying while another program, such as a virus scanner, has the file open."""
 PAUSE = 0.01
-"""Seconds between two tries."""
+"""Seconds between retries."""
 
 
 def on_disk(directory: str | bytes | os.PathLike[str]) -> DiskFileSystem:
-    """A directory of this system, made if it is not there. Raises OSError."""
+    """Return this platform's file system for a directory, creating the directory if necessary.
+
+    Raises:
+        OSError: The directory cannot be created.
+    """
     return (WindowsFileSystem if os.name == "nt" else DiskFileSystem)(directory)
 
 
 class WindowsFile:
-    """An open file, which may get another name meanwhile. Any thread may use it."""
+    """A `File` that can be renamed or deleted while it is open. Thread-safe."""
 
     __slots__ = ("_descriptor", "_files", "lock", "name", "path")
 
@@ -41,12 +46,12 @@ class WindowsFile:
         self.lock = RLock()
         self.name = name
         self.path = path
-        """Where its contents are."""
+        """The current path of the file's contents."""
         self._files = files
         self._descriptor = os.open(path, _FLAGS | flags, 0o600)
 
     def read(self, offset: int, size: int) -> bytes:
-        """See `File`."""
+        """Read `size` bytes at `offset`. The result is shorter only at the end of the file."""
         parts: list[bytes] = []
         with self.lock:
             os.lseek(self._descriptor, offset, os.SEEK_SET)
@@ -59,7 +64,7 @@ class WindowsFile:
         return parts[0] if len(parts) == 1 else b"".join(parts)
 
     def write(self, offset: int, data: bytes) -> None:
-        """See `File`."""
+        """Write all of `data` at `offset`."""
         rest = memoryview(data)
         with self.lock:
             os.lseek(self._descriptor, offset, os.SEEK_SET)
@@ -67,36 +72,40 @@ class WindowsFile:
                 rest = rest[os.write(self._descriptor, rest[: 1 << 30]) :]
 
     def sync(self) -> None:
-        """See `File`."""
+        """Flush all written data to disk."""
         with self.lock:
             os.fsync(self._descriptor)
 
     def resize(self, size: int) -> None:
-        """See `File`. New room is taken on the disk at once, as nothing is sparse there."""
+        """Truncate or extend the file. New space is allocated at once, because the file is not
+        sparse.
+        """
         with self.lock:
             if size != os.fstat(self._descriptor).st_size:
                 os.ftruncate(self._descriptor, size)
 
     def close(self) -> None:
-        """See `File`."""
-        with self._files.lock, self.lock:  # in the order in which `rename` takes them
+        """Close the file. Closing it again has no effect."""
+        with self._files.lock, self.lock:  # The same lock order as in `rename`.
             if self._descriptor >= 0:
                 self.suspend()
                 self._files.closed(self)
 
     def suspend(self) -> None:
-        """Close the file for a moment. Called with the lock."""
+        """Close the descriptor temporarily. The caller must hold `lock`."""
         descriptor, self._descriptor = self._descriptor, -1
         os.close(descriptor)
 
     def resume(self, path: str) -> None:
-        """Go on with the same contents at another path. Called with the lock."""
+        """Reopen the file at the new path of its contents. The caller must hold `lock`."""
         self.path = path
         self._descriptor = _retry(lambda: os.open(path, _FLAGS))
 
 
 class WindowsFileSystem(DiskFileSystem):
-    """A directory of Windows, which one process uses through one object."""
+    """A `FileSystem` for Windows. A process must access each directory through a
+    single instance.
+    """
 
     def __init__(self, directory: str | bytes | os.PathLike[str]) -> None:
         super().__init__(directory)
@@ -105,22 +114,22 @@ class WindowsFileSystem(DiskFileSystem):
         self._numbers = count()
 
     def list(self) -> dict[str, int]:
-        """See `FileSystem`. What is open and deleted is not there."""
+        """Return the size in bytes of each file, omitting files that are deleted but still open."""
         with self.lock:
             aside = {each.path for each in self._open if each.path != self._path(each.name)}
             found = super().list()
             return {name: size for name, size in found.items() if self._path(name) not in aside}
 
     def free(self) -> int | None:
-        """Bytes that may still be written here. Raises OSError."""
+        """Return the free disk space in bytes. Raises `OSError` on failure."""
         return shutil.disk_usage(self.directory).free
 
-    def open(self, name: str) -> WindowsFile:  # type: ignore[override]  # another `File`
-        """See `FileSystem`."""
+    def open(self, name: str) -> WindowsFile:  # type: ignore[override]  # also a `File`
+        """Open an existing file for reading and writing."""
         return self._opened(name, 0)
 
-    def create(self, name: str) -> WindowsFile:  # type: ignore[override]  # another `File`
-        """See `FileSystem`."""
+    def create(self, name: str) -> WindowsFile:  # type: ignore[override]  # also a `File`
+        """Create and open an empty file, replacing any file with the same name."""
         with self.lock:
             self.delete(name)
             return self._opened(name, os.O_CREAT | os.O_EXCL)
@@ -132,14 +141,16 @@ class WindowsFileSystem(DiskFileSystem):
             return file
 
     def closed(self, file: WindowsFile) -> None:
-        """A file is not open any more; the last one of what is deleted takes that away."""
+        """Stop tracking a closed file. If it was the last reader of a deleted file, remove the
+        contents.
+        """
         self._open.remove(file)
         aside = file.path != self._path(file.name)
         if aside and all(each.path != file.path for each in self._open):
             _discard(file.path)
 
     def rename(self, old: str, new: str) -> None:
-        """See `FileSystem`."""
+        """Rename a file atomically. Readers of the file that it replaces keep the old contents."""
         source, target = self._path(old), self._path(new)
         with self.lock:
             replaced, moved = self._suspend(target), self._suspend(source)
@@ -148,7 +159,7 @@ class WindowsFileSystem(DiskFileSystem):
             try:
                 if replaced:
                     _link_or_copy(target, aside)
-                _retry(lambda: os.replace(source, target))  # noqa: PTH105 -- see the module
+                _retry(lambda: os.replace(source, target))  # noqa: PTH105 -- tests replace `os`
                 there, contents = aside, target
             finally:
                 _resume(replaced, there)
@@ -159,7 +170,7 @@ class WindowsFileSystem(DiskFileSystem):
                 file.name = new
 
     def delete(self, name: str) -> None:
-        """See `FileSystem`."""
+        """Delete a file, if it exists. Its contents stay readable until its readers close it."""
         path = self._path(name)
         with self.lock:
             readers = self._suspend(path)
@@ -167,11 +178,11 @@ class WindowsFileSystem(DiskFileSystem):
             try:
                 if readers:
                     aside = self._aside(name)
-                    _retry(lambda: os.replace(path, aside))  # noqa: PTH105 -- see the module
+                    _retry(lambda: os.replace(path, aside))  # noqa: PTH105 -- tests replace `os`
                     there = aside
                 else:
                     with suppress(FileNotFoundError):
-                        _retry(lambda: os.unlink(path))  # noqa: PTH108 -- see the module
+                        _retry(lambda: os.unlink(path))  # noqa: PTH108 -- tests replace `os`
             finally:
                 _resume(readers, there)
 
@@ -179,11 +190,14 @@ class WindowsFileSystem(DiskFileSystem):
         return str(self.directory / name)
 
     def _aside(self, name: str) -> str:
-        """A path for what is still read; what a crash leaves there the next start removes."""
+        """Return a temporary path for a deleted file that is still open.
+
+        If a crash leaves the file behind, it is removed when the log is next opened.
+        """
         return self._path(f"{name}.{next(self._numbers)}{TEMPORARY}")
 
     def _suspend(self, path: str) -> Sequence[WindowsFile]:
-        """Close every open file of a path, and keep it locked until `_resume`."""
+        """Close every open file with this path, and keep each one locked until `_resume`."""
         found = [each for each in self._open if each.path == path]
         for each in found:
             each.lock.acquire()
@@ -193,18 +207,18 @@ class WindowsFileSystem(DiskFileSystem):
 
 def _resume(files: Sequence[WindowsFile], path: str) -> None:
     for each in files:
-        with suppress(OSError):  # whoever reads hears that it is not open
+        with suppress(OSError):  # A later read fails because the file is closed.
             each.resume(path)
         each.lock.release()
 
 
 def _discard(path: str) -> None:
-    with suppress(OSError):  # the next start does it
-        _retry(lambda: os.unlink(path))  # noqa: PTH108 -- see the module
+    with suppress(OSError):  # It is removed when the log is next opened.
+        _retry(lambda: os.unlink(path))  # noqa: PTH108 -- tests replace `os`
 
 
 def _link_or_copy(path: str, aside: str) -> None:
-    """Give the contents of a file a second name. Some disks have no links: there it is a copy."""
+    """Hard-link a file to `aside`, or copy it if the file system does not support links."""
     try:
         os.link(path, aside)
     except OSError:
@@ -212,7 +226,10 @@ def _link_or_copy(path: str, aside: str) -> None:
 
 
 def _retry(step: Callable[[], Result]) -> Result:
-    """Do what another program may be in the way of. Raises OSError when it still is later."""
+    """Call `step`, retrying on `PermissionError` for up to `RETRY_TIMEOUT` seconds.
+
+    The error occurs while another program has the file open.
+    """
     end = time.monotonic() + PATIENCE
     while True:
         try:
