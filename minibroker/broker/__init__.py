@@ -1,1 +1,1 @@
-"""What an application holds: a broker with its lock, its time and its connections in process."""
+"""The embeddable `Broker`, with its lock, timer thread and in-process connections."""

@@ -1,8 +1,9 @@
-"""The broker: virtual hosts, users, the lock and the clock. What an application embeds.
+"""The `Broker` class, which applications embed: virtual hosts, users, the lock and the clock.
 
-It puts the model together, keeps time for it, and is the one way to administer it: for programs,
-the command line, the HTTP API and the test kit. What is administered is made a record of the log
-first, also where there is none: what cannot be kept is refused before anything changes.
+`Broker` assembles the model and runs its timers. It is also the only administration interface,
+shared by applications, the command line, the HTTP API and the test kit. Administrative changes are
+validated or encoded as journal records first, even without a data directory, so that a value that
+cannot be stored is rejected before any state changes.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ from .local import LocalConnection
 from .rehearsal import copy_declared
 from .ticker import Ticker
 
-if TYPE_CHECKING:  # of the server: a broker without one starts without asyncio
+if TYPE_CHECKING:  # Imported lazily, so that a broker without a server does not load asyncio.
     import ssl
 
     from ..server import HostedServer, Server, ServerSettings, Serving
@@ -59,39 +60,62 @@ if TYPE_CHECKING:  # of the server: a broker without one starts without asyncio
 
 
 BLOCKED_TIMEOUT = 60.0
-"""Seconds that a publisher waits by default while the broker is over its memory limit."""
+"""The default time, in seconds, that a publisher waits while the broker is blocked."""
 SOME = 256
-"""Entries that a queue gives up, or deals, in one go where others may wait for the lock."""
+"""The number of entries that a queue drops or delivers at a time before other threads
+get the lock.
+"""
 CALLBACK = "a callback of on_close"
 HIDDEN = {METADATA[0], QUEUE_EXPIRY, USER_LIMITS}
-"""Components of parameters that are shown with what they are about."""
+"""Parameter components that `Broker.parameters` omits, because they are shown with their object."""
 
 
 class Broker:
-    """A message broker in this process. Thread-safe; any number per process; `with` closes it.
+    """An in-process message broker with RabbitMQ's behaviour.
+
+    A broker is thread-safe, and a process can have any number of independent brokers. Use it as a
+    context manager, or call `close` when you are done with it.
 
     Args:
-        clock: a `ManualClock` to let a test decide what time it is; otherwise the system's.
-            With the system's clock what falls due happens on time in a daemon thread, which
-            starts with the first deadline.
-        profile: which RabbitMQ version clients see: a name in `PROFILES`, or a `Profile`.
-        memory_limit: bytes that the queues may hold in memory; above it publishers wait. None:
-            no limit.
-        blocked_timeout: seconds that they wait before `publish` raises PublisherBlocked; None:
-            for ever. They wait also while a log cannot be written.
-        data: the directory of a log, made if it is not there: what is durable outlives the
-            process. None: everything is in memory.
-        fsync: what a confirm promises of a broker with a log. "always": the message is on the
-            disk. "interval:100ms": it is with the operating system, and on the disk that much
-            later. "never": it is with the operating system. See docs/durability.md.
-        compress: "lz4" to compress bodies from 1 KiB on in the log.
-        segment_size: bytes of one file of the log.
+        clock: The source of time. Defaults to the system clock, in which case timers such as
+            message expiry run in a daemon thread that starts when the first timer is set. Pass a
+            `ManualClock` to control time in a test.
+        profile: The RabbitMQ version to emulate, as a name from `PROFILES` or a `Profile`.
+        memory_limit: Maximum number of bytes that queues may hold in memory. Publishers are blocked
+            above this limit. `None` means no limit.
+        blocked_timeout: Seconds that a publisher waits, during a memory or disk alarm, before
+            `publish` raises `PublisherBlocked`. `None` waits indefinitely.
+        data: The data directory, which is created if necessary. Durable queues and persistent
+            messages are stored there and survive a restart. `None` keeps everything in memory.
+        fsync: The guarantee that a publisher confirm gives when `data` is set. With "always", the
+            message is on disk. With an interval such as "interval:100ms", it has been written to
+            the operating system and is synced within that interval. With "never", it has only been
+            written to the operating system. See docs/durability.md.
+        compress: "lz4" to compress stored message bodies of 1 KiB or more.
+        segment_size: The size, in bytes, of each segment file in the data directory.
 
-    Raises TypeError or ValueError that names an invalid setting; LogLocked when the log is open
-    already, LogDamaged and LogVersionUnknown when it cannot be read, OSError.
+    Raises:
+        TypeError: A setting has the wrong type.
+        ValueError: A setting has an invalid value.
+        LogLocked: Another broker has the data directory open.
+        LogCorrupt: The data directory is corrupt.
+        LogVersionUnknown: The data directory was written by a newer version.
+        OSError: The data directory cannot be read or written.
+
+    Example:
+        ```python
+        from minibroker import Broker
+
+        with Broker() as broker, broker.connect() as connection:
+            channel = connection.channel()
+            channel.declare_queue("jobs")
+            channel.publish("", "jobs", b"hello")
+            entry = channel.get("jobs", no_ack=True).entry
+            assert entry.message.body == b"hello"
+        ```
     """
 
-    def __init__(  # noqa: PLR0913 -- the settings of a broker
+    def __init__(  # noqa: PLR0913 -- one parameter per broker setting
         self,
         *,
         clock: Clock | None = None,
@@ -112,21 +136,21 @@ class Broker:
         self.closed = False
         path = data if isinstance(data, str | bytes | os.PathLike) else None
         self.directory = None if path is None else str(absolute(path))
-        """That of its log, if it has one."""
+        """The absolute path of the data directory, or `None` if there is none."""
         self.where = "in memory" if self.directory is None else f"on {self.directory}"
-        """How a forked child is told which broker it cannot use."""
+        """A phrase that identifies this broker in the error that a forked child receives."""
         self.since = self.clock.now()
-        """When it was made, in milliseconds."""
+        """The time at which the broker was created, in milliseconds since the epoch."""
         self.listeners: list[Listener] = []
-        """Where clients of any protocol reach it."""
+        """The network listeners of all protocols."""
         self._on_close: list[Callable[[], None]] = []
         self._lock = threading.RLock()
         self._durability: Durability | None = None
         self._ticker: Ticker | None = None
         self._ahead = 0
-        """Milliseconds that the time by which everything falls due is ahead of the clock."""
+        """The number of milliseconds by which the timers' time is ahead of `clock`."""
         self.model = self._new_model(memory_limit, blocked_timeout)
-        """Its virtual hosts and the rules across them, for servers and the log."""
+        """The virtual hosts and broker-wide state, for use by servers and storage."""
         self._prepare()
         self.users = self.model.users
         self.vhosts = self.model.vhosts
@@ -138,12 +162,14 @@ class Broker:
         else:
             self._open(data, options)
         self.contents = Contents(self.model, self._ensure_open, self._relieve)
-        """What lies in the queues, to look at and to send on."""
+        """Operations on queued messages: peek, move, copy, requeue and delete."""
         on_fork(self)
 
     def _new_model(self, memory_limit: int | None, blocked_timeout: float | None) -> BrokerModel:
         failed = Failures().tell
-        timers, most = Timers(), sys.maxsize  # by a test's clock nothing happens until it moves
+        # With a manual clock, work is not split up, because the rest would not run until the clock
+        # advances.
+        timers, most = Timers(), sys.maxsize
         if not isinstance(self.clock, ManualClock):
             self._ticker = Ticker(self, self.clock, failed)
             timers, most = Timers(self._ticker.earlier, self._timer_failed), SOME
@@ -153,7 +179,7 @@ class Broker:
             self._lock,
             self.profile,
             timers=timers,
-            wall=getattr(self.clock, "wall", None),  # a test's clock has but one time
+            wall=getattr(self.clock, "wall", None),  # A manual clock has no separate wall time.
             most=most,
             memory_limit=memory_limit,
             waiting=threading.Condition(self._lock),
@@ -163,7 +189,7 @@ class Broker:
         )
 
     def _prepare(self) -> None:
-        """Add to `model` what has to be there before the first virtual host: for the test kit."""
+        """Hook for the test kit to extend `model` before the first virtual host is created."""
 
     def _open(
         self, data: str | bytes | os.PathLike[str] | FileSystem, options: DurabilityOptions
@@ -179,20 +205,29 @@ class Broker:
             raise
         self._durability = durability
         if isinstance(self.clock, ManualClock):
-            return  # with a clock that stands still there is no thread
+            return  # With a manual clock, there is no commit thread.
         try:
             durability.committer.start()
-        except RuntimeError:  # the system has none
-            self.close()  # or nobody could open the directory
+        except RuntimeError:  # The system cannot start another thread.
+            self.close()  # Release the directory lock.
             raise
 
-    # -- connections
+    # -- Connections
 
     def connect(self, vhost: str = "/", user: str = "guest") -> LocalConnection:
-        """Open a connection within this process.
+        """Open an in-process connection. No password is required.
 
-        Raises NotAllowed for an unknown virtual host, for a user without permissions there, and
-        when the limit of connections of broker, virtual host or user is reached.
+        Args:
+            vhost: The virtual host to connect to.
+            user: The user whose permissions apply to the connection.
+
+        Returns:
+            The open connection.
+
+        Raises:
+            NotAllowed: The virtual host does not exist, the user has no permissions in it, or the
+                connection limit of the broker, virtual host or user has been reached.
+            ConnectionForced: The broker is closed.
         """
         with self._lock:
             host, access = self._admit(vhost, user)
@@ -210,10 +245,18 @@ class Broker:
         connection.vhost.connections.add(connection)
 
     def connections(self, vhost: str | None = None) -> list[Connection]:
-        """The connections to a virtual host, or to all, in the order in which they came.
+        """List the open client connections.
 
-        Without those by which administrators do their work. Raises KeyError for an unknown virtual
-        host.
+        The internal connections that administrative operations use are not included.
+
+        Args:
+            vhost: Only list connections to this virtual host. `None` lists all.
+
+        Returns:
+            The connections, in the order in which they were opened.
+
+        Raises:
+            KeyError: The virtual host does not exist.
         """
         with self._lock:
             hosts = self.vhosts.values() if vhost is None else (self.model.vhost(vhost),)
@@ -221,22 +264,24 @@ class Broker:
         return sorted(found, key=lambda each: each.number)
 
     def close_connection(self, name: str, reason: str = "closed by an administrator") -> None:
-        """Close a connection: its client is told the reason, with code 320.
+        """Force a connection to close, with reply code 320 (`CONNECTION_FORCED`).
 
         Args:
-            name: its `address`, or the `name` by which errors and the test kit call it.
-            reason: for people.
+            name: The connection's `address`, or the `name` that error messages and the test kit use
+                for it.
+            reason: The explanation that is sent to the client.
 
-        Raises KeyError that names it if there is none.
+        Raises:
+            KeyError: There is no such connection.
         """
         found = [each for each in self.connections() if name in {each.address, each.name}]
         if not found:
             raise KeyError(f"no connection {name!r}")
         self.model.close_connections(found, ConnectionForced(reason))
 
-    # -- on sockets
+    # -- Network servers
 
-    def listen(  # noqa: PLR0913 -- the places where a broker can be reached
+    def listen(  # noqa: PLR0913 -- one parameter per listener setting
         self,
         host: str = "localhost",
         port: int = 0,
@@ -247,29 +292,39 @@ class Broker:
         management: int | None = None,
         mqtt: int | None = None,
     ) -> HostedServer:
-        """Serve AMQP 0-9-1 on a socket, in a thread with an event loop of its own.
+        """Start an AMQP server in a background thread with its own event loop.
 
-        Any number of times. The server ends with `close`, as a context manager, or with the broker.
+        A broker can have any number of servers. A server stops when you call its `close` method,
+        when you leave its `with` block, or when the broker closes.
 
         Args:
-            host: "localhost" is 127.0.0.1 and ::1, "*" every address.
-            port: 0 takes a free one: see `url` of what is returned.
-            unix: the path of a Unix socket instead of host and port.
-            tls: a context for the server's side, see `minibroker.server.tls`.
-            settings: limits, heartbeats and timeouts.
-            management: a port of the same host for RabbitMQ's HTTP API, 0 for a free one: see
-                `management_url` of what is returned. It needs the extra `management`.
-            mqtt: a port of the same host for clients of MQTT, 0 for a free one: see `mqtt_url`.
+            host: The address to bind. "localhost" binds 127.0.0.1 and ::1, and "*" binds all
+                addresses.
+            port: The TCP port. 0 picks a free port, which is shown in the server's `url`.
+            unix: The path of a Unix socket to use instead of `host` and `port`.
+            tls: A server-side SSL context. See `minibroker.server.tls`.
+            settings: Protocol limits, heartbeats and timeouts.
+            management: A port on the same host for the web UI and RabbitMQ's HTTP API. 0 picks a
+                free port, which is shown in the server's `management_url`. Requires the
+                `management` extra.
+            mqtt: A port on the same host for MQTT clients. 0 picks a free port, which is shown in
+                the server's `mqtt_url`.
 
-        Raises OSError when it cannot listen there, ImportError that says what to install.
+        Returns:
+            The running server.
+
+        Raises:
+            OSError: The address cannot be bound.
+            ImportError: A required extra is not installed. The message names it.
+            ConnectionForced: The broker is closed.
         """
-        from ..server.hosting import Address, HostedServer  # noqa: PLC0415 -- asyncio, if wanted
+        from ..server.hosting import Address, HostedServer  # noqa: PLC0415 -- loads asyncio
 
         self._ensure_open()
         server = HostedServer(self, Address(host, port, unix, tls, mqtt), settings)
         self.on_close(server.close)
         if management is not None:
-            from ..management import serve  # noqa: PLC0415 -- as above
+            from ..management import serve  # noqa: PLC0415 -- an optional extra
 
             try:
                 server.management = serve(self, host, management)
@@ -288,20 +343,41 @@ class Broker:
         settings: ServerSettings | None = None,
         mqtt: int | None = None,
     ) -> Serving:
-        """As `listen`, inside the running event loop of the application.
+        """Start an AMQP server on the application's running event loop.
 
-        `server = await broker.serve(port=0)` gives a server with `url` and `await server.close()`;
-        `async with broker.serve(port=0) as server` closes it at the end.
+        Use `server = await broker.serve(port=0)` and later `await server.close()`, or use `async
+        with broker.serve(port=0) as server`, which closes the server on exit.
+
+        Args:
+            host: The address to bind. "localhost" binds 127.0.0.1 and ::1, and "*" binds all
+                addresses.
+            port: The TCP port. 0 picks a free port, which is shown in the server's `url`.
+            unix: The path of a Unix socket to use instead of `host` and `port`.
+            tls: A server-side SSL context. See `minibroker.server.tls`.
+            settings: Protocol limits, heartbeats and timeouts.
+            mqtt: A port on the same host for MQTT clients. 0 picks a free port.
+
+        Returns:
+            An object that starts the server when it is awaited or entered with `async with`.
+
+        Raises:
+            OSError: The address cannot be bound. Raised when the server starts.
+            ConnectionForced: The broker is closed.
         """
-        from ..server.hosting import Address, Serving  # noqa: PLC0415 -- asyncio, if wanted
+        from ..server.hosting import Address, Serving  # noqa: PLC0415 -- loads asyncio
 
         self._ensure_open()
         return Serving(self, Address(host, port, unix, tls, mqtt), settings)
 
     def on_close(self, callback: Callable[[], None]) -> None:
-        """Call back once when the broker closes, before its connections end; at once if it has.
+        """Register a callback to run once when the broker closes.
 
-        Consumers get nothing more by then.
+        The callback runs after deliveries have stopped and before connections are closed. If the
+        broker is already closed, it runs immediately. An exception from the callback is logged, not
+        raised.
+
+        Args:
+            callback: A function that takes no arguments.
         """
         with self._lock:
             if not self.closed:
@@ -309,17 +385,17 @@ class Broker:
                 return
         self._attempt(CALLBACK, callback)
 
-    # -- what a server asks
+    # -- Interface for servers
 
     def forget(self, callback: Callable[[], None]) -> None:
-        """Do not call back after all, as `on_close` was asked to: what it would close is closed."""
+        """Unregister a callback that was passed to `on_close`, if it is still registered."""
         with suppress(ValueError):
             self._on_close.remove(callback)
 
     def new_socket(self, server: Server) -> _Socket | None:
-        """What a server reads a new client with; None: what it has for that.
+        """Return a custom socket handler for a server's new client, or `None` to use the default.
 
-        The test kit has one that fails on purpose.
+        The test kit overrides this to inject faults.
         """
         return None
 
@@ -330,9 +406,10 @@ class Broker:
         client_id: str | None = None,
         served: ServerConnection | None = None,
     ) -> Connection:
-        """A connection whose outbox `served` empties; `client_id` is that of MQTT.
+        """Open the broker-side connection for a network client.
 
-        Raises as `connect` does.
+        `served` is the protocol object that drains the connection's delivery queue, and `client_id`
+        is the MQTT client ID. Raises the same errors as `connect`.
         """
         with self._lock:
             host, access = self._admit(vhost, user, client_id)
@@ -341,7 +418,7 @@ class Broker:
             return connection
 
     def refresh(self, connection: Connection) -> None:
-        """Look again what a connection may do; consumers that may not read any more are cancelled.
+        """Reload a connection's permissions, and cancel consumers that have lost read access.
 
         Source: RabbitMQ's `rabbit_channel`, for `connection.update-secret` (14).
         """
@@ -352,12 +429,16 @@ class Broker:
             for channel in connection.channels:
                 channel.access_changed()
 
-    # -- virtual hosts
+    # -- Virtual hosts
 
     def add_vhost(self, name: str) -> None:
-        """Make a virtual host; one that is there stays as it is.
+        """Create a virtual host. Does nothing if it already exists.
 
-        Raises PreconditionFailed for a name above 255 bytes of UTF-8.
+        Args:
+            name: The name of the virtual host.
+
+        Raises:
+            PreconditionFailed: The name is longer than 255 bytes in UTF-8.
         """
         with self._lock:
             self._ensure_open()
@@ -375,16 +456,20 @@ class Broker:
         default_queue_type: QueueKind | None = None,
         protected: bool | None = None,
     ) -> None:
-        """Say what a virtual host is for; what is None stays as it was.
+        """Update a virtual host's metadata. Arguments that are `None` are left unchanged.
 
         Args:
-            name: of one that there is, or KeyError.
-            description: for people.
-            tags: for people and their tools, as of `add_user`.
-            default_queue_type: "classic", "quorum" or "stream", for queues that say none.
-            protected: whether it cannot be deleted.
+            name: The name of an existing virtual host.
+            description: A human-readable description.
+            tags: Free-form labels, as an iterable of strings or one comma-separated string.
+            default_queue_type: "classic", "quorum" or "stream". Applies to queues that are declared
+                without a type.
+            protected: Whether the virtual host is protected from deletion.
 
-        Raises TypeError or ValueError for what these cannot be.
+        Raises:
+            KeyError: The virtual host does not exist.
+            TypeError: An argument has the wrong type.
+            ValueError: An argument has an invalid value.
         """
         said: dict[str, Any] = {}
         if description is not None:
@@ -403,9 +488,14 @@ class Broker:
             self._set_parameter(name, *METADATA, {**self.model.vhost(name).metadata, **said})
 
     def delete_vhost(self, name: str) -> None:
-        """Delete a virtual host with all that is in it; its connections are closed.
+        """Delete a virtual host and everything in it, and close its connections.
 
-        Raises KeyError that names it if there is none, PreconditionFailed for a protected one.
+        Args:
+            name: The name of the virtual host.
+
+        Raises:
+            KeyError: The virtual host does not exist.
+            PreconditionFailed: The virtual host is protected from deletion.
         """
         with self._lock:
             host = self.model.vhost(name)
@@ -423,8 +513,8 @@ class Broker:
 
         in_turns(self._lock, remove_next)
         with self._lock:
-            if self.vhosts.get(name) is host:  # unless another thread was as quick
-                self.model.remove_vhost(host, gone)  # with what came meanwhile
+            if self.vhosts.get(name) is host:  # Another thread may have deleted it already.
+                self.model.remove_vhost(host, gone)  # Also removes objects created in the meantime.
                 self._keep(facts.fact(kinds.VHOST_REMOVED, name))
 
     def set_limits(
@@ -435,10 +525,21 @@ class Broker:
         exchanges: int | None = None,
         connections: int | None = None,
     ) -> None:
-        """Limit how many there may be in a virtual host, or with None in the whole broker.
+        """Set the resource limits of a virtual host or of the whole broker.
 
-        None, or a negative number, for any number; what is there already stays. Raises KeyError
-        for an unknown virtual host, TypeError or ValueError for what is no limit.
+        Each call replaces all three limits. `None` or a negative number means no limit. Existing
+        objects are kept even if they exceed a new limit.
+
+        Args:
+            vhost: The virtual host, or `None` for the whole broker.
+            queues: Maximum number of queues.
+            exchanges: Maximum number of exchanges.
+            connections: Maximum number of connections.
+
+        Raises:
+            KeyError: The virtual host does not exist.
+            TypeError: A limit is not an integer or `None`.
+            ValueError: A limit does not fit in 64 bits.
         """
         check_limit("queues", queues)
         check_limit("exchanges", exchanges)
@@ -450,11 +551,11 @@ class Broker:
             self._keep(facts.limits_set(vhost, limits))
 
     def _keep(self, fact: Fact) -> None:
-        """Report what has to outlive the process."""
+        """Append a record to the journal, if the broker has a data directory."""
         if self.model.journal is not None:
             self.model.journal.append(fact)
 
-    # -- users
+    # -- Users
 
     def add_user(
         self,
@@ -466,20 +567,27 @@ class Broker:
         password: str | None = None,
         password_hash: str | None = None,
     ) -> None:
-        """Add a user, or change one; from the first one on only users with permissions may connect.
+        """Add a user, or update an existing one.
+
+        Adding the first user turns on access control: from then on, only users with permissions can
+        connect.
 
         Args:
-            name: at most 255 bytes of UTF-8, not empty.
-            tags: "impersonator" lets it publish in other users' names. One text may have several,
-                with commas between them, as for RabbitMQ.
-            connections: how many it may have at one time, None for any number.
-            channels: how many channels these may have together, None for any number.
-            password: what it logs in with on a socket; hashed at once. None: the one that it has,
-                or none, and then only a certificate lets it in.
-            password_hash: the same as RabbitMQ keeps it, instead of a password.
+            name: The user name: not empty, and at most 255 bytes in UTF-8.
+            tags: The user's tags, as an iterable of strings or, as in RabbitMQ, one comma-separated
+                string. The "impersonator" tag allows publishing with another user's `user_id`.
+            connections: Maximum number of concurrent connections. `None` means no limit.
+            channels: Maximum number of channels across all the user's connections. `None` means no
+                limit.
+            password: The password for network logins. Only its hash is stored. `None` keeps the
+                current password. A user without a password can only log in with a client
+                certificate.
+            password_hash: A password hash in RabbitMQ's format, as an alternative to `password`.
 
-        Raises ValueError for an empty name or password, TypeError or ValueError for tags or a limit
-        that are none.
+        Raises:
+            TypeError: An argument has the wrong type.
+            ValueError: The name or password is empty, or a tag, limit or hash is invalid.
+            PreconditionFailed: The name is too long.
         """
         check_name("user name", name)
         if not name:
@@ -501,14 +609,23 @@ class Broker:
                 self._set_password(name, hashed)
 
     def accounts(self) -> list[User]:
-        """The users by name; where nobody added one, the `guest` that may do everything."""
+        """List the users.
+
+        Returns:
+            The users, sorted by name. If none has been added, the list contains only the default
+            `guest` user, which has full permissions.
+        """
         with self._lock:
             if self.users.by_name:
                 return [self.users.by_name[name] for name in sorted(self.users.by_name)]
             return [_guest(self.vhosts)]
 
     def keep_guest(self) -> None:
-        """Make `guest` a user like any other, if there is none yet: so it stays when some come."""
+        """Turn the default `guest` into a regular user, so that it remains when other users are
+        added.
+
+        Does nothing if the broker already has a user.
+        """
         with self._lock:
             if self.users.by_name:
                 return
@@ -517,16 +634,29 @@ class Broker:
                 self.set_permissions(GUEST, vhost)
 
     def user_limits(self, name: str) -> dict[str, int]:
-        """What a user may have at one time, by the names that RabbitMQ has for it."""
+        """Return a user's connection and channel limits.
+
+        Args:
+            name: The user name.
+
+        Returns:
+            The limits that are set, under RabbitMQ's names "max-connections" and "max-channels".
+        """
         with self._lock:
             limits = dict(self.model.parameters.get((None, USER_LIMITS, name), {}))
             connections = self.users.connections(name)
             return limits if connections is None else {"max-connections": connections, **limits}
 
     def change_password(self, name: str, password: str | None) -> None:
-        """Give a user another password, or with None none at all; who is connected stays so.
+        """Change or remove a user's password. Open connections are not affected.
 
-        Raises KeyError for an unknown user, ValueError for an empty password.
+        Args:
+            name: The user name.
+            password: The new password, or `None` to remove the password.
+
+        Raises:
+            KeyError: The user does not exist.
+            ValueError: The password is empty.
         """
         hashed = None if password is None else _hashed(password)
         with self._lock:
@@ -538,10 +668,16 @@ class Broker:
         self._keep(facts.fact(kinds.PASSWORD_SET, name, hashed))
 
     def delete_user(self, name: str) -> None:
-        """Delete a user; its connections are closed. Raises KeyError that names it.
+        """Delete a user and close its connections.
 
-        When the last one is gone the broker is as it was before the first one: everything is
-        allowed in process, and for `guest` on a socket.
+        Deleting the last user turns access control off again: in-process connections are
+        unrestricted, and `guest` can log in over the network with full permissions.
+
+        Args:
+            name: The user name.
+
+        Raises:
+            KeyError: The user does not exist.
         """
         with self._lock:
             self._ensure_open()
@@ -562,10 +698,24 @@ class Broker:
         read: str = ".*",
         topics: Iterable[TopicPermissions] = (),
     ) -> None:
-        """Set what a user may do in a virtual host, for connections from now on.
+        """Set a user's permissions in a virtual host. They apply to new connections.
 
-        The three are regular expressions for names, see `Permissions`. Raises KeyError for an
-        unknown user or virtual host, TypeError or ValueError for an invalid expression.
+        `configure`, `write` and `read` are regular expressions that match queue and exchange names.
+        See `Permissions`.
+
+        Args:
+            user: The user name.
+            vhost: The virtual host.
+            configure: The resources that the user may declare and delete.
+            write: The resources that the user may write to, for example by publishing.
+            read: The resources that the user may read from, for example by consuming.
+            topics: The topic permissions, which replace the user's current ones in this virtual
+                host.
+
+        Raises:
+            KeyError: The user or virtual host does not exist.
+            TypeError: An argument has the wrong type.
+            ValueError: A pattern is not a valid regular expression.
         """
         for verb, pattern in (("configure", configure), ("write", write), ("read", read)):
             check_text(f"the {verb} permission", pattern)
@@ -583,9 +733,21 @@ class Broker:
     def set_topic_permissions(
         self, user: str, vhost: str, exchange: str, *, write: str = ".*", read: str = ".*"
     ) -> None:
-        """Set which routing keys a user may use with a topic exchange; see `TopicPermissions`.
+        """Restrict the routing keys that a user may use with a topic exchange.
 
-        Raises as `set_permissions` does.
+        See `TopicPermissions` for the variables that patterns can contain.
+
+        Args:
+            user: The user name.
+            vhost: The virtual host.
+            exchange: The name of the topic exchange.
+            write: A regular expression for the routing keys that the user may publish with.
+            read: A regular expression for the binding keys that the user may bind with.
+
+        Raises:
+            KeyError: The user or virtual host does not exist.
+            TypeError: An argument has the wrong type.
+            ValueError: A pattern is not a valid regular expression.
         """
         for what, text in (("an exchange", exchange), ("write", write), ("read", read)):
             check_text(what, text)
@@ -597,9 +759,15 @@ class Broker:
     def clear_topic_permissions(
         self, user: str, vhost: str = "/", exchange: str | None = None
     ) -> None:
-        """Let a user take any routing key again: with one topic exchange, or with None with all.
+        """Remove a user's topic permissions, so that all routing keys are allowed again.
 
-        Raises KeyError for an unknown user or virtual host.
+        Args:
+            user: The user name.
+            vhost: The virtual host.
+            exchange: The topic exchange, or `None` for all exchanges in the virtual host.
+
+        Raises:
+            KeyError: The user or virtual host does not exist.
         """
         with self._lock:
             others = [] if exchange is None else self._other_topics(user, vhost, exchange)
@@ -618,9 +786,14 @@ class Broker:
         self._keep(fact)
 
     def clear_permissions(self, user: str, vhost: str = "/") -> None:
-        """Take all permissions in a virtual host away from a user, for connections from now on.
+        """Revoke all of a user's permissions in a virtual host. This applies to new connections.
 
-        Raises KeyError for an unknown user or virtual host.
+        Args:
+            user: The user name.
+            vhost: The virtual host.
+
+        Raises:
+            KeyError: The user or virtual host does not exist.
         """
         with self._lock:
             self._ensure_open()
@@ -630,9 +803,9 @@ class Broker:
             account.topics.pop(vhost, None)
             self._keep(facts.fact(kinds.PERMISSIONS_CLEARED, user, vhost))
 
-    # -- policies
+    # -- Policies
 
-    def set_policy(  # noqa: PLR0913 -- the fields of a policy
+    def set_policy(  # noqa: PLR0913 -- one parameter per policy field
         self,
         name: str,
         pattern: str,
@@ -643,10 +816,23 @@ class Broker:
         apply_to: ApplyTo = "all",
         operator: bool = False,
     ) -> None:
-        """Set a policy, or an operator policy; it applies at once, see `Policy`.
+        """Create or replace a policy, and apply it to the matching queues and exchanges
+        immediately.
 
-        Raises TypeError or ValueError that names what is invalid, KeyError for an unknown virtual
-        host.
+        Args:
+            name: The policy name.
+            pattern: A regular expression that selects queues and exchanges by name.
+            definition: The policy keys and their values, such as `{"max-length": 1000}`.
+            vhost: The virtual host.
+            priority: If several policies match, the one with the highest priority applies.
+            apply_to: The type of object that the policy applies to, such as "queues", "exchanges"
+                or "all".
+            operator: Set an operator policy instead of a regular policy.
+
+        Raises:
+            KeyError: The virtual host does not exist.
+            TypeError: An argument has the wrong type.
+            ValueError: The pattern, the definition or `apply_to` is invalid.
         """
         check_text("the name of a policy", name)
         check_text(f"policy {name!r}: the pattern", pattern)
@@ -654,7 +840,7 @@ class Broker:
             raise TypeError(f"policy {name!r}: the priority is {priority!r}, not an integer")
         if not isinstance(definition, Mapping):
             raise TypeError(f"policy {name!r}: the definition is {definition!r}, not a mapping")
-        # A copy, as whoever gave it may go on changing it.
+        # Copy the definition, because the caller may modify it later.
         policy = Policy(name, pattern, copy_table(definition), priority, apply_to)
         fact = facts.policy_set(vhost, policy, operator)
         with self._lock:
@@ -663,11 +849,23 @@ class Broker:
             policy.check(host.profile, operator)
             replaced = host.policies.delete(name, operator)
             host.policies.set(policy, operator)
-            self._keep(fact)  # first: what follows from it may fail, and the policy is there
+            self._keep(fact)  # Record it first: the policy is set even if applying it fails.
         in_turns(self._lock, partial(next, host.apply_policies(policy, replaced or policy), False))
 
     def delete_policy(self, name: str, *, vhost: str = "/", operator: bool = False) -> bool:
-        """Remove a policy; False if there is none of that name."""
+        """Delete a policy.
+
+        Args:
+            name: The policy name.
+            vhost: The virtual host.
+            operator: Delete an operator policy instead of a regular policy.
+
+        Returns:
+            True if the policy was deleted, or False if it did not exist.
+
+        Raises:
+            KeyError: The virtual host does not exist.
+        """
         with self._lock:
             self._ensure_open()
             host = self.model.vhost(vhost)
@@ -678,20 +876,25 @@ class Broker:
         in_turns(self._lock, partial(next, host.apply_policies(policy), False))
         return True
 
-    # -- parameters
+    # -- Parameters
 
     def set_parameter(
         self, component: str, name: str, value: object, *, vhost: str | None = "/"
     ) -> None:
-        """Set a parameter of a virtual host, or with None of the broker; the broker only keeps it.
+        """Set or remove a runtime parameter. The broker stores the value but does not act on it.
 
         Args:
-            component: what it is for, such as "shovel"; empty for the broker's own.
-            name: by which it is found.
-            value: anything that JSON has; None takes the parameter away.
-            vhost: of one that there is, or KeyError.
+            component: The component that the parameter belongs to, such as "shovel". Empty for the
+                broker's own global parameters.
+            name: The parameter name.
+            value: Any JSON-compatible value, of which a copy is stored. `None` removes the
+                parameter.
+            vhost: The virtual host, or `None` for a global parameter.
 
-        Raises TypeError or ValueError for a value that cannot be kept.
+        Raises:
+            KeyError: The virtual host does not exist.
+            TypeError: The value has a type that cannot be stored.
+            ValueError: The value cannot be stored, such as an integer of more than 64 bits.
         """
         check_text("the component of a parameter", component)
         check_text("the name of a parameter", name)
@@ -704,7 +907,15 @@ class Broker:
     def parameters(
         self, component: str | None = None, *, vhost: str | None = "/"
     ) -> dict[tuple[str, str], Any]:
-        """The parameters of a virtual host, or with None of the broker, by component and name."""
+        """Return runtime parameters.
+
+        Args:
+            component: Only return this component's parameters. `None` returns all.
+            vhost: The virtual host, or `None` for the global parameters.
+
+        Returns:
+            The parameter values, keyed by (component, name).
+        """
         with self._lock:
             return {
                 (kind, name): value
@@ -716,17 +927,18 @@ class Broker:
         fact = facts.fact(kinds.PARAMETER_SET, vhost, component, name, value)
         if value is None:
             self.model.parameters.pop((vhost, component, name), None)
-        else:  # as it is read from a log: a copy, or the error that opening would meet
+        else:  # Decode the record: this copies the value, or raises the error that a restart would.
             self.model.parameters[vhost, component, name] = facts.values_of(*fact)[-1]
         self._keep(fact)
 
-    # -- whether it takes messages
+    # -- Flow control
 
     @property
     def blocked(self) -> str | None:
-        """Why nothing can be published just now, in words; None: all is well.
+        """The reason why publishers are blocked, or `None` if they are not.
 
-        Memory, or a log that cannot be written. What is there can be consumed all the same.
+        The cause is either a memory alarm or a data directory that cannot be written. Consumers are
+        not affected.
         """
         with self._lock:
             gate = self.model.gate
@@ -734,25 +946,31 @@ class Broker:
 
     @property
     def memory_used(self) -> int | None:
-        """Bytes that the queues hold, counted where there is a limit; None without one."""
+        """The number of bytes that queues hold in memory, or `None` if there is no
+        `memory_limit`.
+        """
         return None if self.model.alarm is None else self.model.alarm.used
 
-    # -- time
+    # -- Timers
 
     def next_deadline(self) -> int | None:
-        """When something falls due next, in milliseconds since the epoch by the clock."""
+        """Return when the next timer is due, in milliseconds since the epoch on
+        `clock`, or `None`.
+        """
         with self._lock:
             when = self.timers.next
             return None if when is None else when - self._ahead
 
     def run_due(self, now: int) -> None:
-        """Run what is due at `now`; clocks call it. Others have their turn between pieces of it."""
+        """Run the timers that are due at `now`, releasing the lock periodically.
+        Called by clocks.
+        """
         errors: list[Exception] = []
 
         def run_next() -> bool:
             try:
                 return not self.closed and self.timers.run_next(now + self._ahead)
-            except Exception as error:  # noqa: BLE001 -- it is raised when all has run
+            except Exception as error:  # noqa: BLE001 -- raised after the other timers have run
                 errors.append(error)
                 return True
 
@@ -761,39 +979,50 @@ class Broker:
             raise errors[0]
 
     def _relieve(self) -> None:
-        """Between two turns of long work: write what it has caused, if that is much."""
+        """Commit between two time slices of a long operation, if it has produced many changes."""
         if self._durability is not None:
             self._durability.committer.keep_up()
 
     def _timer_failed(self, timer: Timer, error: Exception) -> None:
         self.model.failed(f"a timer, {timer.purpose}, is set again: it", error)
 
-    # -- the log
+    # -- Storage
 
     def sync(self) -> None:
-        """Return when everything so far that is durable is on the disk, whatever `fsync` is.
+        """Block until all durable changes made so far are on disk, regardless of the `fsync`
+        setting.
 
-        Without a log it returns at once. Raises InternalError when it cannot be written.
+        Returns immediately if the broker has no data directory.
+
+        Raises:
+            InternalError: The data directory cannot be written.
         """
         self._ensure_here()
         if self._durability is not None:
             self._durability.committer.wait(sync=True)
 
     def write_out(self) -> None:
-        """Return when the operating system has everything so far: it outlives the process.
+        """Write all durable changes to the operating system, so that they survive a process crash.
 
-        `sync` waits for the disk as well. Raises nothing because of a disk that cannot be written:
-        publishers wait then.
+        Unlike `sync`, this does not wait for the disk. A write failure is not raised; it blocks
+        publishers instead.
         """
         if self._durability is not None:
             self._durability.committer.write_out()
 
     def snapshot(self, path: str | bytes | os.PathLike[str]) -> None:
-        """Copy the log as it is now into a directory, from which a broker can be opened.
+        """Copy the data directory's current state to a directory from which a broker can be opened.
 
-        The directory has to be empty, or is made. Publishing goes on meanwhile. Raises
-        FileExistsError when something is there, ValueError for a broker without a log, LogError
-        while the log cannot be written or after `close`, and OSError.
+        Publishing continues while the copy is made.
+
+        Args:
+            path: The target directory. It must be empty, and is created if it does not exist.
+
+        Raises:
+            FileExistsError: The target directory is not empty.
+            ValueError: The broker has no data directory.
+            LogError: The broker is closed, or its data directory cannot be written.
+            OSError: The copy failed.
         """
         self._ensure_here()
         if self._durability is None:
@@ -801,19 +1030,24 @@ class Broker:
         self._durability.snapshot(path)
 
     def rehearsal(self) -> Broker:
-        """A broker in memory in which the same is declared, to try what may be refused here."""
+        """Return an in-memory broker with the same definitions, on which changes can be tried
+        first.
+        """
         copied = Broker(clock=ManualClock(), profile=self.profile)
         copy_declared(self.model, copied.model)
         return copied
 
-    # -- the end
+    # -- Closing
 
     def close(self) -> None:
-        """Close all connections and stop keeping time. Closing twice does nothing.
+        """Close all connections and servers, stop the timers and release the data directory.
 
-        With a log, everything that is durable is on the disk when this returns, whatever `fsync`
-        is; LogError says that it is not, and the broker is closed all the same. So it is when a
-        callback of `on_close` fails, or a connection cannot be closed in order: that is logged.
+        When this returns, all durable state is on disk, regardless of the `fsync` setting. If an
+        `on_close` callback or closing a connection fails, the error is logged and the broker still
+        closes. Closing the broker again has no effect.
+
+        Raises:
+            LogError: Some changes could not be written to disk. The broker is closed anyway.
         """
         if self.model.elsewhere:
             self.closed = True
@@ -823,27 +1057,29 @@ class Broker:
         with self._lock:
             if self.closed:
                 return
-            # Once more, for who came meanwhile.
+            # Stop deliveries again, for connections that were opened in the meantime.
             for connection in self.model.stop_deliveries(self.model.connections()):
                 self._attempt(f"closing {connection.name or 'a connection'}", connection.close)
             self.closed = True
-            self.model.gate.interrupt()  # a move may wait there, without a connection
-        self._call_back()  # what another thread has begun meanwhile
+            self.model.gate.interrupt()  # A move may be blocked there, without a connection.
+        self._call_back()  # Run callbacks that another thread has added in the meantime.
         self._stop_clock()
         if self._durability is not None:
             self._durability.close()
 
     def _call_back(self) -> None:
-        with suppress(IndexError):  # none is left, whoever else takes some meanwhile
+        # Ends when the list is empty, even if other threads pop from it.
+        with suppress(IndexError):
             while True:
                 self._attempt(CALLBACK, self._on_close.pop())
 
     def forked(self, parent: int) -> None:
-        """In a forked child the broker is its parent's: all calls but `close` say so.
+        """Disable the broker in a forked child, because it belongs to the parent.
 
-        `close` does nothing there. See `forks.ForkAware`.
+        Afterwards `close` does nothing, and all other calls raise `BrokerElsewhere`. See
+        `forks.ForkAware`.
         """
-        give_free(self._lock)  # who is not told of the other guard does not wait for ever
+        give_free(self._lock)  # Code that still uses the old lock must not deadlock.
         if self.closed:
             return
         serve = "broker.listen()"
@@ -866,7 +1102,7 @@ class Broker:
     def _attempt(self, what: str, call: Callable[[], object]) -> None:
         try:
             call()
-        except Exception as error:  # noqa: BLE001 -- it is told
+        except Exception as error:  # noqa: BLE001 -- logged below
             self.model.failed(what, error)
 
     def _ensure_open(self) -> None:
@@ -875,7 +1111,7 @@ class Broker:
                 raise ConnectionForced("the broker is closed")
 
     def _ensure_here(self) -> None:
-        """Raise BrokerElsewhere in a forked child."""
+        """Raise `BrokerElsewhere` if this process is a forked child."""
         with self._lock:
             pass
 
@@ -900,19 +1136,22 @@ class Broker:
         return f"<Broker {self.profile.name} {len(self.vhosts)} virtual hosts>"
 
     def _check(self) -> None:
-        """Assert the invariants of everything in it; for tests."""
+        """Assert the invariants of the whole model. Used by tests."""
         with self._lock:
             self.model._check()
 
 
 def _check_number(name: str, value: object, unit: str) -> None:
-    """Refuse at once what would fail only when memory or disk are full."""
+    """Reject a non-numeric setting now, instead of failing later when memory or disk is full."""
     if not isinstance(value, Number | None):
         raise TypeError(f"{name} must be a number of {unit}, not {value!r}")
 
 
 def _tags(tags: Iterable[str]) -> tuple[str, ...]:
-    """The tags of a user, each a text. Raises TypeError or ValueError that names another."""
+    """Return tags as a tuple of strings, splitting a single string at commas.
+
+    Raises `TypeError` or `ValueError` for a tag that is not a valid string.
+    """
     if isinstance(tags, str):
         tags = filter(None, map(str.strip, tags.split(",")))
     found = tuple(tags)
@@ -926,14 +1165,16 @@ def _hashed(password: str) -> str:
 
 
 def _guest(vhosts: Iterable[str]) -> User:
-    """Who may do everything where there is no user."""
+    """Return the default `guest` user, which has full permissions while no user has been added."""
     everything = Permissions(".*", ".*", ".*")
     tags = frozenset({"administrator"})
     return User(GUEST, tags, dict.fromkeys(vhosts, everything), password=NOBODY)
 
 
 def _copied(topic: TopicPermissions) -> TopicPermissions:
-    """A copy, as whoever gave it may go on changing it. Raises TypeError for something else."""
+    """Copy topic permissions, which the caller may modify later. Raises `TypeError` for other
+    types.
+    """
     if not isinstance(topic, TopicPermissions):
         raise TypeError(f"{topic!r} is no TopicPermissions")
     return TopicPermissions(topic.exchange, topic.write, topic.read)

@@ -1,4 +1,4 @@
-"""A connection within the process: the outbox of the model, and waiting for it to fill."""
+"""In-process connections, which add blocking waits to the model connection's delivery queue."""
 
 from __future__ import annotations
 
@@ -15,12 +15,25 @@ from ..model.queues import Entry
 from ..model.vhost import VHost
 
 LOOK = 1.0
-"""Seconds after which a wait begins anew: a signal handler that closes the connection just before
-its own thread waits wakes nobody."""
+"""Maximum duration of a single wait, in seconds.
+
+The wakeup is lost if a signal handler closes the connection just before its own thread starts to
+wait.
+"""
 
 
 class LocalConnection(Connection):
-    """A connection to a broker in this process. Thread-safe; `with` closes it."""
+    """A connection to an in-process broker, as returned by `Broker.connect`.
+
+    The connection is thread-safe. Use it as a context manager, or call `close` when you are done
+    with it.
+
+    Args:
+        vhost: The virtual host to connect to.
+        lock: The broker lock.
+        user: The user name.
+        access: The user's permissions in the virtual host.
+    """
 
     is_local: ClassVar[bool] = True
 
@@ -36,15 +49,25 @@ class LocalConnection(Connection):
         self._waiting = 0
         self._watchers: list[Callable[[], None]] = []
         self.keeper: object = None
-        """Whoever keeps time for the connection, and has to live as long as it does."""
+        """A reference that keeps the broker, and therefore its timers, alive as long as the
+        connection.
+        """
 
     def drain(self, timeout: float | None = None) -> Entry | Event:
-        """The next delivery or event, waiting for it up to `timeout` seconds (None: for ever).
+        """Remove and return the next delivery or event, blocking until one arrives.
 
-        Seconds are real ones whatever the broker's clock; 0 does not wait. What arrives is handed
-        to one caller only.
+        If several threads drain the connection, each item goes to only one of them.
 
-        Raises TimeoutError when nothing came, ConnectionForced when the connection is closed.
+        Args:
+            timeout: Maximum time to wait, in seconds of real time, regardless of the broker's
+                clock. 0 does not block, and `None` waits indefinitely.
+
+        Returns:
+            An `Entry` for a delivery, or an event from `minibroker.events`.
+
+        Raises:
+            TimeoutError: The timeout expired first.
+            ConnectionForced: The connection is closed.
         """
         try:
             return self.outbox.popleft()
@@ -55,15 +78,22 @@ class LocalConnection(Connection):
             return self.outbox.popleft()
 
     def wait(self, timeout: float | None = None) -> None:
-        """As `drain`, but what came stays in the outbox."""
+        """Block until a delivery or event is available, without removing it.
+
+        Raises:
+            TimeoutError: The timeout expired first.
+            ConnectionForced: The connection is closed.
+        """
         self._assist()
         if not self.outbox:
             self._wait(timeout)
 
     def wait_until(self, condition: Callable[[], bool], seconds: float) -> None:
-        """Wait so many seconds at most for a condition, which is asked whenever something comes.
+        """Wait at most `seconds` for `condition`, which is checked whenever a delivery or event
+        arrives.
 
-        Raises ConnectionForced when it does not hold, and the connection is closed.
+        Raises:
+            ConnectionForced: The connection is closed and the condition is false.
         """
         self._assist()
         if condition():
@@ -73,7 +103,11 @@ class LocalConnection(Connection):
                 raise ConnectionForced("the connection is closed")
 
     def watch(self, watcher: Callable[[], None]) -> None:
-        """For an event loop: call back when something has come or it is closed, under the lock."""
+        """Register a callback for when an item arrives or the connection closes, to wake an event
+        loop.
+
+        The callback runs with the broker lock held.
+        """
         with self.vhost.guard:
             self._watchers.append(watcher)
             self.wakes = True
@@ -85,7 +119,9 @@ class LocalConnection(Connection):
             watcher()
 
     def _assist(self) -> None:
-        """Writing the log is for whoever would wait for it."""
+        """Run any commit that confirms are waiting for, since this thread is about to
+        block anyway.
+        """
         journal = self.vhost.broker.journal
         if journal is not None:
             journal.committer.assist()
@@ -99,7 +135,11 @@ class LocalConnection(Connection):
             raise TimeoutError(f"nothing arrived within {timeout} seconds")
 
     def _sleep(self, condition: Callable[[], object], left: float) -> bool:
-        """Under the lock: wait for a condition, or until it is closed; whether it holds."""
+        """Wait for a condition or for the connection to close, and return whether the condition
+        holds.
+
+        Requires the broker lock.
+        """
         self._waiting += 1
         self.wakes = True
         try:
@@ -113,7 +153,14 @@ class LocalConnection(Connection):
         return not self.closed or bool(condition())
 
     def close(self, error: AMQPError | None = None) -> None:
-        """Close the connection: channels end, exclusive queues go, whoever waits is woken."""
+        """Close the connection.
+
+        This closes its channels, requeues their unacked messages, deletes its exclusive queues and
+        wakes any threads that are waiting in `drain`. Closing it again has no effect.
+
+        Args:
+            error: The reason to report to the client, if the broker is forcing the close.
+        """
         super().close(error)
         if self.vhost.unsettled:
             self.finish(self.vhost.unsettled.go_on)
@@ -121,7 +168,7 @@ class LocalConnection(Connection):
             self._arrived.notify_all()
 
     def finish(self, go_on: Callable[[], bool]) -> None:
-        """Call `go_on` until it says that nothing is left, in turns with other threads."""
+        """Call a step function until it returns False, releasing the broker lock periodically."""
         in_turns(self.vhost.guard, go_on)
 
     def __enter__(self) -> Self:

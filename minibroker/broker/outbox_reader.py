@@ -1,6 +1,7 @@
-"""Threads that share a connection in process, and take what lies in its outbox in turns.
+"""Lets several threads share the delivery queue of one in-process connection.
 
-One of them drains. Any number wait for confirms: they deal with events, and leave the deliveries.
+One thread drains the deliveries. Any number of other threads may wait for confirms: they handle
+events but leave deliveries in the queue.
 """
 
 from __future__ import annotations
@@ -20,18 +21,21 @@ from ..model.queues import Consumer, Entry
 from .local import LocalConnection
 
 LOOK = 0.01
-"""Seconds after which a thread that waits looks whether another one has read its answer."""
+"""Seconds between a waiting thread's checks of whether another thread has handled its confirm."""
 PATIENCE = 1.0
-"""Seconds that a thread waits for its turn: a callback that has the turn may wait for it."""
+"""Seconds that a thread waits for the read lock before it proceeds without it.
+
+A callback that holds the lock may itself be waiting for this thread.
+"""
 
 
 class OutboxReader:
-    """Reads the outbox of one connection for its client. Thread-safe.
+    """A thread-safe reader of one connection's delivery queue, for use by a client.
 
     Args:
-        connection: whose outbox it is.
-        deal_with: called with events, never under the broker's lock.
-        failed: gives the client's exception for an error of the broker.
+        connection: The connection to read from.
+        handle_event: Called with each event, never with the broker lock held.
+        translate_error: Converts a broker error into the client's exception.
     """
 
     def __init__(
@@ -44,17 +48,24 @@ class OutboxReader:
         self._deal_with = deal_with
         self._failed = failed
         self._turn = threading.RLock()
-        """Held from taking an event until it is dealt with: a confirm must not overtake the return
-        of its message, nor one for many messages the refusal of one of them."""
+        """Held from taking an event until it has been handled, to preserve the order of events.
+
+        A confirm must not overtake the return of its message, and an ack for multiple messages must
+        not overtake the nack for one of them.
+        """
         self._events: deque[Event] = deque()
-        """What was taken out from between the deliveries, and is not dealt with yet."""
+        """Events that were taken from between the deliveries and have not been handled yet."""
         self._searched: tuple[Consumer, int] | None = None
-        """Consumer and tag of the delivery up to which the outbox has no events to take."""
+        """The consumer and tag of the delivery up to which the queue has been scanned
+        for events.
+        """
 
     def take(self, timeout: float | None) -> Entry | Event | None:
-        """Wait for what comes next; None for the answer to a publish, which is dealt with in turn.
+        """Wait for the next item and return it. Confirms and returns are handled here and give
+        `None`.
 
-        Raises TimeoutError when nothing came in so many seconds.
+        Raises:
+            TimeoutError: No item arrived within `timeout` seconds.
         """
         if not self._connection.outbox:
             try:
@@ -66,9 +77,10 @@ class OutboxReader:
     def wait_for(
         self, answered: Callable[[], bool], channel: Channel, timeout: float | None
     ) -> bool:
-        """Deal with events until `answered()`; False when the channel is closed without that.
+        """Handle events until `answered()` is true. Return False if the channel closes first.
 
-        Raises TimeoutError after so many seconds.
+        Raises:
+            TimeoutError: The timeout expired first.
         """
 
         def done() -> bool:
@@ -88,11 +100,13 @@ class OutboxReader:
                 raise TimeoutError(f"nothing arrived within {timeout} seconds")
         if answered():
             return True
-        self.deal_with_events()  # the last answers, or why it was closed
+        self.deal_with_events()  # The last confirms, or the reason for the close.
         return answered()
 
     def deal_with_events(self) -> None:
-        """Deal with the events that have come. Deliveries stay, and the ends of their consumers."""
+        """Handle all queued events, but leave deliveries and consumer cancellations
+        in the queue.
+        """
         self._in_turn(self._deal_with_events)
 
     def _in_turn(self, read: Callable[[], Entry | Event | None]) -> Entry | Event | None:
@@ -106,7 +120,7 @@ class OutboxReader:
     def _take_next(self) -> Entry | Event | None:
         try:
             item = self._connection.outbox.popleft()
-        except IndexError:  # a thread that waits for a confirm has taken it
+        except IndexError:  # A thread that is waiting for a confirm has taken it.
             return None
         if not isinstance(item, (Confirmed, Returned)):
             return item
@@ -121,12 +135,16 @@ class OutboxReader:
             while events:
                 self._deal_with(events.popleft())
         finally:
-            while events:  # one of them has raised
+            while events:  # A handler raised, so put the remaining events back.
                 self._searched = None
                 self._connection.outbox.appendleft(events.pop())
 
     def _take_events(self) -> list[Event]:
-        """Under the lock. From the end, so that whoever drains without a lock keeps the order."""
+        """Remove and return the queued events. Requires the broker lock.
+
+        Items are popped from the tail, so that a thread that drains the head without the lock still
+        sees them in order.
+        """
         outbox = self._connection.outbox
         new: list[Entry | Event] = []
         with suppress(IndexError):
@@ -151,7 +169,7 @@ class OutboxReader:
                     return True
                 if self._is_searched(item):
                     break
-        except RuntimeError:  # another thread has changed it meanwhile
+        except RuntimeError:  # Another thread changed the queue during the iteration.
             return True
         return False
 

@@ -1,4 +1,4 @@
-"""A copy of everything that is declared, to try on it what may be refused. Without messages."""
+"""Copies a broker's definitions, without messages, so that changes can be tried in a dry run."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from ..model.vhost import VHost
 
 
 def copy_declared(source: BrokerModel, to: BrokerModel) -> None:
-    """Bring all that an administrator sees of one broker into another, which nobody uses yet.
+    """Copy all definitions from one broker model into another that is not in use yet.
 
-    Whatever there is can be there: limits and rules of declaring are not asked. Under the lock of
-    `source` it is only listed.
+    Limits and declaration rules are not checked, because the objects already exist in `source`. The
+    lock of `source` is held only while its objects are listed.
     """
     with source.guard:
         to.limits = replace(source.limits)
@@ -28,7 +28,7 @@ def copy_declared(source: BrokerModel, to: BrokerModel) -> None:
 
 
 class _Declarations:
-    """What there is in a virtual host at one moment."""
+    """A snapshot of the definitions in one virtual host."""
 
     def __init__(self, vhost: VHost) -> None:
         self.limits = replace(vhost.limits)
@@ -40,7 +40,7 @@ class _Declarations:
         self.bindings = [binding for each in self.exchanges for binding in each.bindings]
 
     def copy_to(self, to: VHost) -> None:
-        """Make the same in an empty one."""
+        """Re-create the definitions in an empty virtual host."""
         to.limits, to.policies = self.limits, self.policies
         for each in self.exchanges:
             if each.name not in to.exchanges:

@@ -1,6 +1,7 @@
-"""The one thread of a broker on the system's clock: it sleeps to the next deadline.
+"""The timer thread of a broker that uses the system clock.
 
-It starts with the first deadline, and a broker that is dropped without being closed takes it along.
+The thread starts when the first timer is set and sleeps until the next deadline. It also exits if
+the broker is garbage collected without being closed.
 """
 
 from __future__ import annotations
@@ -12,18 +13,22 @@ from collections.abc import Callable
 from ..clock import Clock, Driver
 
 LONGEST = 5.0
-"""Seconds between two looks at the clock while something is to come."""
+"""Maximum time between clock checks while a timer is pending, in seconds."""
 RETRY = 1.0
-"""Seconds after which one that failed is tried again."""
+"""Seconds before the timers are run again after a failure."""
 
 
 class Ticker:
-    """Runs a driver's due work on time. Thread-safe."""
+    """A thread that runs a driver's timers when they are due. Thread-safe."""
 
     def __init__(
         self, driver: Driver, clock: Clock, failed: Callable[[str, BaseException], None]
     ) -> None:
-        """`failed` is told what failed, and why; time goes on."""
+        """Initialize the ticker without starting its thread.
+
+        `report_failure` is called with the operation and the error after a failure; the timers keep
+        running.
+        """
         self._earlier = threading.Event()
         self._driver = weakref.ref(driver, lambda _: self._earlier.set())
         self._clock = clock
@@ -33,28 +38,30 @@ class Ticker:
 
     @property
     def running(self) -> bool:
-        """Whether there is a thread."""
+        """Whether the thread is alive."""
         return self._thread is not None and self._thread.is_alive()
 
     def earlier(self, deadline: int) -> bool:
-        """The earliest deadline became earlier, or there is one now.
+        """Wake the thread, starting it if necessary, because there is a new earliest deadline.
 
-        Called under the broker's lock, so no two callers start a thread. False: none could be
-        started, and this is to be called again.
+        Called with the broker lock held, so that two callers cannot both start a thread.
+
+        Returns:
+            False if the thread could not be started, in which case this must be called again.
         """
         self._earlier.set()
         if self._thread is None and not self._stopped:
             thread = threading.Thread(target=self._run, name="minibroker-ticker", daemon=True)
             try:
                 thread.start()
-            except RuntimeError as error:  # the system has no more threads just now
+            except RuntimeError as error:  # The system cannot start another thread right now.
                 self._failed("starting the thread that keeps time", error)
                 return False
             self._thread = thread
         return True
 
     def stop(self) -> None:
-        """End the thread, and wait until it has ended. Not to be called under the lock."""
+        """Stop the thread and wait for it to exit. Must be called without the broker lock."""
         self._stopped = True
         self._earlier.set()
         thread = self._thread
@@ -62,26 +69,28 @@ class Ticker:
             thread.join()
 
     def forked(self) -> None:
-        """In a forked child there is no thread, and none will start."""
+        """Disable the ticker in a forked child, which does not inherit the thread."""
         self._stopped, self._thread = True, None
-        self._earlier = threading.Event()  # the other one's lock may be held for ever
+        self._earlier = threading.Event()  # The old event's lock may be held forever.
 
     def _run(self) -> None:
         while not self._stopped:
             self._earlier.clear()
             try:
                 wait = self._run_due()
-            except BaseException as error:  # noqa: BLE001 -- it is told; the thread is its own
+            except BaseException as error:  # noqa: BLE001 -- logged; the thread has no caller
                 self._failed("keeping time", error)
                 wait = RETRY
             if self._driver() is None:
-                return  # before waiting: its end may have been told before `clear`
+                return  # Check before waiting: the wakeup may have come before `clear`.
             if wait is None or wait > 0:
-                # Waiting stands still while the machine sleeps, and the deadlines come nearer.
+                # Cap the wait, because it is paused during system suspend but deadlines are not.
                 self._earlier.wait(None if wait is None else min(wait, LONGEST))
 
     def _run_due(self) -> float | None:
-        """Run what is due; the seconds until the next deadline, None without one."""
+        """Run the due timers, and return the seconds until the next deadline, or `None` without
+        one.
+        """
         driver = self._driver()
         if driver is None:
             return None

@@ -1,6 +1,7 @@
-"""What lies in the queues of a broker, for its administrator: to look at, to send on, to delete.
+"""Administrative operations on queued messages: peek, move, copy, requeue and delete.
 
-`peek` shows messages page by page, `move` sends them on, `targets` says where to.
+`peek` lists messages page by page, `move` transfers them, and `targets` determines their
+destinations.
 """
 
 from __future__ import annotations
@@ -23,25 +24,29 @@ from .targets import MoveTarget, to_exchange, to_origin, to_queue
 __all__ = ["Contents", "Moved", "Peek", "PeekedMessage"]
 
 COUNT = 50
-"""Messages of a page, by default."""
+"""The default number of messages per page."""
 
 
 class Contents:
-    """What lies in the queues of a broker: to look at, to send on, to delete. Thread-safe.
+    """Operations that inspect, move, copy and delete queued messages without a consumer.
 
-    Long work lets others have their turn.
+    Use the instance at `Broker.contents`. It is thread-safe, and long operations release the broker
+    lock periodically so that clients are still served.
 
-    All raise KeyError for an unknown virtual host, NotFound for an unknown queue or exchange,
-    InternalError when the log cannot be read, and ConnectionForced when the broker is closed.
+    In addition to the errors listed for each method, all methods raise `KeyError` for an unknown
+    virtual host, `NotFound` for an unknown queue or exchange, `InternalError` if the data directory
+    cannot be read, and `ConnectionForced` if the broker is closed.
+
+    Args:
+        model: The broker's model.
+        ensure_open: A function that raises if the broker is closed.
+        relieve: A function that commits pending changes. Called between the time slices of a long
+            operation.
     """
 
     def __init__(
         self, model: BrokerModel, ensure_open: Callable[[], None], relieve: Callable[[], None]
     ) -> None:
-        """`ensure_open` raises for a broker that is closed.
-
-        `relieve` is called between two turns: it writes what waits for the log.
-        """
         self._model = model
         self._ensure_open = ensure_open
         self._relieve = relieve
@@ -56,18 +61,23 @@ class Contents:
         unacked: bool = False,
         truncate: int | None = None,
     ) -> Peek:
-        """Look at messages of a queue in the order in which they would go out; they stay there.
+        """List a queue's messages in delivery order, without removing or changing them.
 
         Args:
-            queue: its name; of any kind.
-            vhost: its virtual host.
-            count: how many at the most.
-            after: the number of a message, to begin behind it, or `next` of the page before; in a
-                stream an offset.
-            unacked: show before them what consumers hold, and behind them what waits for its retry.
-            truncate: bytes of each body to give; None: all.
+            queue: The name of a queue of any type.
+            vhost: The queue's virtual host.
+            count: Maximum number of messages to return.
+            after: Start after this point: a message number, a stream offset, or the `next` value of
+                the previous page.
+            unacked: Also list unacked messages, before the ready ones, and messages that await a
+                delayed retry, after them.
+            truncate: Maximum number of bytes to return from each body. `None` returns whole bodies.
 
-        Raises ValueError for a `count`, `after` or `truncate` that is none.
+        Returns:
+            A page with `messages`, and with a `next` value that is `None` on the last page.
+
+        Raises:
+            ValueError: `count`, `after` or `truncate` is invalid.
         """
         host = self._vhost(vhost)
         _check_page(count, truncate)
@@ -86,9 +96,10 @@ class Contents:
         after: str | None = None,
         truncate: int | None = None,
     ) -> Peek:
-        """Look at what a delayed message exchange holds, next one first; see `peek`.
+        """List the messages that a delayed message exchange holds, earliest due time first.
 
-        An exchange of another type holds nothing.
+        The paging arguments and the result match `peek`. For other exchange types, the page
+        is empty.
         """
         host = self._vhost(vhost)
         _check_page(count, truncate)
@@ -100,7 +111,7 @@ class Contents:
         in_turns(host.guard, reader.step)
         return reader.page
 
-    def move(  # noqa: PLR0913 -- which messages, and where to
+    def move(  # noqa: PLR0913 -- selects the messages and their target
         self,
         queue: str,
         to: str | None = None,
@@ -111,28 +122,36 @@ class Contents:
         numbers: Iterable[int] | None = None,
         limit: int | None = None,
     ) -> Moved:
-        """Send messages on, to another queue or to an exchange.
+        """Move messages to another queue, or republish them to an exchange.
 
-        Each one is in one place at any moment, whenever the broker ends: in its queue or where it
-        went to. What cannot go stays, and the answer says why. Their time to live begins anew.
+        Each message is moved atomically: even after a crash, it is either in the source queue or at
+        its destination. A message that cannot be moved stays in the source queue. The TTL of a
+        moved message starts again.
 
         Args:
-            queue: where they are.
-            to: the queue that gets them, as they are.
-            vhost: the virtual host of both.
-            exchange: where they are published again instead, with `routing_key` or with their own.
-            routing_key: for the exchange.
-            numbers: those of some messages, as `peek` shows them. None: all that are ready now.
-            limit: how many at the most.
+            queue: The source queue.
+            to: The destination queue, which receives the messages unchanged.
+            vhost: The virtual host of the source and the destination.
+            exchange: The exchange to republish to, as an alternative to `to`.
+            routing_key: The routing key to use with `exchange`. Defaults to each message's own.
+            numbers: The numbers of the messages to move, as shown by `peek`. `None` moves all
+                messages that are ready now.
+            limit: Maximum number of messages to move.
 
-        Raises ValueError unless there is one target, another queue; PublisherBlocked while the log
-        cannot be written; NotImplementedByBroker for a stream, which keeps its messages: see
-        `copy`.
+        Returns:
+            A result whose `count` is the number of moved messages, and whose `left` maps each
+            reason for skipping messages to their number.
+
+        Raises:
+            ValueError: Not exactly one of `to` and `exchange` was given, `to` is the source queue,
+                or `routing_key` or `limit` is invalid.
+            PublisherBlocked: The data directory cannot be written.
+            NotImplementedByBroker: The source is a stream. Use `copy` instead.
         """
         target = self._target(vhost, queue, to, exchange, routing_key)
         return self._move(vhost, queue, target, numbers, limit)
 
-    def copy(  # noqa: PLR0913 -- as move
+    def copy(  # noqa: PLR0913 -- selects the messages and their target
         self,
         queue: str,
         to: str | None = None,
@@ -143,9 +162,29 @@ class Contents:
         numbers: Iterable[int] | None = None,
         limit: int | None = None,
     ) -> Moved:
-        """As `move`, but the messages stay where they are, too: the way out of a stream.
+        """Copy messages to another queue or to an exchange, leaving the originals in place.
 
-        A broker that ends meanwhile has copied some of them.
+        Unlike `move`, this also works for streams. If the broker stops during the call, only some
+        of the messages may have been copied.
+
+        Args:
+            queue: The source queue or stream.
+            to: The destination queue, which receives the messages unchanged.
+            vhost: The virtual host of the source and the destination.
+            exchange: The exchange to republish to, as an alternative to `to`.
+            routing_key: The routing key to use with `exchange`. Defaults to each message's own.
+            numbers: The numbers of the messages to copy, as shown by `peek`. `None` copies all
+                messages that are ready now.
+            limit: Maximum number of messages to copy.
+
+        Returns:
+            A result whose `count` is the number of copied messages, and whose `left` maps each
+            reason for skipping messages to their number.
+
+        Raises:
+            ValueError: Not exactly one of `to` and `exchange` was given, `to` is the source queue,
+                or `routing_key` or `limit` is invalid.
+            PublisherBlocked: The data directory cannot be written.
         """
         target = self._target(vhost, queue, to, exchange, routing_key)
         return self._move(vhost, queue, target, numbers, limit, stays=True)
@@ -159,20 +198,51 @@ class Contents:
         numbers: Iterable[int] | None = None,
         limit: int | None = None,
     ) -> Moved:
-        """Send dead letters back to the queue in which they died first, as `move` does.
+        """Move dead-lettered messages back to the queue from which they were first dead-lettered.
 
-        With `origin` those of this queue alone. If it is gone they go the way on which they came
-        there: exchange and routing keys. They begin anew, without `x-death`; `x-requeued-from` and
-        `x-requeue-count` say that they were there before.
+        If that queue no longer exists, a message is republished with its original exchange and
+        routing keys. The `x-death` header is removed, and the headers `x-requeued-from` and
+        `x-requeue-count` record the requeue. Each message is moved atomically, as by `move`.
+
+        Args:
+            queue: The dead-letter queue.
+            vhost: The queue's virtual host.
+            origin: Only requeue messages that were first dead-lettered from this queue.
+            numbers: The numbers of the messages to requeue, as shown by `peek`. `None` requeues all
+                messages that are ready now.
+            limit: Maximum number of messages to requeue.
+
+        Returns:
+            A result whose `count` is the number of requeued messages, and whose `left` maps each
+            reason for skipping messages to their number.
+
+        Raises:
+            ValueError: `limit` is less than 1.
+            PublisherBlocked: The data directory cannot be written.
+            NotImplementedByBroker: The queue is a stream.
         """
         target = partial(to_origin, self._vhost(vhost), queue, origin)
         return self._move(vhost, queue, target, numbers, limit)
 
     def delete(self, queue: str, numbers: Iterable[int], *, vhost: str = "/") -> Moved:
-        """Delete some messages that are ready, without dead-lettering them."""
+        """Delete selected ready messages, without dead-lettering them.
+
+        Args:
+            queue: The queue that contains the messages.
+            numbers: The numbers of the messages to delete, as shown by `peek`.
+            vhost: The queue's virtual host.
+
+        Returns:
+            A result whose `count` is the number of deleted messages, and whose `left` maps each
+            reason for skipping messages to their number.
+
+        Raises:
+            PublisherBlocked: The data directory cannot be written.
+            NotImplementedByBroker: The queue is a stream.
+        """
         return self._move(vhost, queue, None, numbers, None)
 
-    # -- the same for all
+    # -- Shared helpers
 
     def _target(
         self, vhost: str, source: str, to: str | None, exchange: str | None, routing_key: str | None
@@ -219,9 +289,9 @@ class Contents:
             return queue.deleted
 
         def step() -> bool:
-            if DISK in (host.gate.words or ""):  # else all of it would be held in memory
+            if DISK in (host.gate.words or ""):  # Otherwise all moved messages pile up in memory.
                 host.gate.wait(None, is_over)
-            self._ensure_open()  # else it would tell of moves that no log has
+            self._ensure_open()  # Do not report moves that a closed log cannot record.
             return move.step()
 
         in_turns(host.guard, step, self._relieve)

@@ -1,7 +1,8 @@
-"""Messages that are sent on out of a queue, in small steps between which others are served.
+"""Moves messages out of a queue in small steps, between which clients are served.
 
-Each message leaves its queue and enters the next one under one lock, so the log has both in one
-frame or neither: whenever the broker ends, each message is in one place.
+Each message leaves its queue and enters the next one under a single acquisition of the lock, so
+both changes are in the same log frame. After a crash, each message is therefore in exactly one of
+the two locations.
 """
 
 from __future__ import annotations
@@ -17,23 +18,23 @@ from ...model.vhost import VHost
 from .targets import NOT_MEANT, MoveTarget
 
 AT_ONCE = 16
-"""Messages that are sent on before it is asked whether it is the turn of others."""
+"""The number of messages moved per step. Between steps, the lock may be released."""
 REASONS = 20
-"""Different reasons that are told."""
+"""Maximum number of distinct reasons for skipped messages that a result lists."""
 
 
 @dataclass(slots=True)
 class Moved:
-    """What came of sending messages on."""
+    """The result of a move, copy, requeue or delete operation."""
 
     count: int = 0
-    """How many went."""
+    """The number of messages that were processed successfully."""
     left: dict[str, int] = field(default_factory=dict)
-    """Why others stay, and how many."""
+    """The number of skipped messages, by reason."""
 
 
 class Move:
-    """One call of an administrator, until `step` has done all of it."""
+    """One move, copy or delete operation, which is carried out by calling `step` repeatedly."""
 
     def __init__(
         self,
@@ -44,10 +45,11 @@ class Move:
         limit: int | None = None,
         stays: bool = False,
     ) -> None:
-        """Without a target the messages are deleted; `stays`: copies go, and they stay.
+        """Prepare the operation.
 
-        Without `numbers` it is about all that are ready, or the first ones up to a limit; what
-        comes in meanwhile is not.
+        Without a `target`, the messages are deleted. With `keep_source`, they are copied instead of
+        moved. Without `numbers`, the operation covers all ready messages, or the first `limit` of
+        them, but none that arrive later.
         """
         self.vhost = vhost
         self.queue = queue
@@ -60,7 +62,9 @@ class Move:
         self._last = queue.offsets.next - 1 if isinstance(queue, Stream) else queue.seq
 
     def step(self) -> bool:
-        """Send some more on, under the lock; whether there is more to do."""
+        """Process the next few messages, and return whether more remain. Requires the
+        broker lock.
+        """
         if self.queue.deleted or self._is_enough:
             return False
         if self.numbers is not None:
@@ -77,14 +81,17 @@ class Move:
         return self.limit is not None and self.moved.count >= self.limit
 
     def _next(self) -> list[SeenEntry]:
-        """The next ones in order. They are all loaded before anything changes."""
+        """Return the next entries in order. All of them are loaded before the queue is changed."""
         found = list(islice(self._old_ones(), AT_ONCE))
         if found:
             self._since = found[-1].mark.behind
         return found
 
     def _old_ones(self) -> Iterator[SeenEntry]:
-        """What was there when it began; numbers grow, so what came since is at the end of a run."""
+        """Yield the entries that were in the queue when the operation began.
+
+        Numbers only increase, so newer entries are at the end of each rank and can be skipped.
+        """
         since: Mark | None = self._since
         while since is not None:
             begin, since = since, None
@@ -95,7 +102,9 @@ class Move:
                 yield sight
 
     def _send_chosen(self, numbers: deque[int]) -> bool:
-        """One alone: in the middle of a long queue it takes long to get at."""
+        """Process a single selected message, because finding one in the middle of a long queue is
+        slow.
+        """
         if numbers:
             sight = find(self.queue, numbers.popleft())
             if sight is None:
@@ -114,7 +123,7 @@ class Move:
             return
         entry = sight.entry if self.stays else queue.withdraw(sight.entry)
         if entry is None:
-            return  # it was given up, to make room for one that went before
+            return  # It was dropped to make room for a message that was moved earlier.
         watcher = self.vhost.broker.watcher
         if watcher is not None:
             sent, to = (message, ()) if planned is None else (planned.message, planned.queues)

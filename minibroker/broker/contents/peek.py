@@ -1,7 +1,6 @@
-"""The messages of a queue, or of an exchange that holds them, as an administrator sees them.
+"""Paged, read-only listing of the messages in a queue or delayed exchange.
 
-They come page by page. Nothing changes by that: neither order nor `redelivered`, counts or
-deadlines.
+Peeking does not change message order, `redelivered` flags, delivery counts or expiry times.
 """
 
 from __future__ import annotations
@@ -20,39 +19,47 @@ from ...model.vhost import VHost
 from ...wire.properties import Properties
 
 AT_ONCE = 64
-"""Messages that are looked at before others have their turn."""
+"""The number of messages read per step. Between steps, the lock may be released."""
 MOST_BYTES = 16 << 20
-"""Bytes of bodies in one page, about: behind them it ends, however few messages that are."""
+"""The approximate maximum size of the bodies in one page, in bytes, regardless of the message
+count.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class PeekedMessage:
-    """A message where it is. Times are milliseconds from now."""
+    """A read-only view of a queued message. Times are in milliseconds, relative to now."""
 
     number: int
-    """What tells it from the others of its queue; in a stream its offset."""
+    """The number that identifies the message within its queue. In a stream, this is the offset."""
     state: Literal["ready", "unacked", "delayed", "held"]
-    """`delayed`: it waits for its retry; `held`: by an exchange."""
+    """The message's state. `delayed` means that it awaits a retry, `held` that an exchange holds
+    it.
+    """
     exchange: str
     routing_key: str
     properties: Properties
     body: bytes
-    """The first bytes of it, where the rest was not asked for."""
+    """The body, which may be truncated."""
     size: int
-    """Bytes of the whole body."""
+    """The size of the whole body, in bytes."""
     redelivered: bool = False
     deliveries: int = 0
-    """How often it came back, as quorum queues count."""
+    """The delivery count of a quorum queue: how often the message has been requeued."""
     expires_in: int | None = None
-    """Below 0 if it has expired, and leaves when it is at the head."""
+    """The time until the message expires. Negative if it has expired but not yet
+    reached the head.
+    """
     due_in: int | None = None
-    """When a consumer may get what is delayed or held."""
+    """The time until a delayed or held message becomes available to consumers."""
     age: int | None = None
-    """How long it has been in a stream."""
+    """The time since the message was appended to a stream."""
     consumer: str | None = None
-    """The tag of who has it; None also for `get`."""
+    """The tag of the consumer that has the message. `None` if there is none, or if `get` fetched
+    it.
+    """
     origin: Origin | None = None
-    """Where it was before it was dead-lettered for the first time."""
+    """The queue and route from which the message was first dead-lettered."""
 
 
 @dataclass(slots=True)
@@ -61,7 +68,7 @@ class Peek:
 
     messages: list[PeekedMessage] = field(default_factory=list)
     next: str | None = None
-    """What `after` has to be for the next page; None: there is none."""
+    """The value to pass as `after` for the next page, or `None` if this is the last page."""
 
 
 Messages: TypeAlias = Iterator[tuple[Mark, PeekedMessage]]
@@ -69,7 +76,7 @@ Messages: TypeAlias = Iterator[tuple[Mark, PeekedMessage]]
 
 @dataclass(slots=True)
 class PageReader:
-    """Fills one page, in any number of steps."""
+    """A builder that fills one page of messages over any number of steps."""
 
     messages_from: Callable[[Mark], Messages]
     since: Mark
@@ -78,7 +85,7 @@ class PageReader:
     _size: int = 0
 
     def step(self) -> bool:
-        """Look at some more, under the lock; whether there is more to do."""
+        """Read the next few messages, and return whether more remain. Requires the broker lock."""
         for seen, (mark, message) in enumerate(self.messages_from(self.since)):
             if len(self.page.messages) >= self.count or self._size > MOST_BYTES:
                 self.page.next = "{}.{}".format(*self.since)
@@ -92,9 +99,9 @@ class PageReader:
 
 
 def in_queue(vhost: VHost, name: str, unacked: bool, truncate: int | None, since: Mark) -> Messages:
-    """The messages of a queue from a mark on, with so many bytes of their bodies."""
+    """Yield a queue's messages starting at `since`, with bodies cut to `truncate` bytes."""
     queue = vhost.queues.get(name)
-    if queue is None:  # it is gone since the last step
+    if queue is None:  # It was deleted since the last step.
         return
     in_stream, now = isinstance(queue, Stream), vhost.now()
     for sight in look(queue, since, AT_ONCE + 1, vhost.handed_out() if unacked else None):
@@ -118,7 +125,7 @@ def in_queue(vhost: VHost, name: str, unacked: bool, truncate: int | None, since
 
 
 def in_exchange(vhost: VHost, held: DelayedExchange, truncate: int | None, since: Mark) -> Messages:
-    """As `in_queue`, for what an exchange holds until it is due: the next one first."""
+    """Yield the messages that a delayed exchange holds, starting at `since`, earliest due first."""
     for due, arrival, message in held.held_from(*since):
         peeked = PeekedMessage(
             arrival,
@@ -131,15 +138,16 @@ def in_exchange(vhost: VHost, held: DelayedExchange, truncate: int | None, since
 
 
 def _carried(message: Message, truncate: int | None) -> tuple[str, str, Properties, bytes, int]:
-    """The fields of `PeekedMessage` from `exchange` to `size`."""
+    """Return the fields of `PeekedMessage` from `exchange` to `size`."""
     body = message.body
     return message.exchange, message.routing_key, message.properties, body[:truncate], len(body)
 
 
 def parse_mark(after: str | int | None, queue: BaseQueue | None = None) -> Mark:
-    """Where a page begins: as `Peek.next` says, or behind the number of a message in a queue.
+    """Parse a `Peek.next` value or a message number into the start of a page.
 
-    Raises ValueError for anything else.
+    Raises:
+        ValueError: `after` is neither of these.
     """
     if after is None:
         return BEGINNING

@@ -1,6 +1,7 @@
-"""Where a message goes that an administrator sends on. Nothing happens before `PlannedMove.go`.
+"""Destinations for moved messages.
 
-A target says why a message cannot go, in words, while the message is still where it was.
+A target returns either a `PlannedMove` or the reason why the message cannot be moved. No state
+changes until `PlannedMove.execute` is called, so a rejected message stays in its queue.
 """
 
 from __future__ import annotations
@@ -19,35 +20,38 @@ from ...wire.lettered import Long
 from ...wire.properties import Properties
 
 REQUEUED_FROM = "x-requeued-from"
-"""The header that tells which queue a dead letter was sent back from."""
+"""The header that names the queue from which a dead-lettered message was requeued."""
 REQUEUE_COUNT = "x-requeue-count"
-"""The header that tells how often."""
+"""The header that counts how often a message has been requeued from a dead-letter queue."""
 Why: TypeAlias = str
 NOT_MEANT: Why = ""
-"""Why a message stays that nobody asked for."""
+"""The skip reason for a message that the operation does not select. It is not reported."""
 
 
 @dataclass(slots=True)
 class PlannedMove:
-    """A message that can go on, and where to."""
+    """A message that can be moved, and its destination."""
 
     vhost: VHost
     message: Message
     queues: tuple[BaseQueue, ...]
     exchange: Exchange | None = None
-    """Who routes it to the queues, or holds it; None: it goes into them at once."""
+    """The exchange that routes or holds the message, or `None` to enqueue it directly."""
 
     def go(self) -> None:
-        """Put the message into its queues."""
+        """Deliver the message to its destination queues."""
         queues, message = self.queues, self.message
-        if self.exchange is not None:  # for good: an exchange may take a turn, or hold it
+        # Route again, with side effects: an exchange may rotate its bindings or hold the message.
+        if self.exchange is not None:
             keys = message.routing_key, *message.copies
             queues = self.vhost.router.walk(self.exchange, message, keys)
         self.vhost.dead_letters.deliver(message, queues)
 
 
 MoveTarget: TypeAlias = Callable[[Message], PlannedMove | Why]
-"""Says where a message goes, or why it stays: `to_queue`, `to_exchange` or `to_origin`."""
+"""A function that plans a move or returns a skip reason: `to_queue`, `to_exchange` or
+`to_origin`.
+"""
 
 
 def _straight(vhost: VHost, message: Message, queue: BaseQueue) -> PlannedMove | Why:
@@ -71,7 +75,9 @@ def _routed(vhost: VHost, message: Message) -> PlannedMove | Why:
 
 
 def to_queue(vhost: VHost, name: str, message: Message) -> PlannedMove | Why:
-    """Into a queue, as the message is: exchange and routing key go on telling where it began."""
+    """Plan a move directly into a queue. The message keeps its original exchange and
+    routing key.
+    """
     queue = vhost.queues.get(name)
     if queue is None:
         return f"queue '{name}' is gone"
@@ -79,16 +85,18 @@ def to_queue(vhost: VHost, name: str, message: Message) -> PlannedMove | Why:
 
 
 def to_exchange(vhost: VHost, name: str, key: str | None, message: Message) -> PlannedMove | Why:
-    """To an exchange, as if published there: with a routing key, or with its own ones."""
+    """Plan to republish a message to an exchange, with `key` or else with its own routing keys."""
     keys = (message.routing_key, *message.copies) if key is None else (key,)
     return _routed(vhost, _addressed(message, name, keys, message.properties))
 
 
 def to_origin(vhost: VHost, source: str, only: str | None, message: Message) -> PlannedMove | Why:
-    """Back to the queue in which a dead letter died first; if that is gone, the way it came there.
+    """Plan to return a dead-lettered message to the queue from which it was first dead-lettered.
 
-    It begins anew: without the history of its deaths, by which consumers count their attempts, and
-    with a mark of where it was sent back from. With `only`, just those that died there are meant.
+    If that queue no longer exists, the message is routed with its original exchange and routing
+    keys. Its death history is removed, because consumers use it to count attempts, and headers
+    record that it was requeued from `source`. If `only` is given, messages from other origin queues
+    are not selected.
     """
     origin = origin_of(message)
     if only is not None and (origin is None or origin.queue != only):
@@ -120,7 +128,7 @@ def _addressed(
     properties: Properties,
     dead: bool = True,
 ) -> Message:
-    """The message with another address; `dead`: with the deaths that it had."""
+    """Return a copy of the message with a new exchange, routing keys and properties."""
     deaths = message.deaths if dead else ()
     if message.ttl is None and not deaths and len(keys) == 1:
         return Message(exchange, keys[0], properties, message.body)
