@@ -1,1 +1,1 @@
-"""What all parts need and none owns: URLs, files that people name, advice, failures, turns."""
+"""Utilities shared by all packages: URLs, user files, warnings, failure logging and locking."""

@@ -1,6 +1,4 @@
-"""What people are told that is no error: warnings at the line of their own program, and the name
-that a misspelled one was meant to be.
-"""
+"""Usage warnings that point at the user's own code, and "did you mean" suggestions for typos."""
 
 from __future__ import annotations
 
@@ -9,22 +7,23 @@ import warnings
 from collections.abc import Iterable
 
 ALIKE = 0.75
-"""From 0 to 1: how much a name has to be like one that was meant."""
+"""The minimum similarity, from 0 to 1, for a name to be suggested."""
 MOST = 100
-"""Warnings at one line of a program."""
+"""Maximum number of warnings for one line of user code."""
 _told: dict[tuple[str, int], int] = {}
 _OURS = frozenset({"celery", "kombu", "minibroker", "minibroker_client"})
-"""What stands between a mistake and who made it."""
+"""The packages whose stack frames are skipped to find the user's code."""
 
 
 class UsageWarning(UserWarning):
-    """What a program says has no effect, or is refused by other brokers."""
+    """A warning that an argument or option has no effect, or would be rejected by other brokers."""
 
 
 def warn_user(text: str) -> None:
-    """Warn at the line that called MiniBroker, whichever way it went from there.
+    """Issue a `UsageWarning` at the line of user code that called into MiniBroker.
 
-    After a hundred at one line it is silent: a text with a value in it may be new each time.
+    Each line gets at most 100 warnings. Python's own filter cannot deduplicate a message that
+    contains a different value each time.
     """
     level, frame = 1, sys._getframe()
     while frame.f_back is not None:
@@ -38,8 +37,8 @@ def warn_user(text: str) -> None:
 
 
 def nearest(name: str, known: Iterable[str]) -> str | None:
-    """The known name that a misspelled one was meant to be; None if none is like it."""
-    from difflib import get_close_matches  # noqa: PLC0415 -- only after a mistake
+    """Return the known name that is most similar to `name`, or `None` if none is close."""
+    from difflib import get_close_matches  # noqa: PLC0415 -- only needed after an error
 
     names = {_plain(each): each for each in known}
     found = get_close_matches(_plain(name), names, 1, ALIKE)
@@ -47,7 +46,7 @@ def nearest(name: str, known: Iterable[str]) -> str | None:
 
 
 def meant(name: str, known: Iterable[str]) -> str:
-    """`; did you mean …?` for the end of a message about an unknown name, if one is like it."""
+    """Return "; did you mean …?" to append to an error about `name`, or "" if no name is close."""
     found = nearest(name, known)
     return "" if found is None else f"; did you mean {found!r}?"
 
@@ -57,7 +56,9 @@ def _plain(name: str) -> str:
 
 
 def line_of_caller() -> tuple[str, int]:
-    """File and line of the program that called MiniBroker."""
+    """Return the file name and line number of the code that called into the
+    `minibroker` package.
+    """
     frame = sys._getframe()
     while frame.f_back is not None:
         if frame.f_globals.get("__name__", "").partition(".")[0] != "minibroker":
@@ -67,7 +68,9 @@ def line_of_caller() -> tuple[str, int]:
 
 
 def warn_at(text: str, line: tuple[str, int]) -> None:
-    """Warn at a file and line. It is a warning also where warnings are errors."""
+    """Issue a `UsageWarning` at a given file and line, without raising even if warnings
+    are errors.
+    """
     try:
         warnings.warn_explicit(text, UsageWarning, *line)
     except UsageWarning as error:

@@ -1,7 +1,4 @@
-"""The limit on open files: what an error means, and whether it is near.
-
-For those who open files and sockets, and have to say what can be done.
-"""
+"""Helpers for the open file limit: detects when it is nearly reached, and explains its errors."""
 
 from __future__ import annotations
 
@@ -11,21 +8,23 @@ import os
 try:
     import resource
 except ImportError:  # pragma: no cover -- not a POSIX system
-    resource = None  # type: ignore[assignment]  # asked for below
+    resource = None  # type: ignore[assignment]  # checked before use
 
 KEPT = 32
-"""Descriptors that are left to the log and the application, or an eighth of a low limit."""
+"""The number of descriptors reserved for storage and the application, up to an eighth
+of the limit.
+"""
 
 
 class TooManyFiles(OSError):
-    """The limit is near, and the last descriptors are for something else."""
+    """The open file limit is nearly reached, and the remaining descriptors are reserved."""
 
     def __init__(self) -> None:
         super().__init__(errno.EMFILE, os.strerror(errno.EMFILE))
 
 
 def max_open_files() -> int | None:
-    """How many files and sockets may be open; None for any number."""
+    """Return the limit on open files and sockets, or `None` if there is no limit."""
     if resource is None:  # pragma: no cover -- not a POSIX system
         return None
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
@@ -33,9 +32,13 @@ def max_open_files() -> int | None:
 
 
 def ensure_some_are_left(descriptor: int) -> None:
-    """Raise TooManyFiles, or OSError, if a new one would be one of the last.
+    """Check that a new descriptor would not be one of the reserved ones.
 
-    `descriptor` is any that is open: a copy of it shows which number comes next.
+    `descriptor` can be any open descriptor. It is duplicated to find the next free number.
+
+    Raises:
+        TooManyFiles: Only reserved descriptors are left.
+        OSError: No descriptor is left at all.
     """
     limit = max_open_files()
     if limit is None:
@@ -47,7 +50,9 @@ def ensure_some_are_left(descriptor: int) -> None:
 
 
 def explained(error: Exception) -> str:
-    """An error in words; where a limit on open files is behind it, with how to raise that."""
+    """Return an error's message, with advice on raising the open file limit if that
+    is the cause.
+    """
     number = error.errno if isinstance(error, OSError) else None
     if number == errno.ENFILE:
         return f"{error}: the whole system has so many; raise `sysctl fs.file-max`"

@@ -1,6 +1,4 @@
-"""Failures of what serves everybody, told in the log: a thread, a timer and a callback of a broker
-have no caller who would hear of them.
-"""
+"""Rate-limited logging of failures in threads, timers and callbacks, which have no caller."""
 
 from __future__ import annotations
 
@@ -12,24 +10,27 @@ from contextlib import suppress
 from .descriptors import explained
 
 AGAIN = 3600.0
-"""Seconds after which a cause that is still there is told again."""
+"""Seconds after which a recurring failure is logged again."""
 MOST = 1000
-"""Causes that are remembered."""
+"""Maximum number of distinct causes that are tracked."""
 QUIET = 60.0
-"""Seconds in which an outage that comes back is not told again."""
+"""Seconds during which a recurring outage is not logged again."""
 logger = logging.getLogger("minibroker.broker")
 
 
 class Failures:
-    """Tells each cause once, however often and for whomever it fails. Thread-safe."""
+    """A logger that reports each distinct cause of failure at most once an hour. Thread-safe."""
 
     def __init__(self, now: Callable[[], float] = time.monotonic) -> None:
-        """`now` gives seconds."""
+        """Initialize the log. `now` returns the time in seconds."""
         self._now = now
         self._told: dict[tuple[object, ...], float] = {}
 
     def tell(self, what: str, error: BaseException) -> None:
-        """`what` failed, and goes on. Never raises: whoever tells it has to go on, too."""
+        """Log that an operation failed, unless the same cause was logged recently.
+
+        Never raises, because the caller has to keep running.
+        """
         cause, now = _cause_of(error), self._now()
         told = self._told.get(cause)
         if told is not None and now - told < AGAIN:
@@ -37,18 +38,22 @@ class Failures:
         if len(self._told) >= MOST:
             self._told.clear()
         self._told[cause] = now
-        with suppress(Exception):  # a handler of the application's
+        with suppress(Exception):  # An application's logging handler may raise.
             trace = None if isinstance(error, OSError) else error
             logger.error("%s failed: %s", what, reason_of(error), exc_info=trace)
 
 
 class Outage:
-    """Something that does not work for now: told when it begins, and when it is over."""
+    """A temporary failure condition that is logged once when it begins and once when it ends."""
 
     def __init__(
         self, log: logging.Logger, begins: str, ends: str, now: Callable[[], float]
     ) -> None:
-        """`begins` has a place for the reason, `ends` one for the seconds that it took."""
+        """Initialize the outage as inactive.
+
+        `begin_message` needs a `%` placeholder for the reason, and `end_message` needs one for the
+        duration in seconds.
+        """
         self._log = log
         self._begins = begins
         self._ends = ends
@@ -56,10 +61,12 @@ class Outage:
         self._told = -QUIET
         self._is_told = False
         self.since: float | None = None
-        """When it began, in seconds of `now`; None: everything works."""
+        """The time at which the outage began, as returned by `now`, or `None` if there is no
+        outage.
+        """
 
     def begin(self, error: BaseException) -> None:
-        """It does not work, or still not."""
+        """Mark the start of the outage. Does nothing if it has already begun."""
         if self.since is not None:
             return
         self.since = now = self._now()
@@ -69,21 +76,21 @@ class Outage:
             self._log.warning(self._begins, reason_of(error))
 
     def end(self) -> None:
-        """It works."""
+        """Mark the end of the outage, if there is one."""
         since, self.since = self.since, None
         if since is not None and self._is_told:
             self._log.warning(self._ends, self._now() - since)
 
 
 def reason_of(error: BaseException) -> str:
-    """An error in words that tell its kind, too."""
+    """Return a description of an error that includes its type or errno."""
     if isinstance(error, OSError):
         return explained(error)
     return f"{type(error).__name__}: {error}"
 
 
 def _cause_of(error: BaseException) -> tuple[object, ...]:
-    """What is the same for errors of one cause: the kind, and the line that raised it."""
+    """Return a key that is equal for errors with the same type, errno and raising line."""
     traceback = error.__traceback__
     while traceback is not None and traceback.tb_next is not None:
         traceback = traceback.tb_next

@@ -1,7 +1,7 @@
-"""Who has to know that the process was forked: what a child inherits belongs to its parent.
+"""Fork notification, for objects that a child process inherits but that belong to the parent.
 
-Who is told replaces what the object does, so that nobody asks for the process id where messages
-pass.
+A notified object switches its own behaviour in the child, so that the message path never has to
+check the process ID.
 """
 
 from __future__ import annotations
@@ -13,17 +13,18 @@ from weakref import WeakSet
 
 
 class ForkAware(Protocol):
-    """What a forked child gets a copy of."""
+    """An object that must be notified when a forked child inherits it."""
 
     def forked(self, parent: int) -> None:
-        """Called once, in the child, with the id of the process that it was forked from.
+        """Handle a fork. Called once, in the child, with the parent's process ID.
 
-        Only the thread that forked is there, and any lock may be held by one that is not.
+        Only the thread that forked exists in the child, so any lock may be held by a thread that no
+        longer exists.
         """
 
 
 class _ForkListener:
-    """Who is told, for as long as it lives."""
+    """The fork listeners of this process, held by weak reference."""
 
     def __init__(self) -> None:
         self.all: WeakSet[ForkAware] = WeakSet()
@@ -36,28 +37,31 @@ class _ForkListener:
         for each in inherited:
             try:
                 each.forked(parent)
-            except Exception as error:  # noqa: BLE001 -- it is raised when all have been told
+            except Exception as error:  # noqa: BLE001 -- raised after all listeners have run
                 first = first or error
         if first is not None:
-            raise first  # Python shows it, and goes on
+            raise first  # Python prints the error and continues.
 
 
 _told = _ForkListener()
 
 
 def on_fork(inherited: ForkAware) -> None:
-    """Tell it of the next fork, in the child. It is not kept alive by that."""
+    """Register an object to be notified in the child at the next fork. It is held by weak
+    reference.
+    """
     _told.all.add(inherited)
 
 
 def give_free(lock: threading.RLock) -> None:
-    """In a child: let go of a lock that a thread may hold which is not there.
+    """Reset a lock in a forked child, because the thread that holds it may no longer exist.
 
-    As `threading.Condition` does it with its own; the thread that forked keeps what it holds.
+    This uses the same mechanism as `threading.Condition`. The lock is left alone if the forking
+    thread holds it.
     """
-    if not lock._is_owned():  # type: ignore[attr-defined]  # as Condition asks
-        lock._at_fork_reinit()  # type: ignore[attr-defined]  # as Condition frees it
+    if not lock._is_owned():  # type: ignore[attr-defined]  # as in threading.Condition
+        lock._at_fork_reinit()  # type: ignore[attr-defined]  # as in threading.Condition
 
 
-if hasattr(os, "register_at_fork"):  # not where there is no fork
+if hasattr(os, "register_at_fork"):  # Not available on systems without fork.
     os.register_at_fork(after_in_child=_told.in_child)

@@ -1,7 +1,7 @@
-"""Names of a package that are imported when somebody asks for them.
+"""Lazy imports of a package's public names.
 
-A package that imports its modules at once is locked meanwhile. Another thread that begins with one
-of these modules has locked that, and waits for the package: neither can go on.
+Eager imports can deadlock. One thread holds the package's import lock and waits for a submodule,
+while another thread has started with that submodule and waits for the package.
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ from typing import Any
 
 
 def lazy_getattr(package: str, homes: Mapping[str, str]) -> Callable[[str], Any]:
-    """The `__getattr__` of a package: `homes` says which of its modules has a name.
+    """Return a `__getattr__` function for a package that imports each name on first use.
 
-    `module:name` is for one that has another name there. All modules of the package can be asked
-    for, too.
+    `modules` maps each name to the submodule that defines it, or to `module:name` if the name is
+    different there. The package's submodules are available as attributes, too.
     """
 
     def get(name: str) -> Any:

@@ -1,4 +1,4 @@
-"""The time that really passes, also in a program whose tests freeze it."""
+"""Real elapsed time, unaffected by tests that freeze the clock."""
 
 from __future__ import annotations
 
@@ -11,21 +11,21 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     import asyncio
 
-# freezegun replaces each function of `time` under each name that a module has for it: not what
-# calls it. It may have been at work already when this is imported.
+# freezegun patches every module attribute that is a `time` function, but not a wrapper around one.
+# It may already be active when this module is imported.
 monotonic: Callable[[], float] = partial(
     getattr(sys.modules.get("freezegun.api"), "real_monotonic", time.monotonic)
 )
-"""As `time.monotonic`."""
+"""A `time.monotonic` that freezegun does not freeze."""
 
 
 def new_event_loop() -> asyncio.AbstractEventLoop:
-    """A loop of asyncio for a thread of its own.
+    """Create an asyncio event loop that uses real time, for a background thread.
 
-    One that goes by a frozen clock for a moment may sleep for years afterwards.
+    A loop that reads a frozen clock even briefly may sleep for years afterwards.
     """
-    import asyncio  # noqa: PLC0415 -- most who ask for the time want no loop
+    import asyncio  # noqa: PLC0415 -- most users of this module need no event loop
 
     loop = asyncio.new_event_loop()
-    loop.time = monotonic  # type: ignore[method-assign]  # what its own timers go by
+    loop.time = monotonic  # type: ignore[method-assign]  # the clock of the loop's timers
     return loop

@@ -1,4 +1,4 @@
-"""Taking turns at the broker's lock: long work leaves it often, and busy threads give way."""
+"""Fair use of the broker lock: long operations run in time slices, and busy threads yield."""
 
 from __future__ import annotations
 
@@ -12,19 +12,22 @@ if TYPE_CHECKING:
     from ..model.guard import Guard
 
 TURN = 0.002
-"""Seconds for which the lock is kept, about."""
+"""The approximate time, in seconds, for which one slice holds the lock."""
 PAUSE = 0.0001
-"""Seconds that others get at the least: a lock that is let go and taken again at once is handed to
-nobody."""
+"""The minimum pause between slices, in seconds.
+
+A lock that is released and immediately reacquired is not handed to a waiting thread.
+"""
 TRIES = 4
-"""How often `after_others` lets other threads run before it waits in the lock."""
+"""The number of times `yield_and_acquire` yields to other threads before it blocks on the lock."""
 
 
 def after_others(guard: Guard) -> None:
-    """Take a lock that another thread has: let that one go on first.
+    """Acquire a contended lock, first yielding a few times so that its holder can finish.
 
-    Who waits in the lock gets it without the interpreter, and so stops whoever has that. With
-    several busy threads each message then costs a switch between them.
+    A thread that blocks on the lock acquires it without holding the GIL, and so stalls the thread
+    that does hold the GIL. With several busy threads, every message would then cost a thread
+    switch.
     """
     for _ in range(TRIES):
         time.sleep(0)
@@ -36,9 +39,9 @@ def after_others(guard: Guard) -> None:
 def in_turns(
     guard: Guard, step: Callable[[], bool], between: Callable[[], None] = lambda: None
 ) -> None:
-    """Call `step` under the lock until it says that nothing is left.
+    """Call `step` with the lock held until it returns False, releasing the lock periodically.
 
-    `between` is called without the lock after each turn.
+    `between` is called without the lock after each time slice.
     """
     more = True
     while more:

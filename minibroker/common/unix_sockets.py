@@ -1,4 +1,4 @@
-"""Unix sockets, which Python does not have on Windows."""
+"""Portable access to Unix sockets, which Python does not support on Windows."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ import errno
 import socket
 
 AF_UNIX: int | None = getattr(socket, "AF_UNIX", None)
-"""The family of such a socket; None: there is none."""
+"""The Unix socket address family, or `None` if it is not supported."""
 
 
 def unix_socket() -> socket.socket:
-    """A new one. Raises OSError where there is none."""
+    """Create a Unix stream socket. Raises `OSError` if the platform does not support them."""
     if AF_UNIX is None:
         raise OSError(errno.EAFNOSUPPORT, "Python has no Unix sockets on this system")
     return socket.socket(AF_UNIX, socket.SOCK_STREAM)

@@ -1,7 +1,7 @@
-"""Broker URLs, as text and as their parts: `scheme://user:password@host:port/vhost?name=value`.
+"""Parsing and formatting of broker URLs: `scheme://user:password@host:port/vhost?name=value`.
 
-What stands there unescaped is taken as it was meant where that is certain; otherwise the error
-says what to write. No error has the password in it, nor one that it was made from.
+Unescaped special characters are accepted if their meaning is unambiguous; otherwise the error
+explains how to escape them. Neither an error nor any exception chained to it contains the password.
 """
 
 from __future__ import annotations
@@ -15,59 +15,65 @@ FORM = "scheme://user:password@host:port/vhost"
 ESCAPES = {"/": "%2F", "?": "%3F", "#": "%23"}
 _SCHEME = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*")
 _NEXT = re.compile(r";(?=\s*(?:[A-Za-z][A-Za-z0-9+.-]*://|file:))")
-"""A `;` in a list of URLs, and not in one of them."""
+"""Matches a `;` that separates two URLs, but not one inside a URL."""
 _NEXT_LOGIN = re.compile(r"(@[^@;]*);(?=[^@;:/]+:[^@;]*@)")
-"""A `;` behind one `user:password@host` and in front of another, which has no scheme."""
+"""Matches a `;` between one `user:password@host` and another that has no scheme."""
 _THIS_HOST = re.compile(
     r"(?:.*@)?(?:localhost|\d+(?:\.\d+){3}|\[[^]]*\])(?::\d*)?", re.IGNORECASE | re.DOTALL
 )
-"""An authority that cannot be the beginning of a password."""
+"""Matches an authority that cannot be the start of a user name and password."""
 _PARAMETER = re.compile(r"[^?#@]*\?[\w.-]+=")
-"""A path without `@`, and the first name after it."""
+"""Matches a path without `@`, followed by the first query parameter name."""
 _REPLACED = "\N{REPLACEMENT CHARACTER}"
 KEYS = frozenset({"azureservicebus", "sqs"})
-"""Schemes whose passwords are keys in base64, with `/` in them, and whose paths have no `@`."""
+"""Schemes whose passwords are base64 keys that may contain `/`, and whose paths never
+contain `@`.
+"""
 NAMES = frozenset({"memory"})
-"""Schemes without a host: `?` and `#` in what they name are nothing special."""
+"""Schemes that have a name instead of a host. The name may contain `?` and `#` unescaped."""
 _QUERIES = ("azureservicebus", "mongodb", "mqtt", "nats", "sqs")
 
 
 @dataclass(slots=True)
 class BrokerURL:
-    """The parts of a URL, unescaped; None or empty for what it does not say."""
+    """The percent-decoded parts of a URL. Missing parts are `None` or empty."""
 
     scheme: str
-    """In lower case."""
+    """The scheme, in lower case."""
     user: str | None = None
     password: str | None = field(default=None, repr=False)
     host: str = ""
-    """In its own case: the names of `memory://` have one. Several with their ports, if it has
-    commas."""
+    """The host, with its case preserved because `memory://` names are case-sensitive.
+
+    If it contains commas, it is a list of hosts with their ports.
+    """
     port: int | None = None
     path: str = ""
-    """What follows the host, with its first slash."""
+    """The path, including its leading slash."""
     query: list[tuple[str, str]] = field(default_factory=list)
 
     @property
     def vhost(self) -> str:
-        """The path as the name of a virtual host, empty where the URL names none."""
+        """The virtual host named by the path, or an empty string if there is none."""
         return self.path.removeprefix("/")
 
 
 def has_own_query(scheme: str) -> bool:
-    """Whether what follows the `?` of such a URL is for its driver."""
+    """Return whether the query string of URLs with this scheme is passed to the
+    backend's driver.
+    """
     return scheme.startswith(_QUERIES)
 
 
 def is_url(text: str) -> bool:
-    """Whether it is a URL, and not only the name of a host."""
+    """Return whether a string is a URL, as opposed to a bare host name."""
     return "://" in text or text.lstrip()[:5].lower() == "file:"
 
 
 def split_urls(text: str) -> list[str]:
-    """The URLs and names of hosts in a text that has `;` between them.
+    """Split a `;`-separated list of URLs and host names.
 
-    A `;` in a password or in a path of `file:` is none between URLs.
+    A `;` inside a password or a `file:` path is not a separator.
     """
     found: list[str] = []
     for piece in _pieces(text):
@@ -78,25 +84,27 @@ def split_urls(text: str) -> list[str]:
 
 
 def _pieces(text: str) -> Iterator[str]:
-    """What is divided by a `;` that is followed by a scheme, or by another login."""
+    """Split a string at each `;` that is followed by a scheme or by another `user:password@`."""
     for piece in _NEXT.split(text):
         if piece.lstrip()[:5].lower() != "file:":
             while (found := _NEXT_LOGIN.search(piece)) is not None:
                 yield piece[: found.end(1)]
-                piece = piece[found.end() :]  # noqa: PLW2901 -- what is left of it
+                piece = piece[found.end() :]  # noqa: PLW2901 -- continue with the remainder
         yield piece
 
 
 def read_url(url: str) -> BrokerURL:
-    """The parts of any URL but that of a file.
+    """Parse a broker URL of any scheme other than `file:`.
 
-    `ValueError` says what to write, and shows nothing of what may be a password.
+    Raises:
+        ValueError: The URL is invalid. The message explains how to correct it and never includes
+            text that might be a password.
     """
     scheme, colon, rest = url.strip().partition("://")
     if not colon or not _SCHEME.fullmatch(scheme):
         raise ValueError(f"a broker URL is {FORM}, such as amqp://localhost")
     scheme = scheme.lower()
-    for character in "\r\n\t":  # of a file that a part was read from
+    for character in "\r\n\t":  # Left over if part of the URL was read from a file.
         rest = rest.replace(character, "")
     authority, path = _divided(scheme, rest)
     login, _, place = authority.rpartition("@")
@@ -115,7 +123,7 @@ def read_url(url: str) -> BrokerURL:
 
 
 def _divided(scheme: str, rest: str) -> tuple[str, str]:
-    """User, password and host; and the path with what follows it."""
+    """Split the text after `://` into the authority (user, password and host) and the remainder."""
     authority, path = _cut(r"/|\?[\w.-]+=" if scheme in NAMES else r"[/?#]", rest, 0)
     if "@" not in path or not authority or (scheme in NAMES and ":" not in authority):
         return authority, path
@@ -156,7 +164,7 @@ def _place(scheme: str, place: str) -> tuple[str, int | None]:
 
 
 def _query(scheme: str, path: str) -> tuple[str, list[tuple[str, str]]]:
-    """The path, and what follows its `?` by name."""
+    """Split off the query string, and return the path and the (name, value) pairs."""
     plain, _, query = path.partition("?")
     if scheme in NAMES and "=" not in query:
         return path, []
@@ -180,7 +188,7 @@ def _unescaped(text: str, what: str) -> str:
     return found
 
 
-def write_url(  # noqa: PLR0913 -- the parts of a URL
+def write_url(  # noqa: PLR0913 -- one parameter per URL part
     scheme: str,
     host: str,
     port: int | None,
@@ -189,9 +197,10 @@ def write_url(  # noqa: PLR0913 -- the parts of a URL
     password: str = "",
     query: str = "",
 ) -> str:
-    """The URL of these parts, as `read_url` reads them.
+    """Build a URL that `read_url` parses back into these parts.
 
-    `password`, or what hides it, and `query` stand there as they are given: escaped already.
+    `password` (or its redacted placeholder) and `query` are inserted verbatim, so they must already
+    be escaped.
     """
     login = ""
     if user or password:

@@ -1,6 +1,6 @@
-"""Files that people name and write: paths with `~`, and texts in what their editors save.
+"""Handling of user-supplied files: `~` in paths, and the text encodings that editors produce.
 
-Whatever reads a settings file reads it here.
+All settings files are read through this module.
 """
 
 from __future__ import annotations
@@ -16,22 +16,23 @@ _MARKED = (
 
 
 def expanded(path: str) -> str:
-    """The path with the home directory for a `~` in front, as a shell has it.
-
-    A path that is there as it stands is meant as it stands.
-    """
+    """Expand a leading `~` as a shell does, unless the path exists literally."""
     if not path.startswith("~") or os.path.lexists(path):
         return path
-    return os.path.expanduser(path)  # noqa: PTH111 -- that of Path raises where there is no home
+    return os.path.expanduser(path)  # noqa: PTH111 -- Path.expanduser raises without a home
 
 
 def absolute(path: str | bytes | os.PathLike[str]) -> Path:
-    """The path, expanded, so that it means the same after the process has changed its directory."""
+    """Return the path, expanded and absolute, so that it stays valid after `os.chdir`."""
     return Path(expanded(os.fsdecode(path))).absolute()
 
 
 def readable(path: str | os.PathLike[str], what: str) -> str:
-    """The path, expanded, of a file that can be read. `OSError` names it and `what` it is."""
+    """Check that a file can be opened for reading, and return its expanded path.
+
+    Raises:
+        OSError: The file cannot be opened. The message includes `label` and the path.
+    """
     place = expanded(os.fspath(path))
     try:
         os.close(os.open(place, os.O_RDONLY))
@@ -42,18 +43,26 @@ def readable(path: str | os.PathLike[str], what: str) -> str:
 
 
 def read_text(path: str | os.PathLike[str]) -> str:
-    """The text of a file, decoded as by `decoded`. Raises `OSError`, too."""
+    """Read a text file, detecting its encoding with `decode_text`.
+
+    Raises:
+        OSError: The file cannot be read.
+        ValueError: The encoding is not supported.
+    """
     return decoded(Path(expanded(os.fspath(path))).read_bytes())
 
 
 def decoded(data: bytes) -> str:
-    """UTF-8 or UTF-16, with a byte-order mark or without, or UTF-32 with one; lines end with LF.
+    """Decode a text file's contents, and normalize line endings to LF.
 
-    `ValueError` says what to do with any other encoding.
+    Supports UTF-8 and UTF-16 with or without a byte-order mark, and UTF-32 with one.
+
+    Raises:
+        ValueError: The data has another encoding. The message advises saving it as UTF-8.
     """
     encoding = next((name for mark, name in _MARKED if data.startswith(mark)), None)
     if encoding is None:
-        # In UTF-16 the first character of a settings file, which is ASCII, has a byte 0.
+        # A settings file starts with an ASCII character, which has a zero byte in UTF-16.
         encoding = {b"\0": "utf-16-be"}.get(data[:1]) or {b"\0": "utf-16-le"}.get(data[1:2])
     try:
         text = data.decode(encoding or "utf-8")
