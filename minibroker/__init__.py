@@ -1,6 +1,6 @@
 """MiniBroker: an embeddable message broker with RabbitMQ's behaviour.
 
-`Broker` is what an application embeds; `minibroker_client` is how it usually talks to it.
+Applications embed a `Broker`, and usually connect to it with the `minibroker_client` package.
 """
 
 from __future__ import annotations
@@ -46,8 +46,11 @@ _HOMES = {
     "TopicPermissions": "model.access",
     "__version__": "version",
 }
-"""Where each name is. The modules are imported when they are wanted: the pytest plugin is imported
-by every run of pytest wherever this is installed, and has to cost next to nothing there."""
+"""The module that defines each public name.
+
+The modules are imported on first use, because every pytest run loads the plugin wherever MiniBroker
+is installed, and that must cost almost nothing.
+"""
 
 
 def __getattr__(name: str) -> Any:

@@ -1,4 +1,4 @@
-"""`python -m minibroker`, and the command `minibroker`: the way into `cli`."""
+"""The entry point for the `minibroker` command and for `python -m minibroker`."""
 
 from __future__ import annotations
 
@@ -12,10 +12,12 @@ __all__ = ["main"]
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """As `cli.main`; the exit status is 1 also when whoever reads the output leaves early."""
+    """Run the command line and return its exit status, which is 1 if the output pipe
+    closes early.
+    """
     try:
         return run(arguments)
-    except BrokenPipeError:  # whoever read the output, such as `head`, has seen enough
+    except BrokenPipeError:  # The reader of the output, such as `head`, has exited.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return 1
 

@@ -1,6 +1,6 @@
-"""Where the time comes from: the system, or a test.
+"""Clocks: the system clock, and a manual clock for tests.
 
-All times are milliseconds since the epoch, as integers.
+All times are integer milliseconds since the epoch.
 """
 
 from __future__ import annotations
@@ -18,19 +18,26 @@ from typing import Protocol, TypeAlias
 __all__ = ["Clock", "Driver", "Duration", "ManualClock", "SystemClock", "parse_duration"]
 
 Duration: TypeAlias = str | float | timedelta
-"""Text such as "1h30m", seconds, or a timedelta; see `parse_duration`."""
+"""A string such as "1h30m", a number of seconds, or a `timedelta`. See `parse_duration`."""
 
 _UNITS = (("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1))
-# Each unit at most once, largest first: "1h30m", not "30m1h". [0-9] because \d takes any script.
+# Each unit may appear once, largest first: "1h30m", not "30m1h". Uses [0-9] because \d also matches
+# non-ASCII digits.
 _DURATION = re.compile("".join(rf"(?:([0-9]+(?:\.[0-9]+)?){unit})?" for unit, _ in _UNITS))
 
 
 def parse_duration(duration: Duration) -> int:
-    """A duration in milliseconds, rounded, from text such as "30m", a number of seconds, or a
-    timedelta.
+    """Convert a duration to milliseconds.
 
-    Text is made of days `d`, hours `h`, minutes `m`, seconds `s` and milliseconds `ms`, largest
-    first: "1h30m", "1.5s", "250ms". Raises ValueError that names what is negative or nonsense.
+    Args:
+        duration: A number of seconds, a `timedelta`, or a string such as "1h30m", "1.5s" or
+            "250ms". The units are `d`, `h`, `m`, `s` and `ms`, largest first.
+
+    Returns:
+        The duration, rounded to whole milliseconds.
+
+    Raises:
+        ValueError: The duration is negative or invalid.
     """
     if isinstance(duration, str):
         match = _DURATION.fullmatch(duration)
@@ -48,30 +55,35 @@ def parse_duration(duration: Duration) -> int:
 
 
 class Clock(Protocol):
-    """What a broker asks for the time."""
+    """The interface through which a broker reads the time."""
 
     def now(self) -> int:
-        """Milliseconds since the epoch. Never goes back. Thread-safe."""
+        """Return the current time, in milliseconds since the epoch.
+
+        The time must never decrease, and the method must be thread-safe.
+        """
         ...
 
 
 class Driver(Protocol):
-    """What a `ManualClock` moves forward: a broker with its timers."""
+    """An object with timers that a `ManualClock` runs, such as a broker."""
 
     def next_deadline(self) -> int | None:
-        """When the next thing falls due, milliseconds since the epoch; None: nothing will."""
+        """Return when the next timer is due, in milliseconds since the epoch, or `None` without
+        one.
+        """
         ...
 
     def run_due(self, now: int) -> None:
-        """Run all that is due at `now`, so that `next_deadline` is later, or None."""
+        """Run all timers that are due at `now`, so that `next_deadline` becomes later or `None`."""
         ...
 
 
 def _elapsing() -> Callable[[], int]:
-    """The monotonic clock, in nanoseconds, that goes on while the machine sleeps, if there is one.
+    """Return a monotonic nanosecond clock that keeps counting during system suspend, if available.
 
-    Linux's CLOCK_MONOTONIC stands still then, and CLOCK_BOOTTIME does not. On macOS it is Python's
-    own monotonic clock that stands still, and CLOCK_MONOTONIC that does not.
+    On Linux, CLOCK_MONOTONIC stops during suspend and CLOCK_BOOTTIME does not. On macOS, Python's
+    `time.monotonic` stops and CLOCK_MONOTONIC does not.
     """
     names = {"linux": "CLOCK_BOOTTIME", "darwin": "CLOCK_MONOTONIC"}
     number = getattr(time, names.get(sys.platform, ""), None)
@@ -89,9 +101,14 @@ ELAPSING = _elapsing()
 
 
 class SystemClock:
-    """The system's time, read once and then carried on by a monotonic clock. Thread-safe.
+    """The default clock, which reads the system time once and then advances monotonically.
 
-    A wall clock that is set forward by an hour would expire an hour's worth of messages at once.
+    Changes to the wall clock therefore have no effect on a running broker. Otherwise, setting the
+    clock forward by an hour would expire an hour's worth of messages at once. Thread-safe.
+
+    Args:
+        wall: A function that returns the wall clock time, in nanoseconds since the epoch.
+        monotonic: A function that returns a monotonic time, in nanoseconds.
     """
 
     __slots__ = ("_monotonic", "_offset", "_wall")
@@ -101,24 +118,32 @@ class SystemClock:
         wall: Callable[[], int] = time.time_ns,
         monotonic: Callable[[], int] = ELAPSING,
     ) -> None:
-        """`now` reads both clocks, in nanoseconds, here, and after that only `monotonic`."""
         self._wall = wall
         self._monotonic = monotonic
         self._offset = wall() - monotonic()
 
     def now(self) -> int:
-        """Milliseconds since the epoch."""
+        """Return the current time, in milliseconds since the epoch."""
         return (self._monotonic() + self._offset) // 1_000_000
 
     def wall(self) -> int:
-        """Milliseconds since the epoch as the wall clock has them, which can be set at any time."""
+        """Return the wall clock time, in milliseconds since the epoch. Unlike `now`,
+        it can jump.
+        """
         return self._wall() // 1_000_000
 
 
 class ManualClock:
-    """A clock that stands still until `advance` moves it: time for tests. Thread-safe.
+    """A clock for tests, which only moves when `advance` is called.
 
-    Any number of brokers may share one; what falls due in them runs in the order of time.
+    The clock is thread-safe. Any number of brokers can share one, and their timers then run in
+    chronological order.
+
+    Args:
+        start: The initial time, in milliseconds since the epoch. Defaults to 2026-01-01 00:00 UTC.
+
+    Raises:
+        ValueError: `start` is negative. AMQP cannot represent times before the epoch.
     """
 
     __slots__ = (
@@ -133,53 +158,64 @@ class ManualClock:
     )
 
     def __init__(self, start: float = 1_767_225_600_000) -> None:
-        """Starts at `start`, milliseconds since the epoch (the first instant of 2026, UTC).
-
-        Raises ValueError for a time before the epoch, which AMQP has no timestamp for.
-        """
         if start < 0:
             raise ValueError(f"the clock starts at {start}: no timestamp is before 1970")
         self._now = round(start)
         self.before: list[Callable[[], object]] = []
-        """Called by each `advance` before the time moves: for what is on its way already."""
+        """Hooks that `advance` calls before it moves the time, so that work in flight
+        can finish.
+        """
         self.pauses: list[Callable[[], bool]] = []
-        """Called by `advance` at each moment at which it stops, when all that is due has run: they
-        return when others have acted on it, and say whether there was anything to act on."""
+        """Hooks that `advance` calls at each point where it stops, after the due timers have run.
+
+        Each hook blocks until clients have reacted, and returns whether there was any work to wait
+        for.
+        """
         self.drive: Callable[[], object] | None = None
-        """What the caller of `advance` wants to be called, for those who wait at `pauses`."""
+        """The `drive` argument of the running `advance` call, for use by `settle_hooks`."""
         self.followers: list[Callable[[int], object]] = []
-        """Called with the time, in milliseconds since the epoch, whenever it has moved."""
+        """Callbacks that receive the new time, in milliseconds since the epoch, whenever it
+        changes.
+        """
         self._drivers: list[Driver] = []
         self._lock = threading.Lock()
         self.advancing: int | None = None
-        """The identifier of the thread that advances just now. Read only."""
+        """The identifier of the thread that is running `advance`, if any. Read-only."""
 
     def now(self) -> int:
-        """Milliseconds since the epoch."""
+        """Return the current time, in milliseconds since the epoch."""
         return self._now
 
     def attach(self, driver: Driver) -> None:
-        """From now on `advance` also runs what falls due in `driver`."""
+        """Register a driver, so that `advance` runs its timers."""
         self._drivers.append(driver)
 
     def detach(self, driver: Driver) -> None:
-        """`advance` leaves `driver` alone from now on. One that is not attached is ignored."""
+        """Unregister a driver, if it is attached."""
         if driver in self._drivers:
             self._drivers.remove(driver)
 
     def advance(self, duration: Duration, *, drive: Callable[[], object] | None = None) -> None:
-        """Move on by `duration` ("30m", "1h30m", "1.5s", "250ms", "2d", seconds or a timedelta).
+        """Move the clock forward, and run all timers that come due on the way.
 
-        Whatever falls due on the way runs before this returns, in order, in this thread, with the
-        clock standing exactly at its deadline; equal deadlines in the order in which their
-        drivers were attached. 0 runs what is due now. The clock of a `TestBroker` also stands there
-        until consumers in other threads, or behind sockets, have handled what they got. For one
-        that runs in this very thread `drive` is called there, until that changes nothing:
-        `lambda: connection.process_data_events(0)`.
+        The timers run in order in the calling thread, each with the clock set to its exact
+        deadline. Timers with equal deadlines run in the order in which their brokers were attached.
+        The clock of a `TestBroker` also pauses at each deadline until consumers in other threads or
+        on network connections have handled their messages.
 
-        Raises ValueError for what is no duration, and RuntimeError when something that `advance`
-        runs calls it again. What a driver raises goes to the caller, and the clock stays at the
-        deadline where that happened. Two threads that advance take turns.
+        If a timer raises, the exception propagates and the clock stays at that timer's deadline.
+        Calls from several threads run one after the other.
+
+        Args:
+            duration: A number of seconds, a `timedelta`, or a string such as "30m", "1h30m",
+                "1.5s", "250ms" or "2d". 0 runs the timers that are due now.
+            drive: A function that lets a consumer in the calling thread process its messages, such
+                as `lambda: connection.process_data_events(0)`. The clock of a `TestBroker` calls it
+                at each pause until it has no further effect.
+
+        Raises:
+            ValueError: The duration is negative or invalid.
+            RuntimeError: `advance` was called from code that `advance` is running.
         """
         milliseconds = parse_duration(duration)
         if self.advancing == threading.get_ident():
@@ -197,13 +233,26 @@ class ManualClock:
                 self.advancing = self.drive = None
 
     async def advance_async(self, duration: Duration) -> None:
-        """As `advance`, in a coroutine: consumers in its event loop work meanwhile, too."""
-        import asyncio  # noqa: PLC0415 -- who has an event loop has it already
+        """Move the clock forward without blocking the event loop, so that its consumers keep
+        running.
+
+        This runs `advance` in a worker thread.
+
+        Args:
+            duration: A number of seconds, a `timedelta`, or a string such as "30m".
+
+        Raises:
+            ValueError: The duration is negative or invalid.
+        """
+        import asyncio  # noqa: PLC0415 -- an async caller has already loaded it
 
         await asyncio.to_thread(self.advance, duration)
 
     def catch_up(self) -> None:
-        """Run what is due now, and wait for nobody; a thread that advances does it by itself."""
+        """Run the timers that are due now, without waiting for clients.
+
+        Does nothing if a thread is running `advance`, which runs them anyway.
+        """
         if self._lock.acquire(blocking=False):
             try:
                 self._advance_to(self._now, ())
@@ -215,7 +264,7 @@ class ManualClock:
             waiting = list(pauses)
             for pause in waiting:
                 if pause() and len(waiting) < len(pauses) ** 2:
-                    waiting += pauses  # what it waited for may be new to the others
+                    waiting += pauses  # That work may have created work for the other hooks.
             earliest: int | None = None
             first: Driver | None = None
             for driver in tuple(self._drivers):

@@ -1,7 +1,9 @@
-"""One exception per AMQP reply code.
+"""The broker's exceptions: one for each AMQP reply code, plus storage and flow control errors.
 
-The core raises these where a rule is broken; only a protocol turns them into a `channel.close` or
-`connection.close`. `str(error)` is the explanation alone, in the words RabbitMQ uses for it.
+The broker raises an AMQP error at the point where a rule is violated, and only the protocol layer
+turns it into a `channel.close` or `connection.close`. `str(error)` is the explanation without the
+reply name, in RabbitMQ's wording.
+
 Source: AMQP 0-9-1 section 1.2 (constants) and RabbitMQ's extensions.
 """
 
@@ -43,24 +45,29 @@ __all__ = [
 
 
 class MiniBrokerError(Exception):
-    """Everything that MiniBroker raises on purpose."""
+    """The base class of all exceptions that MiniBroker defines."""
 
 
 class PublisherBlocked(MiniBrokerError):
-    """The broker took no messages for the publisher's whole timeout: the text says why.
+    """Publishing stayed blocked for the publisher's whole timeout. The message gives the reason.
 
-    Nothing was published. RabbitMQ says the same thing with `connection.blocked`.
+    The message was not published. RabbitMQ reports the same condition with `connection.blocked`.
     """
 
 
 class LogError(MiniBrokerError):
-    """The log of a broker cannot be opened, or not be written."""
+    """A broker's data directory cannot be opened or written."""
 
 
 class LogDamaged(LogError):
-    """Something in the log is not what was written: nothing is guessed at.
+    """The data directory is corrupt. The broker never guesses at the original data.
 
-    `file` is its name in the directory, `offset` where in it (bytes).
+    `LogDamaged` is an alias of this class. The arguments are available as attributes.
+
+    Args:
+        what: A description of the corruption.
+        file: The name of the corrupt file in the data directory.
+        offset: The byte offset of the corruption in that file.
     """
 
     def __init__(self, what: str, file: str, offset: int) -> None:
@@ -71,72 +78,82 @@ class LogDamaged(LogError):
 
 
 class LogVersionUnknown(LogError):
-    """The log was written by a newer version, in a format that this one does not know."""
+    """The data directory was written by a newer version, in a format that this version
+    cannot read.
+    """
 
 
 class LogLocked(LogError):
-    """Another process, or this one, has the log open already; the text names its process id."""
+    """The data directory is already open, in this or another process. The message gives its ID."""
 
     process: int | None = None
-    """That id, as far as it is known."""
+    """The ID of the process that has the directory open, if known."""
 
 
 class AMQPError(MiniBrokerError):
-    """An error with an AMQP reply code. Catch the subclasses, or this for any of them."""
+    """The base class of all errors that have an AMQP reply code."""
 
     reply_code: ClassVar[int] = 0
     reply_name: ClassVar[str] = ""
 
     @property
     def reply_text(self) -> str:
-        """What goes on the wire: `NAME - explanation`, cut to 255 bytes of UTF-8."""
+        """The reply text that is sent to clients: `NAME - explanation`, cut to 255
+        bytes of UTF-8.
+        """
         text = f"{self.reply_name} - {self}"
         return text.encode()[:255].decode(errors="ignore")
 
     @property
     def log_text(self) -> str:
-        """`reply_text`, and what was noted about the error, which clients are not told."""
+        """The reply text followed by the exception's notes, which are logged but not sent to
+        clients.
+        """
         return "; ".join((self.reply_text, *getattr(self, "__notes__", ())))
 
 
 class ChannelException(AMQPError):
-    """A soft error: the channel that caused it is closed, its connection lives on."""
+    """An AMQP soft error, which closes the channel but leaves the connection open."""
 
 
 class ConnectionException(AMQPError):
-    """A hard error: the connection that caused it is closed."""
+    """An AMQP hard error, which closes the connection."""
 
 
 class ContentTooLarge(ChannelException):
-    """311: the content is larger than the other side takes."""
+    """311: the message is larger than the peer accepts."""
 
     reply_code = 311
     reply_name = "CONTENT_TOO_LARGE"
 
 
 class NoRoute(ChannelException):
-    """312: a mandatory message that no queue takes."""
+    """312: a mandatory message could not be routed to any queue."""
 
     reply_code = 312
     reply_name = "NO_ROUTE"
 
 
 class NoConsumers(ChannelException):
-    """313: an immediate message that no consumer takes (RabbitMQ never sends it)."""
+    """313: an immediate message had no consumer. RabbitMQ never sends this code."""
 
     reply_code = 313
     reply_name = "NO_CONSUMERS"
 
 
 class AccessRefused(ChannelException):
-    """403: reserved names, exclusive consumers, internal exchanges, missing permissions."""
+    """403: access to a resource is denied.
+
+    The cause is a missing permission, a reserved name, an exclusive consumer or an internal
+    exchange.
+    """
 
     reply_code = 403
     reply_name = "ACCESS_REFUSED"
 
 
 class NotFound(ChannelException):
-    """404: no such queue, exchange or virtual host."""
+    """404: the queue, exchange or virtual host does not exist."""
 
     reply_code = 404
     reply_name = "NOT_FOUND"
@@ -150,95 +167,103 @@ class ResourceLocked(ChannelException):
 
 
 class PreconditionFailed(ChannelException):
-    """406: inequivalent or invalid arguments, unknown delivery tags, limits that are reached."""
+    """406: an argument is invalid or inequivalent, a delivery tag is unknown, or a limit is
+    reached.
+    """
 
     reply_code = 406
     reply_name = "PRECONDITION_FAILED"
 
 
 class PublisherRefused(PublisherBlocked, PreconditionFailed):
-    """406: nothing can be published, and waiting does not help: the text says why.
+    """406: publishing is impossible and waiting would not help. The message gives the reason.
 
-    In process a PublisherBlocked that comes at once, over a socket the end of the channel.
+    In process, this is a `PublisherBlocked` that is raised immediately. Over the network, it closes
+    the channel.
     """
 
 
 class ConnectionForced(ConnectionException):
-    """320: an operator or the broker's end closed the connection."""
+    """320: the connection was closed by an operator or by a broker shutdown."""
 
     reply_code = 320
     reply_name = "CONNECTION_FORCED"
 
 
 class InvalidPath(ConnectionException):
-    """402: an unknown virtual host (RabbitMQ says 530 instead)."""
+    """402: the virtual host does not exist. RabbitMQ uses 530 instead."""
 
     reply_code = 402
     reply_name = "INVALID_PATH"
 
 
 class FrameInvalid(ConnectionException):
-    """501: a frame that cannot be read."""
+    """501: a frame is malformed."""
 
     reply_code = 501
     reply_name = "FRAME_ERROR"
 
 
 class SyntaxInvalid(ConnectionException):
-    """502: a method whose fields cannot be read."""
+    """502: a method's fields cannot be decoded."""
 
     reply_code = 502
     reply_name = "SYNTAX_ERROR"
 
 
 class CommandInvalid(ConnectionException):
-    """503: a command that does not exist or may not come now."""
+    """503: a command is unknown or is not allowed in the current state."""
 
     reply_code = 503
     reply_name = "COMMAND_INVALID"
 
 
 class ChannelInvalid(ConnectionException):
-    """504: a method on a channel that is not open, or opening one that is."""
+    """504: a method was sent on a channel that is not open, or an open channel was opened again."""
 
     reply_code = 504
     reply_name = "CHANNEL_ERROR"
 
 
 class UnexpectedFrame(ConnectionException):
-    """505: a frame that may not come here."""
+    """505: a frame arrived out of sequence."""
 
     reply_code = 505
     reply_name = "UNEXPECTED_FRAME"
 
 
 class ResourceError(ConnectionException):
-    """506: the broker has run out of something."""
+    """506: the broker has run out of a resource."""
 
     reply_code = 506
     reply_name = "RESOURCE_ERROR"
 
 
 class NotAllowed(ConnectionException):
-    """530: forbidden by a rule that no permission changes."""
+    """530: the operation is prohibited, regardless of the user's permissions."""
 
     reply_code = 530
     reply_name = "NOT_ALLOWED"
 
 
 class NotImplementedByBroker(ConnectionException):
-    """540: a part of AMQP that RabbitMQ does not have, such as `immediate`."""
+    """540: the client used an AMQP feature that RabbitMQ does not implement, such as
+    `immediate`.
+    """
 
     reply_code = 540
     reply_name = "NOT_IMPLEMENTED"
 
 
 class InternalError(ConnectionException):
-    """541: the broker itself failed, or a feature is denied by its profile."""
+    """541: the broker failed internally, or its profile denies a feature."""
 
     reply_code = 541
     reply_name = "INTERNAL_ERROR"
 
 
 class BrokerElsewhere(InternalError):
-    """The broker is in the process that this one was forked from; the text says what to do."""
+    """The broker was used in a forked child, but belongs to the parent process.
+
+    The message explains the alternatives.
+    """

@@ -1,7 +1,8 @@
-"""What a broker tells a connection besides deliveries.
+"""The events that a broker sends to a connection, other than deliveries.
 
-Each lies in the connection's outbox, in order with the deliveries, until the connection drains
-it. Events never change; they are not frozen because frozen ones take four times as long to make.
+Events wait in the connection's delivery queue, in order with the deliveries, until the connection
+drains them. Treat them as immutable. They are not frozen dataclasses, because these take four times
+as long to create.
 """
 
 from __future__ import annotations
@@ -20,34 +21,36 @@ __all__ = ["Blocked", "Cancelled", "ChannelClosed", "Confirmed", "Returned", "Un
 
 @dataclass(slots=True)
 class Returned:
-    """`basic.return`: a mandatory message that no queue took, back to its publisher."""
+    """`basic.return`: a mandatory message was unroutable and is returned to its publisher."""
 
     channel: Channel
     message: Message
     reply_code: int
-    """312 (NO_ROUTE): RabbitMQ has no other."""
+    """Always 312 (`NO_ROUTE`), as in RabbitMQ."""
     reply_text: str
 
 
 @dataclass(slots=True)
 class Confirmed:
-    """`basic.ack` or `basic.nack` to a publisher: the broker took a message over, or did not.
+    """A publisher confirm: `basic.ack` if the broker accepted the message, `basic.nack` if not.
 
-    In confirm mode a mandatory message that no queue took is returned before this comes.
+    An unroutable mandatory message is returned before it is confirmed.
     """
 
     channel: Channel
     tag: int
-    """Publish sequence number: 1 for the channel's first message after `confirm_select`."""
+    """The publish sequence number, which starts at 1 after `confirm_select`."""
     multiple: bool
-    """Whether all up to and including `tag` that are outstanding are meant."""
+    """Whether the confirm covers all outstanding messages up to and including `tag`."""
     ok: bool
-    """False for a nack: a queue that rejects publishes was full."""
+    """False for a nack: a queue with `reject-publish` overflow was full, or the commit failed."""
 
 
 @dataclass(slots=True)
 class Cancelled:
-    """`basic.cancel` to a client: the broker ended a consumer, as when its queue is deleted."""
+    """`basic.cancel`: the broker cancelled a consumer, for example because its queue
+    was deleted.
+    """
 
     channel: Channel
     consumer_tag: str
@@ -55,21 +58,21 @@ class Cancelled:
 
 @dataclass(slots=True)
 class ChannelClosed:
-    """`channel.close` to a client: the broker closed a channel by itself."""
+    """`channel.close`: the broker closed a channel on its own initiative."""
 
     channel: Channel
     error: AMQPError
-    """Why, such as PreconditionFailed for an ack that did not come in time."""
+    """The reason, such as `PreconditionFailed` after a consumer timeout."""
 
 
 @dataclass(slots=True)
 class Blocked:
-    """`connection.blocked`: the broker is short of memory, publishing has to wait."""
+    """`connection.blocked`: publishers are blocked by a memory or disk alarm."""
 
     reason: str
-    """RabbitMQ's words, such as "low on memory"."""
+    """The reason in RabbitMQ's wording, such as "low on memory"."""
 
 
 @dataclass(slots=True)
 class Unblocked:
-    """`connection.unblocked`: publishing goes on."""
+    """`connection.unblocked`: publishing can resume."""

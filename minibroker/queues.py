@@ -1,4 +1,4 @@
-"""The kinds of queues, for programs: they are in `model.queues`."""
+"""The public import path of the queue types, which are defined in `model.queues`."""
 
-from .model.queues import *  # noqa: F403 -- all of them
-from .model.queues import __all__  # noqa: F401 -- for the line above
+from .model.queues import *  # noqa: F403 -- re-exports the whole module
+from .model.queues import __all__  # noqa: F401 -- re-exports the list of names

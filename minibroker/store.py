@@ -1,4 +1,4 @@
-"""The files of the log, for programs that have them fail: they are in `storage.segments`."""
+"""The public import path of `storage.segments.filesystem`, for tests that inject disk failures."""
 
 import sys
 

@@ -1,4 +1,4 @@
-"""The version of this package, as it is announced and shown."""
+"""The package version, which the server announces and the command line prints."""
 
 from __future__ import annotations
 
