@@ -1,1 +1,1 @@
-"""The rules of AMQP: virtual hosts, exchanges, queues, channels. No I/O, no clock, no threads."""
+"""The AMQP model: virtual hosts, exchanges, queues and channels, without I/O, clock or threads."""

@@ -1,7 +1,7 @@
-"""What one connection may do.
+"""Permissions and per-connection access checks.
 
-Source: RabbitMQ documentation, "Access Control"; `rabbit_access_control` and
-`rabbit_auth_backend_internal` for the texts and how patterns match (118 to 120).
+Source: RabbitMQ documentation, "Access Control". Error texts and pattern matching follow
+`rabbit_access_control` and `rabbit_auth_backend_internal` (semantics.md 118 to 120).
 """
 
 from __future__ import annotations
@@ -18,30 +18,38 @@ Verb: TypeAlias = Literal["configure", "write", "read"]
 Kind: TypeAlias = Literal["queue", "exchange"]
 
 MEMO_SIZE = 4096
-"""Names that an `Access` remembers as allowed before it starts again."""
+"""Maximum number of successful checks that an `Access` caches. A full cache is cleared."""
 
 
 def _compiled(what: str, pattern: str) -> re.Pattern[str]:
     try:
-        return re.compile(pattern or "^$")  # an empty pattern matches nothing that has a name
+        return re.compile(pattern or "^$")  # an empty pattern matches no non-empty name
     except re.error as error:
         raise ValueError(f"{what} permission {pattern!r} is no pattern: {error}") from None
 
 
 @dataclass(slots=True, eq=False)
 class Permissions:
-    """What a user may do in a virtual host: one regular expression per verb. Unchanging.
+    """A user's permissions in one virtual host: one regular expression per operation.
 
-    A pattern matches anywhere in a name, the empty one matches nothing. Raises ValueError that
-    names a pattern that is no regular expression.
+    A pattern may match anywhere in a name. An empty pattern matches no name. Treat instances as
+    immutable.
+
+    Args:
+        configure: Pattern for queues and exchanges that the user may declare and delete.
+        write: Pattern for names that the user may publish to, or bind as a destination.
+        read: Pattern for names that the user may consume from, or bind as a source.
+
+    Raises:
+        ValueError: A pattern is not a valid regular expression.
     """
 
     configure: str
-    """Names that may be declared and deleted."""
+    """Pattern for queues and exchanges that the user may declare and delete."""
     write: str
-    """Names that may be published to, and bound as a destination."""
+    """Pattern for names that the user may publish to, or bind as a destination."""
     read: str
-    """Names that may be consumed from, and bound as a source."""
+    """Pattern for names that the user may consume from, or bind as a source."""
     _patterns: dict[Verb, re.Pattern[str]] = field(init=False, repr=False)
 
     def __post_init__(self) -> None:
@@ -52,31 +60,55 @@ class Permissions:
         }
 
     def allows(self, verb: Verb, name: str) -> bool:
-        """Whether the pattern for `verb` matches `name`."""
+        """Check a queue or exchange name against one of the three patterns.
+
+        Args:
+            verb: The pattern to use: `"configure"`, `"write"` or `"read"`.
+            name: The name of the queue or exchange.
+
+        Returns:
+            `True` if the pattern matches the name.
+        """
         return self._patterns[verb].search(name) is not None
 
 
 @dataclass(slots=True, eq=False)
 class TopicPermissions:
-    """Which routing keys a user may use with one topic exchange. Unchanging.
+    """The routing keys that a user may use with one topic exchange.
 
-    In a pattern `{username}`, `{vhost}` and `{client_id}` stand for the connection's own; they
-    are taken literally, whatever characters are in them. Raises ValueError that names a pattern
-    that is no regular expression.
+    In a pattern, `{username}`, `{vhost}` and `{client_id}` expand to the connection's values. The
+    values are escaped, so they always match literally. Treat instances as immutable.
+
+    Args:
+        exchange: The name of the topic exchange.
+        write: Pattern for routing keys that the user may publish with.
+        read: Pattern for binding keys that the user may bind with.
+
+    Raises:
+        ValueError: A pattern is not a valid regular expression.
     """
 
     exchange: str
     write: str
-    """Routing keys of messages that may be published."""
+    """Pattern for routing keys that the user may publish with."""
     read: str
-    """Binding keys that may be bound."""
+    """Pattern for binding keys that the user may bind with."""
 
     def __post_init__(self) -> None:
         for verb, pattern in (("write", self.write), ("read", self.read)):
             _compiled(f"topic {verb}", _expanded(pattern, {}))
 
     def allows(self, verb: Verb, routing_key: str, variables: dict[str, str]) -> bool:
-        """Whether the pattern for `verb` matches `routing_key`, after expansion."""
+        """Check a routing key against the write or read pattern.
+
+        Args:
+            verb: The pattern to use: `"write"` or `"read"`.
+            routing_key: The routing key or binding key.
+            variables: Values for `username`, `vhost` and `client_id` in the pattern.
+
+        Returns:
+            `True` if the expanded pattern matches the key.
+        """
         pattern = self.write if verb == "write" else self.read
         expanded = _expanded(pattern, variables)
         return _compiled(f"topic {verb}", expanded).search(routing_key) is not None
@@ -89,10 +121,10 @@ def _expanded(pattern: str, variables: dict[str, str]) -> str:
 
 
 class Access:
-    """What a user may do in a virtual host, as one connection sees it. Not thread-safe.
+    """The access checks of one connection, for one user in one virtual host. Not thread-safe.
 
-    Whoever changes permissions makes a new one. What was allowed is remembered, so that a check
-    costs a lookup; `restricted` is all that publishing reads where there are no permissions.
+    When permissions change, the connection gets a new instance. Successful checks are cached, so a
+    repeated check costs one lookup. On a broker without users, publishing only reads `restricted`.
     """
 
     def __init__(
@@ -105,11 +137,11 @@ class Access:
         client_id: str | None = None,
     ) -> None:
         self.restricted = True
-        """False only for `UNRESTRICTED`: everything is allowed."""
+        """Whether permissions apply. False only for `UNRESTRICTED`."""
         self.user = user
         self.vhost = vhost
         self.permissions = permissions
-        """None: no permission in this virtual host at all."""
+        """The user's permissions, or None if the user has none in this virtual host."""
         self.topics = {topic.exchange: topic for topic in topics}
         self._profile = profile
         self._variables = {"username": user, "vhost": vhost}
@@ -118,18 +150,18 @@ class Access:
         self._allowed: set[tuple[str, ...]] = set()
 
     def check(self, verb: Verb, kind: Kind, name: str) -> None:
-        """Refuse what may not be done. Raises AccessRefused.
+        """Raise `AccessRefused` unless the user has the permission `verb` on a queue or exchange.
 
-        `configure`: declaring and deleting. `write`: publishing, and being bound as a destination.
-        `read`: consuming, getting, purging, and being bound as a source.
+        `configure` covers declaring and deleting. `write` covers publishing and binding as a
+        destination. `read` covers consuming, `basic.get`, purging and binding as a source.
         """
         if not self.allows(verb, name):
             raise self._refused(verb, f"{kind} '{name or 'amq.default'}'")
 
     def check_passive(self, kind: Kind, name: str) -> None:
-        """Declaring passively, which in newer profiles needs any of the three permissions (120).
+        """Raise `AccessRefused` if the user may not declare a queue or exchange passively.
 
-        Raises AccessRefused.
+        Newer profiles require any one of the three permissions (semantics.md 120).
         """
         if not self._profile.passive_declare_needs_permission:
             return
@@ -138,9 +170,10 @@ class Access:
             raise noted(error, lambda other: not other.passive_declare_needs_permission)
 
     def check_topic(self, verb: Verb, exchange: str, routing_key: str) -> None:
-        """Publishing to ("write") or binding from ("read") a topic exchange (119).
+        """Raise `AccessRefused` unless the topic permissions allow a routing key.
 
-        An exchange without topic permissions takes every routing key. Raises AccessRefused.
+        `verb` is "write" for publishing and "read" for binding. An exchange without topic
+        permissions accepts every key (semantics.md 119).
         """
         topic = self.topics.get(exchange)
         if topic is None or ("topic", verb, exchange, routing_key) in self._allowed:
@@ -150,10 +183,10 @@ class Access:
         self._remember("topic", verb, exchange, routing_key)
 
     def allows(self, verb: Verb, name: str) -> bool:
-        """Whether something may be done with a queue or an exchange."""
+        """Return whether the user has the permission `verb` on a queue or exchange."""
         if not self.restricted or (verb, name) in self._allowed:
             return True
-        # The default exchange, and only it, has no name (118).
+        # Only the default exchange has an empty name (semantics.md 118).
         if self.permissions is None or not self.permissions.allows(verb, name or "amq.default"):
             return False
         self._remember(verb, name)
@@ -172,5 +205,5 @@ class Access:
 
 
 UNRESTRICTED = Access("", "", get_profile(), None)
-"""The access of a connection whose broker has no users."""
+"""Access without any checks, for connections to a broker that has no users."""
 UNRESTRICTED.restricted = False

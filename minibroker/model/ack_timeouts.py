@@ -1,8 +1,9 @@
-"""How long deliveries of one channel have been unacked, without a time stamp on each.
+"""Delivery acknowledgement timeouts, tracked without a timestamp per delivery.
 
-Every so often the channel notes the time and its last delivery tag: all tags up to there are at
-least that old. A note costs nothing per message, where a time stamp would cost 100 ns each.
-RabbitMQ checks at intervals as well (RabbitMQ documentation, "Delivery Acknowledgement Timeout").
+A channel periodically samples the time and its last delivery tag. All tags up to that one are at
+least as old as the sample. Sampling costs nothing per message, whereas a timestamp would cost 100
+ns each. RabbitMQ also checks periodically (RabbitMQ documentation, "Delivery Acknowledgement
+Timeout").
 """
 
 from __future__ import annotations
@@ -14,16 +15,16 @@ from .queues import BaseQueue, Consumer, Entry
 from .timers import Timer, Timers
 
 CHECKS = 30
-"""How often a delivery is looked at within its timeout: it may overstay by a thirtieth."""
+"""Number of checks per timeout period. A timeout may therefore fire up to 1/30 late."""
 
 
 def timeout_of(queue: BaseQueue, consumer: Consumer | None) -> int | None:
-    """Milliseconds that a delivery may stay unacked; None for ever."""
+    """Return how long a delivery may stay unacked, in milliseconds, or None for no limit."""
     profile = queue.vhost.profile
     if profile.consumer_timeout_cancels and queue.kind != "quorum":
         return None
     if consumer is not None and consumer.credited and not profile.consumer_timeout_cancels:
-        return None  # channels keep the time, and a session of AMQP 1.0 is none
+        return None  # channels enforce the timeout, and an AMQP 1.0 session is not a channel
     if consumer is not None and consumer.settings.timeout is not None:
         return consumer.settings.timeout
     own = queue.settings.consumer_timeout
@@ -31,30 +32,30 @@ def timeout_of(queue: BaseQueue, consumer: Consumer | None) -> int | None:
 
 
 class AckTimeouts:
-    """One channel's notes of a time and the last tag then, and the timer that checks them."""
+    """One channel's (time, last delivery tag) samples and the timer that checks them."""
 
     def __init__(self) -> None:
         self.notes: deque[tuple[int, int]] = deque()
         self.step = 0
         self.timer: Timer | None = None
         self.expected: int | None = None
-        """The shortest timeout of deliveries to come, which may be below those that are watched."""
+        """The shortest timeout of upcoming deliveries, which may be below that of tracked ones."""
         self._due = 0
 
     @property
     def running(self) -> bool:
-        """Whether somebody looks at the deliveries every so often."""
+        """Whether periodic checks are active."""
         return bool(self.notes)
 
     def expect(self, timeout: int | None) -> None:
-        """A delivery with this timeout may come."""
+        """Record that a future delivery may have this timeout."""
         if timeout is not None and (self.expected is None or timeout < self.expected):
             self.expected = timeout
 
     def watch(
         self, timers: Timers, now: int, last_tag: int, timeout: int, check: Callable[[int], None]
     ) -> None:
-        """An entry with this timeout was handed out just now; `check` is called in steps."""
+        """Start periodic calls of `check` for a new delivery, or shorten their interval."""
         if self.timer is None:
             self.timer = timers.new(check)
         step = max(timeout // CHECKS, 1)
@@ -68,7 +69,7 @@ class AckTimeouts:
     def overdue(
         self, now: int, unacked: dict[int, Entry], timeout_of: Callable[[Entry], int | None]
     ) -> tuple[Entry, int] | None:
-        """A delivery that is unacked for longer than its timeout, and that timeout."""
+        """Return the first delivery that exceeded its timeout, with that timeout, or None."""
         notes = iter(self.notes)
         note = next(notes, None)
         for tag, entry in unacked.items():
@@ -82,7 +83,7 @@ class AckTimeouts:
         return None
 
     def note(self, now: int, last_tag: int, first_unacked: int) -> None:
-        """Nothing is overdue: remember the time, and look again after a step."""
+        """Sample the time and last tag, drop obsolete samples and schedule the next check."""
         while self.notes and self.notes[0][1] < first_unacked:
             self.notes.popleft()
         if not self.notes or self.notes[-1][1] < last_tag:
@@ -95,16 +96,17 @@ class AckTimeouts:
         self.timer.set(due)
 
     def pass_over(self, now: int) -> None:
-        """Do not count the time since a look was due, if another would have been due meanwhile.
+        """Exclude the current check's delay from delivery ages if it exceeds one interval.
 
-        The machine slept, or the process was stopped, and so were its consumers.
+        Such a delay means that the machine was suspended or the process was stopped, and the
+        consumers with it.
         """
         late = now - self._due
         if late > self.step:
             self.notes = deque((time + late, tag) for time, tag in self.notes)
 
     def stop(self) -> None:
-        """Nothing is unacked, or the channel is closed."""
+        """Stop the periodic checks, because no delivery is unacked or the channel is closed."""
         self.notes.clear()
         if self.timer is not None:
             self.timer.clear()

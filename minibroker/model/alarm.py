@@ -1,4 +1,4 @@
-"""The memory alarm: counts what the queues hold, and says when that is too much.
+"""The memory alarm: tracks the memory used by queues against a limit.
 
 Source: RabbitMQ documentation, "Memory and Disk Alarms".
 """
@@ -15,16 +15,16 @@ if TYPE_CHECKING:
     from .queues import Entry
 
 ENTRY_BYTES = 400
-"""What an entry counts besides its body: message, properties, place (measured by the bench)."""
+"""Measured overhead per entry besides the body: the message, its properties and the entry."""
 
 
 @dataclass(slots=True, eq=False, repr=False)
 class Alarm:
-    """Bytes held by all queues of a broker, against a limit.
+    """A queue listener that tracks the bytes held by all queues of a broker.
 
-    A body counts once, in however many queues it lies. The alarm goes off above `limit`, and is
-    over at or below it; `changed` is called with the new state. Raises ValueError for a limit
-    below 0.
+    A body counts once, however many queues hold the message. The alarm is raised above `limit` and
+    cleared at or below it, and `on_change` is called with the new state. A negative limit raises
+    `ValueError`.
     """
 
     limit: int
@@ -32,14 +32,14 @@ class Alarm:
     used: int = 0
     on: bool = False
     places: dict[Message, int] = field(default_factory=dict)
-    """In how many queues each message lies, by identity."""
+    """The number of queues that hold each message, keyed by identity."""
 
     def __post_init__(self) -> None:
         if self.limit < 0:
             raise ValueError(f"memory_limit must not be negative: {self.limit}")
 
     def entered(self, entry: Entry) -> None:
-        """A queue took an entry."""
+        """Count a new entry, and raise the alarm if the limit is now exceeded."""
         message = entry.message
         places = self.places.get(message, 0)
         self.places[message] = places + 1
@@ -49,10 +49,10 @@ class Alarm:
             self.changed(True)
 
     def handed(self, entry: Entry) -> None:
-        """A consumer has it; it still takes its room."""
+        """Do nothing: an unacked entry still uses memory."""
 
     def left(self, entry: Entry) -> None:
-        """A queue is done with an entry."""
+        """Stop counting an entry, and clear the alarm if usage is within the limit again."""
         message = entry.queue.original(entry)
         places = self.places[message] - 1
         if places:

@@ -1,7 +1,8 @@
-"""One broker without its threads, clock and disk: its virtual hosts, and the rules across them.
+"""The root of the model: all virtual hosts of a broker and the rules that span them.
 
-It admits connections, deletes virtual hosts, and tells all connections when publishers have to
-wait. `Broker` puts the threads and the log around one; a client of another system has one alone.
+`BrokerModel` admits connections, deletes virtual hosts, and notifies connections when publishers
+are blocked. `Broker` adds threads, a clock and storage to it. The client uses it without them for
+backends such as Redis and SQS.
 """
 
 from __future__ import annotations
@@ -37,24 +38,27 @@ if TYPE_CHECKING:
 
 
 class BrokerModel:
-    """The virtual hosts and users of one broker. Not thread-safe: whoever calls holds `guard`.
+    """The virtual hosts and users of one broker. Not thread-safe: callers must hold `lock`.
 
     Args:
-        now: gives milliseconds since the epoch; by it everything falls due.
-        unique: gives a name that nobody can guess.
-        guard: the lock; None where one thread alone uses it.
-        profile: which RabbitMQ version clients see.
-        timers: where deadlines are set; None: in timers of its own.
-        wall: gives the time of the wall clock, where that is another one than `now`.
-        most: entries that a queue looks at in one go; the rest is due at once, as a timer.
-        memory_limit: bytes that the queues may hold; above it publishers wait.
-        waiting: a condition of `guard`, on which they wait; None: nobody does.
-        blocked_timeout: seconds that they wait; None: for ever.
-        wait_for_guard: how a publish, a get or an ack takes the lock when another thread has it.
-        failed: is told what failed that serves everybody, and why: it goes on.
+        now: Returns the time in milliseconds since the epoch. All deadlines use this clock.
+        unique_name: Returns an unguessable name, for example for a server-named queue.
+        lock: The broker lock. None if only one thread uses the model.
+        profile: The RabbitMQ version to emulate.
+        timers: The collection that holds the deadlines. None creates a new one.
+        wall_clock: Returns the wall-clock time, if that differs from `now`.
+        work_batch_size: Maximum number of entries that a queue processes at a time. The remainder
+            is deferred to a timer that is due immediately.
+        memory_limit: Bytes that the queues may hold before publishers are blocked.
+        unblocked: A condition variable on `lock` that blocked publishers wait on. If None,
+            publishers never wait.
+        blocked_timeout: How long blocked publishers wait, in seconds. None waits indefinitely.
+        wait_for_lock: Acquires the lock for a publish, get or ack when it is contended.
+        on_error: Called with a description and the exception when a shared task fails. The broker
+            continues.
     """
 
-    def __init__(  # noqa: PLR0913 -- all that the model is given from outside
+    def __init__(  # noqa: PLR0913 -- every dependency of the model is injected
         self,
         now: Callable[[], int],
         unique: Callable[[], str],
@@ -80,55 +84,56 @@ class BrokerModel:
         self.wait_for_guard = wait_for_guard
         self.failed = failed
         self.elsewhere = False
-        """Whether it is in the process that this one was forked from: closing does nothing."""
+        """Whether this is a forked child's copy of the parent's broker. Closing is then a no-op."""
 
         self.vhosts: dict[str, VHost] = {}
         self.users = Users()
         self.limits = Limits()
-        """How many there may be in all virtual hosts together."""
+        """Limits across all virtual hosts."""
         self.default_queue_type: str | None = None
-        """That of virtual hosts that name none."""
+        """The default queue type for virtual hosts that do not set one."""
         self.parameters: Parameters = {}
         self.journal: Journal | None = None
-        """Who keeps what has to outlive the process, once a log is open."""
+        """The journal that persists durable state, once a data directory is open."""
         self.watcher: Watcher | None = None
-        """Who wants to know what becomes of every message."""
+        """The observer that is notified of every step of every message, if any."""
         self.commits = Commits(self.timers, now)
         self.publish_batch = PublishBatch()
 
         self.gate = Gate(self._tell_connections, failed, waiting, blocked_timeout, self._make_room)
         self.alarm = None if memory_limit is None else Alarm(memory_limit, self._memory_changed)
         self._told: str | None = None
-        """What connections were told last of the gate."""
+        """The blocked reason last sent to connections. None means unblocked."""
         self._quiet = 0
-        """Until when they are not told to wait."""
+        """The time before which no further `connection.blocked` is sent."""
         self._tell_later = self.timers.new(lambda _: self._tell_connections(self.gate.words))
 
         self.numbers = count(1)
-        """Those of connections."""
+        """The source of connection numbers."""
         self.churn = Churn()
         self.deaths: Counter[tuple[str, str, str | None]] = Counter()
-        """Messages that queues gave up: the kind of the queue, the reason, and the strategy of
-        dead-lettering, None without a dead-letter exchange."""
+        """Dropped and dead-lettered messages, counted by queue type, reason and dead-letter
+        strategy. The strategy is None for a queue without a dead-letter exchange.
+        """
         self.sizes = [0] * (len(SIZES) + 2)
-        """Of the bodies that came over sockets: see `count_size`."""
+        """Histogram of the body sizes received over TCP; see `count_size`."""
 
-    # -- virtual hosts
+    # -- Virtual hosts
 
     def vhost(self, name: str) -> VHost:
-        """The virtual host of that name. Raises KeyError that names it."""
+        """Return the named virtual host, or raise `KeyError`."""
         try:
             return self.vhosts[name]
         except KeyError:
             raise KeyError(f"no vhost {name!r}") from None
 
     def add_vhost(self, name: str) -> VHost:
-        """Make an empty virtual host, in place of one of that name."""
+        """Create an empty virtual host, replacing any existing one of that name."""
         vhost = self.vhosts[name] = VHost(name, self)
         return vhost
 
     def remove_vhost(self, vhost: VHost, gone: ConnectionForced) -> None:
-        """Delete a virtual host with all that is in it; its connections are told `gone`."""
+        """Delete a virtual host and its contents, and close its connections with `error`."""
         self.close_connections(vhost.connections, gone)
         for queue in list(vhost.queues.values()):
             vhost.remove_queue(queue)
@@ -141,10 +146,14 @@ class BrokerModel:
             user.permissions.pop(vhost.name, None)
             user.topics.pop(vhost.name, None)
 
-    # -- connections
+    # -- Connections
 
     def admit(self, name: str, user: str, client_id: str | None = None) -> tuple[VHost, Access]:
-        """Where a new connection of a user goes, and what it may do there. Raises NotAllowed."""
+        """Check a new connection and return its virtual host and access checks.
+
+        Raises `NotAllowed` if the virtual host does not exist, the user has no access to it, or a
+        connection limit is reached.
+        """
         vhost = self.vhosts.get(name)
         if vhost is None:
             raise NotAllowed(f"vhost {name} not found")
@@ -153,15 +162,16 @@ class BrokerModel:
         return vhost, access
 
     def connections(self) -> Iterator[Connection]:
-        """Those of all virtual hosts."""
+        """Iterate over the connections of all virtual hosts."""
         for vhost in self.vhosts.values():
             yield from vhost.connections
 
     def stop_deliveries(self, connections: Iterable[Connection]) -> list[Connection]:
-        """Deliver no more to connections that are to end together, and list them. Takes the lock.
+        """Stop deliveries to connections that are about to close together, and return them.
 
-        Else each gets what those before it give back: a quorum queue would count every time, and
-        what needs no ack would be lost.
+        Otherwise each connection would receive the messages requeued by the previous one: a quorum
+        queue would count every such delivery, and auto-ack consumers would lose the messages.
+        Acquires the lock.
         """
         with self.guard:
             ending = list(connections)
@@ -170,14 +180,14 @@ class BrokerModel:
         return ending
 
     def close_connections(self, connections: Iterable[Connection], error: AMQPError) -> None:
-        """Close several connections together; their clients are told `error`."""
+        """Close several connections together, reporting `error` to their clients."""
         for connection in self.stop_deliveries(connections):
             connection.close(error)
 
     def leave_to_parent(self, guard: ParentsGuard) -> None:
-        """In a forked child: nothing here works any more, and every call says so.
+        """Disable the model in a forked child, so that every call raises `BrokerElsewhere`.
 
-        What lies in outboxes is delivered by the parent.
+        Pending deliveries are discarded, because the parent process delivers them.
         """
         self.elsewhere = True
         self.guard = guard
@@ -186,7 +196,7 @@ class BrokerModel:
         for connection in self.connections():
             connection.leave_to_parent(guard)
 
-    # -- publishers that have to wait
+    # -- Flow control
 
     def _memory_changed(self, on: bool) -> None:
         alarm = self.alarm
@@ -196,7 +206,7 @@ class BrokerModel:
                 MEMORY, lambda: f"the queues hold {alarm.used} bytes, the limit is {alarm.limit}"
             )
             if self.journal is not None:
-                self.journal.committer.has_work()  # a sync may make room
+                self.journal.committer.has_work()  # a commit may free memory
         else:
             self.gate.open(MEMORY)
 
@@ -205,7 +215,10 @@ class BrokerModel:
             self.journal.committer.make_room()
 
     def _tell_connections(self, words: str | None) -> None:
-        """Why publishers wait, None for nothing any more; at most as often as RabbitMQ says it."""
+        """Send `Blocked(reason)` to all connections, or `Unblocked` if `reason` is None.
+
+        Notifications are rate-limited to RabbitMQ's frequency; see `QUIET_PERIOD`.
+        """
         self._tell_later.clear()
         if words == self._told:
             return

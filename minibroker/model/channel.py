@@ -1,4 +1,4 @@
-"""One channel of a connection: what an AMQP client can ask for, without the wire."""
+"""The broker side of an AMQP channel, independent of any wire protocol."""
 
 from __future__ import annotations
 
@@ -47,14 +47,14 @@ if TYPE_CHECKING:
     from .connection import Connection
 
 GENERATED = "amq.gen-"
-"""What the names begin with that the broker gives to queues."""
+"""The prefix of server-named queues."""
 
 _place = attrgetter("place")
 _queue = attrgetter("queue")
 
 
 class DeclareOk(NamedTuple):
-    """What declaring a queue answers: its name, its ready entries, its consumers."""
+    """The result of `declare_queue`: the queue's name, ready message count and consumer count."""
 
     queue: str
     message_count: int
@@ -62,19 +62,39 @@ class DeclareOk(NamedTuple):
 
 
 class GetOk(NamedTuple):
-    """What `get` answers: an entry, and how many are ready behind it."""
+    """The result of `get`: an entry and the number of messages that are still ready."""
 
     entry: Entry
     message_count: int
 
 
 class Channel:
-    """One channel of a connection. Thread-safe: every call takes the broker's lock.
+    """An AMQP channel on the broker, with one method per AMQP operation.
 
-    An error leaves the channel as it was; whoever speaks for the client closes it, as AMQP wants.
+    Open one with `connection.channel()`. Channels are thread-safe: every call acquires the broker
+    lock. An error leaves the channel open and unchanged. Closing it, as AMQP requires, is up to the
+    server or transport that acts for the client. On a closed channel, operations raise
+    `ChannelInvalid`.
+
+    Args:
+        connection: The connection that owns the channel.
+        number: The channel number within the connection.
+
+    Example:
+        ```python
+        from minibroker import Broker
+
+        with Broker() as broker:
+            channel = broker.connect().channel()
+            channel.declare_queue("jobs")
+            channel.publish("", "jobs", b"hello")
+            entry, _ = channel.get("jobs")
+            channel.ack(entry.tag)
+            assert entry.message.body == b"hello"
+        ```
     """
 
-    # A dict would have more than 30 names: then publish, deliver and ack take 9 % longer.
+    # An instance dict with more than 30 keys would slow publish, deliver and ack by 9 %.
     __slots__ = (
         "_beginning",
         "_passed",
@@ -116,7 +136,7 @@ class Channel:
         self.number = number
         self.vhost = vhost = connection.vhost
         self.guard = vhost.guard
-        # acquire and release where every message passes: `with` costs 75 ns more (CPython 3.11)
+        # The hot path calls acquire and release directly: `with` costs 75 ns more (CPython 3.11).
         self.acquire = vhost.guard.acquire
         self.release = vhost.guard.release
         self.exchanges = vhost.exchanges
@@ -127,66 +147,68 @@ class Channel:
         self.confirms = False
         """Whether the channel is in confirm mode."""
         self.publishes = False
-        """Whether anything was published here: the first message goes the longer way, and tells."""
+        """Whether the channel has published. The first publish takes the slow path
+        and sets this.
+        """
         self.published = 0
-        """Messages published in confirm mode: the last publish sequence number."""
+        """The last publish sequence number, which counts messages published in confirm mode."""
         self.returned = 0
-        """Messages that came back, as no queue took them."""
+        """The number of unroutable messages that were returned to the publisher."""
         self.dropped = 0
-        """Messages that no queue took, and nobody wanted back."""
+        """The number of unroutable messages that were dropped."""
         self.transaction: Transaction | None = None
-        """In transaction mode what the current transaction holds."""
+        """The current transaction, or None if the channel is not transactional."""
         self.last_queue = ""
-        """The queue declared last, which an empty name means."""
+        """The most recently declared queue, which an empty queue name refers to."""
         self.last_tag = 0
         """The last delivery tag."""
         self.source: BaseQueue | None = None
-        """The queue that `get` took from last, and may take from again."""
+        """The queue that `get` last read from, cached for the next call."""
         self.gets = 0
-        """Deliveries that `get` took here, and those of them that needed no ack."""
+        """The number of `get` deliveries. `get_no_ack` counts the auto-ack ones among them."""
         self.gets_unacked = 0
         self.had_consumers = False, False
-        """Whether there ever were some that ack, and some that need not."""
+        """Whether the channel ever had a manual-ack consumer, and an auto-ack consumer."""
         self.unacked: dict[int, Entry] = {}
-        """By delivery tag, in ascending order."""
+        """Unacked entries by delivery tag, in ascending order."""
         self._beginning = 0
-        """The lowest tag that `unacked` had when it was built."""
+        """The lowest tag in `unacked` when the dict was last rebuilt."""
         self._passed = 0
-        """How many places searches have passed over since: see `_close_up`."""
+        """Empty dict slots skipped by searches since then; see `_compact_unacked`."""
         self.consumers: dict[str, Consumer] = {}
         self.prefetch = 0
-        """The limit of consumers to come, 0 for none."""
+        """The prefetch count for new consumers. 0 means unlimited."""
         self.shared = SharedLimit()
         self.reply: ReplyQueue | None = None
-        """The direct reply-to address of the channel."""
+        """The channel's direct reply-to address, if it has one."""
         self.timeouts = AckTimeouts()
         self.watches = True
-        """Whether the channel wants to hear of each delivery."""
+        """Whether queues must call `track_delivery` for each manual-ack delivery."""
         self.plain = True
-        """Whether no rule of the channel applies to a publish: asked instead of each single one."""
+        """Whether `publish` may use the fast path. One flag replaces several separate checks."""
         self.choose_path()
 
     def choose_path(self) -> None:
-        """Work out `plain` anew, after something changed that it depends on."""
+        """Recompute `fast_path` after a change to the state that it depends on."""
         usual = self.transaction is None and not self.connection.access.restricted
         self.plain = usual and self.publishes and not self.closed
 
     @property
     def is_in_memory(self) -> bool:
-        """Whether neither a socket nor a log stands behind it, so that nothing is encoded."""
+        """Whether the channel has neither a socket nor a journal, so messages are never encoded."""
         return self.journal is None and self.connection.is_local
 
     def ensure_open(self) -> None:
-        """Raise ChannelInvalid (504) on a closed channel."""
+        """Raise `ChannelInvalid` (504) if the channel is closed."""
         if self.closed:
             raise ChannelInvalid("the channel is closed")
 
-    # -- declaring, binding and deleting; the rules are in `declare`
+    # -- Declaring, binding and deleting (validated in `declare.py`)
 
     def declare_exchange(  # noqa: PLR0913 -- the fields of exchange.declare
         self,
         name: str,
-        type: str = "direct",  # noqa: A002 -- the name of the field in AMQP
+        type: str = "direct",  # noqa: A002 -- AMQP's field name
         *,
         passive: bool = False,
         durable: bool = False,
@@ -194,21 +216,23 @@ class Channel:
         internal: bool = False,
         arguments: Table | None = None,
     ) -> None:
-        """Make an exchange, or see that there is an equivalent one (`exchange.declare`).
+        """Create an exchange, or verify that an equivalent one exists (`exchange.declare`).
 
         Args:
-            name: at most 255 bytes of UTF-8, not beginning with `amq.`.
-            type: direct, fanout, topic, headers, x-consistent-hash or x-delayed-message.
-            passive: only see whether it is there.
-            durable: it survives a restart of a broker that has a log.
-            auto_delete: it goes with its last binding.
-            internal: only other exchanges publish to it.
-            arguments: `alternate-exchange`, and those of the type.
+            name: The exchange name: at most 255 bytes of UTF-8, not starting with `amq.`.
+            type: `direct`, `fanout`, `topic`, `headers`, `x-consistent-hash` or
+                `x-delayed-message`. Newer profiles add `x-local-random` and `x-modulus-hash`.
+            passive: Only check that the exchange exists.
+            durable: Keep the exchange across restarts of a broker with a data directory.
+            auto_delete: Delete the exchange when its last binding is removed.
+            internal: Accept messages only from other exchanges, not from clients.
+            arguments: `alternate-exchange` and any arguments of the exchange type.
 
         Raises:
-            NotFound: passive, and there is none.
-            PreconditionFailed: there is one that differs, or the arguments are invalid.
-            AccessRefused: a reserved name, or no permission.
+            NotFound: `passive` is set and the exchange does not exist.
+            PreconditionFailed: The exchange exists with different settings, or the arguments are
+                invalid.
+            AccessRefused: The name is reserved, or the user lacks permission.
         """
         with self.guard:
             self.ensure_open()
@@ -219,10 +243,15 @@ class Channel:
             )
 
     def delete_exchange(self, name: str, if_unused: bool = False) -> None:
-        """Delete an exchange; it is no error if there is none (`exchange.delete`).
+        """Delete an exchange (`exchange.delete`). A missing exchange is not an error.
 
-        Raises PreconditionFailed with `if_unused` when it has bindings, AccessRefused for the
-        predeclared ones.
+        Args:
+            name: The exchange name.
+            if_unused: Delete the exchange only if it is not the source of any binding.
+
+        Raises:
+            PreconditionFailed: `if_unused` is set and the exchange has bindings.
+            AccessRefused: The exchange is predeclared, or the user lacks permission.
         """
         with self.guard:
             self.ensure_open()
@@ -238,21 +267,25 @@ class Channel:
         auto_delete: bool = False,
         arguments: Table | None = None,
     ) -> DeclareOk:
-        """Make a queue, or see that there is an equivalent one (`queue.declare`).
+        """Create a queue, or verify that an equivalent one exists (`queue.declare`).
 
         Args:
-            name: at most 255 bytes of UTF-8; empty: the broker makes a name.
-            passive: only see whether it is there.
-            durable: it survives a restart of a broker that has a log.
-            exclusive: for this connection only, and it goes with it.
-            auto_delete: it goes with its last consumer.
-            arguments: `x-message-ttl` and the other arguments of RabbitMQ.
+            name: The queue name, at most 255 bytes of UTF-8. If empty, the broker generates one.
+            passive: Only check that the queue exists.
+            durable: Keep the queue across restarts of a broker with a data directory.
+            exclusive: Restrict the queue to this connection, and delete it when that closes.
+            auto_delete: Delete the queue when its last consumer is cancelled.
+            arguments: RabbitMQ's optional queue arguments, such as `x-message-ttl`.
+
+        Returns:
+            A named tuple of `queue`, `message_count` and `consumer_count`.
 
         Raises:
-            NotFound: passive, and there is none.
-            PreconditionFailed: there is one that differs, or the arguments are invalid.
-            ResourceLocked: it is exclusive to another connection.
-            AccessRefused: a reserved name, or no permission.
+            NotFound: `passive` is set and the queue does not exist.
+            PreconditionFailed: The queue exists with different settings, or the arguments are
+                invalid.
+            ResourceLocked: The queue is exclusive to another connection.
+            AccessRefused: The name is reserved, or the user lacks permission.
         """
         with self.guard:
             self.ensure_open()
@@ -280,7 +313,7 @@ class Channel:
             return DeclareOk(queue.name, queue.message_count, consumers)
 
     def queue_name(self, name: str) -> str:
-        """A queue by its name; the empty one means the queue declared last on this channel."""
+        """Return `name`, or the queue last declared on this channel if `name` is empty."""
         if name:
             return name
         if not self.last_queue:
@@ -288,10 +321,21 @@ class Channel:
         return self.last_queue
 
     def delete_queue(self, name: str, if_unused: bool = False, if_empty: bool = False) -> int:
-        """Delete a queue, and say how many entries were ready (`queue.delete`).
+        """Delete a queue (`queue.delete`). A missing queue is not an error.
 
-        It is no error if there is none (0). Raises PreconditionFailed with `if_unused` when it
-        has consumers, with `if_empty` when entries are ready.
+        Args:
+            name: The queue name. Empty means the queue last declared on this channel.
+            if_unused: Delete the queue only if it has no consumers.
+            if_empty: Delete the queue only if it has no ready messages.
+
+        Returns:
+            The number of ready messages that were deleted; 0 for a missing queue or a stream.
+
+        Raises:
+            PreconditionFailed: The `if_unused` or `if_empty` condition does not hold.
+            NotImplementedByBroker: Either condition is set for a quorum queue.
+            ResourceLocked: The queue is exclusive to another connection.
+            AccessRefused: The user lacks permission.
         """
         with self.guard:
             self.ensure_open()
@@ -300,7 +344,20 @@ class Channel:
             )
 
     def purge_queue(self, name: str) -> int:
-        """Remove what is ready, and say how many entries that was (`queue.purge`)."""
+        """Remove all ready messages from a queue (`queue.purge`). Unacked messages remain.
+
+        Args:
+            name: The queue name. Empty means the queue last declared on this channel.
+
+        Returns:
+            The number of messages removed.
+
+        Raises:
+            NotFound: The queue does not exist.
+            NotImplementedByBroker: The queue is a stream.
+            ResourceLocked: The queue is exclusive to another connection.
+            AccessRefused: The user lacks permission.
+        """
         with self.guard:
             self.ensure_open()
             return self.vhost.declarations.purge_queue(self.queue_name(name), self.connection)
@@ -308,10 +365,20 @@ class Channel:
     def bind_queue(
         self, queue: str, exchange: str, routing_key: str = "", arguments: Table | None = None
     ) -> None:
-        """Bind a queue to an exchange; again changes nothing (`queue.bind`).
+        """Bind a queue to an exchange (`queue.bind`). Repeating a binding has no effect.
 
-        With an empty queue name the queue declared last is meant, and an empty routing key then
-        is its name. Raises NotFound when one of them is not there.
+        Args:
+            queue: The queue name. Empty means the queue last declared on this channel.
+            exchange: The exchange name.
+            routing_key: The binding key. If it and `queue` are both empty, the queue's name is
+                used.
+            arguments: Binding arguments, such as the headers to match in a headers exchange.
+
+        Raises:
+            NotFound: The queue or the exchange does not exist.
+            PreconditionFailed: The key or the arguments are invalid for the exchange type.
+            ResourceLocked: The queue is exclusive to another connection.
+            AccessRefused: The exchange is the default exchange, or the user lacks permission.
         """
         with self.guard:
             self.ensure_open()
@@ -322,7 +389,19 @@ class Channel:
     def unbind_queue(
         self, queue: str, exchange: str, routing_key: str = "", arguments: Table | None = None
     ) -> None:
-        """Remove a binding; it is no error if there is none (`queue.unbind`)."""
+        """Remove a queue binding (`queue.unbind`). A missing binding is not an error.
+
+        Args:
+            queue: The queue name. Empty means the queue last declared on this channel.
+            exchange: The exchange name.
+            routing_key: The binding key. If it and `queue` are both empty, the queue's name is
+                used.
+            arguments: The arguments that the binding was created with.
+
+        Raises:
+            ResourceLocked: The binding exists and the queue is exclusive to another connection.
+            AccessRefused: The exchange is the default exchange, or the user lacks permission.
+        """
         with self.guard:
             self.ensure_open()
             name = self.queue_name(queue)
@@ -334,9 +413,18 @@ class Channel:
     def bind_exchange(
         self, destination: str, source: str, routing_key: str = "", arguments: Table | None = None
     ) -> None:
-        """Bind an exchange to another one, from which it then gets messages (`exchange.bind`).
+        """Bind an exchange to another exchange (`exchange.bind`).
 
-        Raises NotFound when one of them is not there.
+        Args:
+            destination: The exchange that receives the matching messages.
+            source: The exchange that the messages come from.
+            routing_key: The binding key.
+            arguments: Binding arguments, such as the headers to match in a headers exchange.
+
+        Raises:
+            NotFound: One of the exchanges does not exist.
+            PreconditionFailed: The key or the arguments are invalid for the source's type.
+            AccessRefused: One exchange is the default exchange, or the user lacks permission.
         """
         with self.guard:
             self.ensure_open()
@@ -350,19 +438,32 @@ class Channel:
     def unbind_exchange(
         self, destination: str, source: str, routing_key: str = "", arguments: Table | None = None
     ) -> None:
-        """Remove a binding between exchanges; no error if there is none (`exchange.unbind`)."""
+        """Remove a binding between exchanges (`exchange.unbind`). A missing one is not an error.
+
+        Args:
+            destination: The binding's destination exchange.
+            source: The binding's source exchange.
+            routing_key: The binding key.
+            arguments: The arguments that the binding was created with.
+
+        Raises:
+            AccessRefused: One exchange is the default exchange, or the user lacks permission.
+        """
         with self.guard:
             self.ensure_open()
             self.vhost.declarations.unbind(
                 "exchange", destination, source, routing_key, arguments or {}, self.connection
             )
 
-    # -- publishing
+    # -- Publishing
 
     def confirm_select(self) -> None:
-        """Turn on publisher confirms: every publish from now on is confirmed by an event.
+        """Enable publisher confirms (`confirm.select`).
 
-        Raises PreconditionFailed on a transactional channel (`confirm.select`).
+        Every later publish is answered by a `Confirmed` event on the connection.
+
+        Raises:
+            PreconditionFailed: The channel is transactional.
         """
         with self.guard:
             self.ensure_open()
@@ -381,22 +482,32 @@ class Channel:
         timeout: float | None = None,
         immediate: bool = False,
     ) -> int:
-        """Publish a message (`basic.publish`); its sequence number in confirm mode, else 0.
+        """Publish a message (`basic.publish`).
 
         Args:
-            exchange: its name; empty for the default exchange.
-            routing_key: at most 255 bytes of UTF-8.
-            body: bytes, at most `Profile.max_message_size`.
-            properties: shared with the message, so not to be changed any more.
-            mandatory: a message that no queue takes comes back as a `Returned` event.
-            timeout: seconds to wait while over the memory limit; None: as `blocked_timeout` says.
-            immediate: refused, as RabbitMQ does.
+            exchange: The exchange name. Empty means the default exchange.
+            routing_key: The routing key, at most 255 bytes of UTF-8.
+            body: The message body, at most `Profile.max_message_size` bytes.
+            properties: The message properties. The message shares them, so do not modify them
+                afterwards.
+            mandatory: Return the message in a `Returned` event if it is unroutable.
+            timeout: Maximum time to wait while publishers are blocked, in seconds. `None` uses the
+                broker's `blocked_timeout`.
+            immediate: Not supported, as in RabbitMQ.
+
+        Returns:
+            The publish sequence number in confirm mode, otherwise 0.
 
         Raises:
-            NotFound: no such exchange.
-            AccessRefused: internal exchange, or no permission.
-            PreconditionFailed: too large, invalid expiration, CC or user_id.
-            PublisherBlocked: over the memory limit for the whole timeout; nothing was published.
+            NotFound: The exchange does not exist.
+            AccessRefused: The exchange is internal, or the user lacks permission.
+            PreconditionFailed: The body is too large, or `expiration`, `user_id` or the `CC` or
+                `BCC` header is invalid.
+            PublisherBlocked: Publishers were blocked until the timeout expired. The message was not
+                published.
+            PublisherRefused: Publishers are blocked for a reason that waiting will not resolve.
+            NotImplementedByBroker: `immediate` is set.
+            TypeError: The body is not bytes.
         """
         if not self.acquire(False):
             self.vhost.broker.wait_for_guard(self.guard)
@@ -441,7 +552,7 @@ class Channel:
     def _publish_confirmed(
         self, message: Message, queues: tuple[BaseQueue, ...], mandatory: bool
     ) -> int:
-        """Put a message into its queues, and confirm it: at once, or when it is on the disk."""
+        """Enqueue a message and confirm it, either immediately or once it is on disk."""
         self.published = tag = self.published + 1
         if len(queues) == 1:
             accepted = queues[0].push(message)
@@ -454,13 +565,13 @@ class Channel:
             if first:
                 journal.committer.has_work()
         else:
-            connection = self.connection  # as its `send`, without a call for each message
+            connection = self.connection  # `Connection.send`, inlined to save a call per message
             connection.outbox.append(Confirmed(self, tag, False, accepted))
             if connection.wakes:
                 connection.wake()
         return tag
 
-    def _publish_by_rules(  # noqa: PLR0913 -- as publish
+    def _publish_by_rules(  # noqa: PLR0913 -- the parameters of publish
         self,
         exchange: str,
         routing_key: str,
@@ -473,7 +584,7 @@ class Channel:
         self.ensure_open()
         if self.gate.on:
             self.gate.wait(timeout, lambda: self.closed)
-            self.ensure_open()  # waiting lets go of the lock
+            self.ensure_open()  # waiting releases the lock
         if not isinstance(body, bytes | bytearray | memoryview):
             raise TypeError(f"body must be bytes, not {type(body).__name__}")
         if immediate:
@@ -492,7 +603,7 @@ class Channel:
         return self.put(message, queues, mandatory)
 
     def put(self, message: Message, queues: tuple[BaseQueue, ...], mandatory: bool) -> int:
-        """Put a checked and routed message into its queues; returns what `publish` returns."""
+        """Enqueue a validated, routed message. Returns the sequence number, like `publish`."""
         if self.confirms:
             return self._publish_confirmed(message, queues, mandatory)
         self._put_into_all(message, queues, mandatory)
@@ -501,8 +612,11 @@ class Channel:
     def _put_into_all(
         self, message: Message, queues: tuple[BaseQueue, ...], mandatory: bool
     ) -> bool:
-        """Put a message into any number of queues, or return it; False if one refused it."""
-        exchange = self.exchanges.get(message.exchange)  # it may be gone when a transaction ends
+        """Push a message to all queues, or return or drop it if it is unroutable.
+
+        Returns False if a queue rejected the message.
+        """
+        exchange = self.exchanges.get(message.exchange)  # may be deleted before a commit
         if exchange is not None:
             exchange.spread += len(queues) - 1
         if not queues and queues is not HELD:
@@ -515,7 +629,7 @@ class Channel:
         return self.vhost.dead_letters.deliver(message, queues)
 
     def _route(self, message: Message) -> tuple[BaseQueue, ...]:
-        """The queues of a message that is not remembered, and so not checked either."""
+        """Validate and route a message that missed the route cache."""
         check_name("routing key", message.routing_key)
         self.connection.access.check("write", "exchange", message.exchange)
         self.vhost.declarations.check_publishable(message.exchange)
@@ -524,16 +638,19 @@ class Channel:
         return self.vhost.router.route(exchange, message)
 
     def answer(self, tag: int, ok: bool) -> None:
-        """Confirm all messages up to `tag`: the log has them, or (not `ok`) cannot be written."""
+        """Confirm all messages up to `tag` after a disk write, or nack them if the write failed."""
         if not self.closed:
             self.connection.send(Confirmed(self, tag, True, ok))
 
-    # -- transactions; see `commits`
+    # -- Transactions (see `commits.py`)
 
     def tx_select(self) -> None:
-        """Turn on transactions: publishes and acks wait for `tx_commit`.
+        """Make the channel transactional (`tx.select`).
 
-        Raises PreconditionFailed on a channel in confirm mode (`tx.select`).
+        From now on, publishes, acks and rejections take effect only at `tx_commit`.
+
+        Raises:
+            PreconditionFailed: The channel is in confirm mode.
         """
         with self.guard:
             self.ensure_open()
@@ -544,19 +661,25 @@ class Channel:
             self.choose_path()
 
     def tx_commit(self) -> None:
-        """Publish and settle what the transaction holds (`tx.commit`).
+        """Commit the current transaction and start a new one (`tx.commit`).
 
-        With a log that is synced always, all of it is on the disk when this returns; InternalError
-        says that it could not be written, and then it is undecided whether it will be. Messages
-        come first, so the returned ones are in the outbox when this is done. Raises
-        PreconditionFailed on a channel that is not transactional; and after everything else was
-        done, if a full queue refused one of the messages (RabbitMQ's `rabbit_channel`).
+        The messages are published first, then the acks and rejections are applied. `Returned`
+        events for unroutable mandatory messages are queued on the connection before this method
+        returns. If the broker has a data directory and syncs always, the whole transaction is on
+        disk by then.
+
+        Raises:
+            PreconditionFailed: The channel is not transactional, or a full queue rejected one of
+                the messages. In the second case the rest of the transaction is still committed, as
+                in RabbitMQ's `rabbit_channel`.
+            InternalError: The transaction could not be written to disk. It may or may not be
+                written later.
         """
         commit = self.begin_commit()
         commits = self.vhost.broker.commits
         self.connection.finish(lambda: not commit.done and commits.go_on())
         with self.guard:
-            while not commit.done:  # where nobody can wait
+            while not commit.done:  # this connection cannot wait, so finish under the lock
                 commits.go_on()
         if self.journal is not None:
             self.journal.committer.wait()
@@ -564,10 +687,10 @@ class Channel:
             raise commit.error
 
     def begin_commit(self, answers: bool = False) -> Commit:
-        """Start what `tx_commit` does, without waiting for it.
+        """Start committing the current transaction without waiting for the result.
 
-        With `answers` a `Committed` event says how it ended. Raises PreconditionFailed on a channel
-        that is not transactional.
+        With `send_event`, a `Committed` event reports the result. Raises `PreconditionFailed` if
+        the channel is not transactional.
         """
         with self.guard:
             self.ensure_open()
@@ -576,7 +699,13 @@ class Channel:
             return commit
 
     def tx_rollback(self) -> None:
-        """Forget what the transaction holds: what it settled is unacked again (`tx.rollback`)."""
+        """Discard the current transaction and start a new one (`tx.rollback`).
+
+        Its messages are not published. Deliveries that it acked or rejected are unacked again.
+
+        Raises:
+            PreconditionFailed: The channel is not transactional.
+        """
         with self.guard:
             self.ensure_open()
             settled = self.begin_transaction().settled
@@ -586,9 +715,9 @@ class Channel:
                     self._watch_timeouts(entry)
 
     def begin_transaction(self) -> Transaction:
-        """Begin the next transaction, and return the one that ends with that.
+        """Start a new transaction and return the previous one.
 
-        Raises PreconditionFailed on a channel that is not transactional.
+        Raises `PreconditionFailed` if the channel is not transactional.
         """
         ended = self.transaction
         if ended is None:
@@ -599,7 +728,7 @@ class Channel:
     def publish_all(
         self, transaction: Transaction, published: list[tuple[Message, Destinations]]
     ) -> bool:
-        """Publish some of what a transaction held; False if a queue refused a message."""
+        """Publish a batch of a transaction's messages. Returns False if a queue rejected one."""
         accepted = True
         for message, way in published:
             queues = transaction.queues_of(message, way)
@@ -614,7 +743,7 @@ class Channel:
                 self.unacked[entry.tag] = entry
         self.unacked = dict(sorted(self.unacked.items()))
 
-    # -- consuming
+    # -- Consuming
 
     def consume(  # noqa: PLR0913 -- the fields of basic.consume
         self,
@@ -627,27 +756,33 @@ class Channel:
         callback: Callable[[Entry], None] | None = None,
         credited: bool = False,
     ) -> str:
-        """Start a consumer, and return its tag (`basic.consume`).
+        """Start a consumer (`basic.consume`).
 
-        Deliveries go to the connection's outbox; `callback` is kept with the consumer for whoever
-        drains it, and is not called here.
+        Deliveries are queued on the connection. Use `LocalConnection.drain` to receive them.
 
         Args:
-            queue: its name, or empty for the queue declared last on this channel.
-            tag: a name of its own on this channel; empty: the broker makes one.
-            no_ack: deliveries are settled at once.
-            exclusive: no other consumer of the queue may be there or come; only classic queues
-                look at it.
-            arguments: `x-priority`, `x-stream-offset`; from RabbitMQ 4.3 on `x-consumer-timeout`.
-            callback: see above.
-            credited: it gets only what `credit.grant` lets it have.
+            queue: The queue name. Empty means the queue last declared on this channel.
+            tag: A consumer tag that is unique on this channel. If empty, the broker generates one.
+            no_ack: Settle each message as soon as it is delivered (auto-ack).
+            exclusive: Require this to be the queue's only consumer. Only classic queues enforce it.
+            arguments: Consumer arguments, such as `x-priority`, `x-stream-offset` and, from
+                RabbitMQ 4.3 on, `x-consumer-timeout`.
+            callback: Stored on the consumer for the code that drains the connection. The channel
+                never calls it.
+            credited: Deliver only against credit from `credit.grant`, as in AMQP 1.0.
+
+        Returns:
+            The consumer tag.
 
         Raises:
-            NotFound: no such queue.
-            AccessRefused: another consumer is exclusive, or is there when this one is to be.
-            ResourceLocked: the queue is exclusive to another connection.
-            NotAllowed: the tag is in use.
-            PreconditionFailed: invalid arguments.
+            NotFound: The queue does not exist.
+            AccessRefused: The queue has an exclusive consumer, `exclusive` is set and the queue has
+                other consumers, or the user lacks permission.
+            ResourceLocked: The queue is exclusive to another connection.
+            NotAllowed: The tag is already in use on this channel.
+            PreconditionFailed: The arguments are invalid, or the queue is a stream and no prefetch
+                count is set.
+            NotImplementedByBroker: The queue type does not support auto-ack or a global prefetch.
         """
         with self.guard:
             self.ensure_open()
@@ -660,7 +795,7 @@ class Channel:
             reply = self._new_reply_queue(no_ack) if queue == PSEUDO_QUEUE else None
             source, vhost = reply or self._readable(queue), self.vhost
             tag = tag or f"amq.ctag-{vhost.broker.unique()}"
-            given = None if reply else arguments  # RabbitMQ does not look at those of a reply
+            given = None if reply else arguments  # RabbitMQ ignores a reply consumer's arguments
             settings = parse_consumer(given, source.name, vhost.name, source.kind, vhost.profile)
             consumer = Consumer(
                 self,
@@ -699,7 +834,7 @@ class Channel:
         try:
             consumer.queue.subscribe(consumer)
         except InternalError:
-            del self.consumers[consumer.tag]  # the log of a stream could not be read
+            del self.consumers[consumer.tag]  # the stream could not be read from disk
             raise
 
     def _readable(self, name: str) -> BaseQueue:
@@ -708,9 +843,10 @@ class Channel:
         return self.vhost.declarations.queue(name, self.connection)
 
     def cancel(self, tag: str) -> None:
-        """End a consumer; what it holds unacked stays so. Unknown tags are ignored.
+        """Cancel a consumer (`basic.cancel`). Its unacked deliveries stay unacked.
 
-        (`basic.cancel`)
+        Args:
+            tag: The consumer tag. An unknown tag is ignored.
         """
         with self.guard:
             self.ensure_open()
@@ -722,9 +858,22 @@ class Channel:
                 self.drop_reply_queue()
 
     def get(self, queue: str, no_ack: bool = False) -> GetOk | None:
-        """Take the head of a queue; None when nothing is ready (`basic.get`).
+        """Fetch the next message from a queue (`basic.get`). Prefetch limits do not apply.
 
-        Prefetch does not apply. Raises as `consume` does.
+        Args:
+            queue: The queue name. Empty means the queue last declared on this channel.
+            no_ack: Settle the message immediately (auto-ack).
+
+        Returns:
+            A named tuple of the `entry` and the remaining `message_count`, or `None` if no message
+            is ready.
+
+        Raises:
+            NotFound: The queue does not exist.
+            AccessRefused: The user lacks permission.
+            ResourceLocked: The queue is exclusive to another connection, or is a quorum queue with
+                a single active consumer.
+            NotImplementedByBroker: The queue is a stream.
         """
         if not self.acquire(False):
             self.vhost.broker.wait_for_guard(self.guard)
@@ -748,7 +897,7 @@ class Channel:
         source = self._readable(name)
         check_get(source)
         self.source = source
-        self.watches = True  # its deliveries may time out sooner than others
+        self.watches = True  # this queue may have a shorter ack timeout
         return source
 
     def _take(self, source: BaseQueue, no_ack: bool) -> GetOk | None:
@@ -774,19 +923,20 @@ class Channel:
         behind = source.count_behind(entry)
         if source.expiring:
             source.expire_head()
-            if no_ack or source.kind == "classic":  # else a quorum queue counts before it looks
+            # With manual ack, a quorum queue reports the count from before it expired its head.
+            if no_ack or source.kind == "classic":
                 behind = source.count_behind(entry)
         return GetOk(entry, behind)
 
     def drop_reply_queue(self) -> None:
-        """The direct reply-to address of the channel, if it has one, is dead from now on."""
+        """Delete the channel's direct reply-to address, if it has one."""
         if self.reply is not None:
             self.vhost.replies.pop(self.reply.name, None)
             self.reply.delete()
             self.reply = None
 
     def access_changed(self) -> None:
-        """The connection may do other things now: consumers that may not read are cancelled."""
+        """Apply changed permissions, cancelling consumers that have lost read access."""
         self.source = None
         self.choose_path()
         for consumer in list(self.consumers.values()):
@@ -796,13 +946,19 @@ class Channel:
                 queue.unsubscribe(consumer)
                 self.connection.send(Cancelled(self, consumer.tag))
 
-    # -- settling
+    # -- Settling
 
     def ack(self, tag: int, multiple: bool = False) -> None:
-        """Settle a delivery, or all up to and including it (`basic.ack`).
+        """Acknowledge one or more deliveries (`basic.ack`).
 
-        Tag 0 with `multiple` means all, even if there is none. Raises PreconditionFailed for
-        another tag that is not outstanding on this channel, also with `multiple`.
+        Args:
+            tag: The delivery tag. With `multiple`, 0 means all unacked deliveries, even if there
+                are none.
+            multiple: Also acknowledge all unacked deliveries with lower tags.
+
+        Raises:
+            PreconditionFailed: `tag` is not an unacked delivery on this channel. This also applies
+                with `multiple`.
         """
         if multiple:
             with self.guard:
@@ -836,18 +992,44 @@ class Channel:
             self.release()
 
     def nack(self, tag: int, multiple: bool = False, requeue: bool = True) -> None:
-        """Return a delivery to its place, or dead-letter it; or all up to it (`basic.nack`)."""
+        """Reject one or more deliveries (`basic.nack`).
+
+        Args:
+            tag: The delivery tag. With `multiple`, 0 means all unacked deliveries.
+            multiple: Also reject all unacked deliveries with lower tags.
+            requeue: Requeue the messages. If false, they are dead-lettered or dropped.
+
+        Raises:
+            PreconditionFailed: `tag` is not an unacked delivery on this channel.
+            NotImplementedByBroker: A delivery is from a stream and the profile is RabbitMQ 3.10.
+        """
         with self.guard:
             self._settle(tag, multiple, "nack", requeue)
         self.finish()
 
     def reject(self, tag: int, requeue: bool = True) -> None:
-        """Return a delivery to its place, or dead-letter it (`basic.reject`)."""
+        """Reject one delivery (`basic.reject`).
+
+        Args:
+            tag: The delivery tag.
+            requeue: Requeue the message. If false, it is dead-lettered or dropped.
+
+        Raises:
+            PreconditionFailed: `tag` is not an unacked delivery on this channel.
+            NotImplementedByBroker: The delivery is from a stream and the profile is RabbitMQ 3.10.
+        """
         with self.guard:
             self._settle(tag, False, "reject", requeue)
 
     def recover(self, requeue: bool = True) -> None:
-        """Return everything unacked on this channel to its place (`basic.recover`)."""
+        """Requeue all unacked deliveries of this channel (`basic.recover`).
+
+        Args:
+            requeue: Must be true, as in RabbitMQ.
+
+        Raises:
+            NotImplementedByBroker: `requeue` is false and the profile does not allow that.
+        """
         with self.guard:
             self.ensure_open()
             if not requeue and not self.vhost.profile.recover_without_requeue:
@@ -859,16 +1041,19 @@ class Channel:
         self.finish()
 
     def accept(self, tags: Iterable[int]) -> None:
-        """Settle deliveries of consumers that say how many they want: see `credit`.
+        """Acknowledge deliveries to credit-based consumers, bypassing any transaction.
 
-        Tags that are not outstanding are passed over.
+        These are the consumers started with `credited=True`. They do not regain credit from an ack.
+
+        Args:
+            tags: The delivery tags. Tags that are not unacked are ignored.
         """
         credit.settle(self, tags, "ack")
 
     def put_back(self, tags: Iterable[int]) -> None:
-        """Return deliveries that no application has seen to their places, at once.
+        """Requeue deliveries that never reached the application, bypassing any transaction.
 
-        No transaction has a part in that. Tags that are not outstanding are passed over.
+        Tags that are not unacked are ignored.
         """
         credit.settle(self, tags, "unseen", requeue=True)
 
@@ -893,14 +1078,14 @@ class Channel:
             self.settle(settlement)
 
     def _meant(self, tag: int, multiple: bool) -> list[int]:
-        """The unacked deliveries that a tag means."""
+        """Return the unacked delivery tags that `tag` and `multiple` select."""
         if not multiple:
             if tag not in self.unacked:
                 raise self._unknown(tag)
             return [tag]
         if not tag:
             return list(self.unacked)
-        if tag not in self.unacked:  # however many lower ones there are
+        if tag not in self.unacked:  # an error even if lower tags are unacked
             raise self._unknown(tag)
         meant = list(takewhile(lambda outstanding: outstanding <= tag, self.unacked))
         self._close_up(meant[0])
@@ -911,20 +1096,20 @@ class Channel:
         return PreconditionFailed(f"unknown delivery tag {tag}")
 
     def _close_up(self, first: int) -> None:
-        """Build `unacked` anew when searches from its beginning, where `first` is, take long.
+        """Rebuild the `unacked` dict once searches skip too many empty slots before tag `first`.
 
-        A dict keeps the places of what was taken out: of 100,000 deliveries that are acked one by
-        one with `multiple`, each search would pass over all that were acked before.
+        A dict keeps the slots of removed keys. If 100,000 deliveries are acked one at a time with
+        `multiple`, each search would otherwise skip over all earlier ones.
         """
         self._passed += max(first - self._beginning, 0)
         if self._passed > 1000 + 32 * len(self.unacked):
-            self.unacked = dict(self.unacked.items())  # dict(unacked) may copy the empty places
+            self.unacked = dict(self.unacked.items())  # dict(unacked) may copy the empty slots
             self._beginning, self._passed = first, 0
 
     def settle(self, settlement: Settlement) -> None:
-        """Carry a settlement out, and resume the consumers that have credit again.
+        """Apply a settlement, and resume the consumers that regain credit.
 
-        A large one goes to the `SettlementBacklog`, which carries it out in pieces.
+        A large settlement goes to the `SettlementBacklog`, which applies it in batches.
         """
         if self.shared.most is not None:
             self.shared.settled(sum(entry.consumer is not None for entry in settlement.entries))
@@ -933,11 +1118,11 @@ class Channel:
             self.vhost.unsettled.add(self, settlement)
             return
         self.carry_out(settlement)
-        if self.shared.most is not None:  # else only those have credit again that have settled
+        if self.shared.most is not None:  # otherwise only the settling consumers regained credit
             self.resume()
 
     def carry_out(self, settlement: Settlement) -> None:
-        """Tell the queues of a settlement, or of a piece of one."""
+        """Apply a settlement, or one batch of it, to the queues."""
         for entries in groups(settlement):
             self._settle_group(entries, settlement)
 
@@ -949,7 +1134,7 @@ class Channel:
             queue.came_back += len(entries)
         able: Consumer | None = None
         if consumer is not None:
-            # Not all are its own after one of the same name that has ended.
+            # Some entries may belong to a cancelled consumer that had the same tag.
             own = sum(entry.consumer is consumer for entry in entries)
             able = consumer if self._has_settled(consumer, own) else None
         if settlement.requeue and not queue.deleted:
@@ -970,7 +1155,7 @@ class Channel:
             queue.pump(able)
 
     def _has_settled(self, consumer: Consumer, count: int) -> bool:
-        """A consumer holds so many less; whether its queue has to look at it again."""
+        """Account for `count` settled deliveries. Returns whether to resume the consumer."""
         if consumer.credited:
             consumer.full -= count
         else:
@@ -980,29 +1165,34 @@ class Channel:
         return consumer is consumer.queue.consumers.yielding
 
     def finish(self) -> None:
-        """Wait until the backlog of settlements is carried out, where a thread may wait.
+        """Work off the settlement backlog, if this connection's thread may wait.
 
-        Not to be called under the lock, or nobody else is served meanwhile.
+        Do not call this with the lock held: that would stall all other clients.
         """
         if self.vhost.unsettled:
             self.connection.finish(self.vhost.unsettled.go_on)
 
     def handed_out(self) -> Iterator[Entry]:
-        """What is unacked, or settled but not committed."""
+        """Iterate over unacked entries, including those settled in the open transaction."""
         settled = () if self.transaction is None else self.transaction.settled
         return chain(self.unacked.values(), *[each.entries for each in settled])
 
-    # -- credit
+    # -- Prefetch and credit
 
     def qos(self, prefetch_count: int, global_: bool = False, prefetch_size: int = 0) -> None:
-        """Limit how many deliveries may be unacked (`basic.qos`).
+        """Limit the number of unacked deliveries (`basic.qos`).
 
         Args:
-            prefetch_count: 0 for no limit, at most 65,535.
-            global_: False: for each consumer started on this channel from now on, and no limit
-                for all of them together any more. True: for all consumers of the channel
-                together, besides their own limits, where the profile has that.
-            prefetch_size: must be 0.
+            prefetch_count: The limit, at most 65,535. 0 means unlimited.
+            global_: If false, the limit applies to each consumer started on this channel from now
+                on, and any channel-wide limit is removed. If true, the limit is shared by all
+                consumers of the channel, in addition to their own limits. A profile without global
+                QoS treats true as false.
+            prefetch_size: Must be 0.
+
+        Raises:
+            NotImplementedByBroker: `prefetch_size` is not 0.
+            ValueError: `prefetch_count` is out of range.
         """
         with self.guard:
             self.ensure_open()
@@ -1028,7 +1218,7 @@ class Channel:
         self.resume()
 
     def may_take(self, consumer: Consumer) -> bool:
-        """Whether a consumer of this channel has credit."""
+        """Return whether a consumer of this channel can receive a delivery now."""
         if self.closed or self.connection.closed:
             return False
         if self.connection.congested and consumer.queue.keeps:
@@ -1038,24 +1228,28 @@ class Channel:
         return consumer.credit > 0
 
     def may_go_on(self, consumer: Consumer) -> bool:
-        """Whether a consumer had to wait, and has credit now."""
+        """Return whether a paused or stopped consumer can receive deliveries again."""
         if consumer in consumer.queue.consumers.stopped:
             return not self.shared.is_reached
         return consumer.paused and self.may_take(consumer)
 
     def delivered(self, entry: Entry) -> None:
-        """Note a delivery for the shared limit and the timeouts; called while `watches` is set."""
+        """Record a delivery for the global prefetch limit and the ack timeouts.
+
+        Called only while `tracks_deliveries` is set.
+        """
         consumer = entry.consumer
         limited = self.shared.most is not None
         if limited and consumer is not None and consumer.shares:
-            # Served last, so its queue is resumed last: queues share the limit in turn.
+            # Move the consumer to the end so its queue resumes last: queues share the limit in
+            # turn.
             self.consumers[consumer.tag] = self.consumers.pop(consumer.tag)
             self.shared.delivered(consumer)
         self._watch_timeouts(entry)
         self.watches = limited
 
     def _acked(self, consumer: Consumer) -> None:
-        """One delivery to a consumer is settled, and there is a shared limit."""
+        """Account for one ack under a global prefetch limit, and resume consumers."""
         self.shared.settled(1)
         if consumer is consumer.queue.consumers.yielding:
             consumer.queue.pump(consumer)
@@ -1063,10 +1257,11 @@ class Channel:
         self.resume(sorted(among, key=_place) if len(among) > 1 else among)
 
     def resume(self, among: Iterable[Consumer] | None = None) -> None:
-        """Let paused consumers go on that have credit again.
+        """Resume the paused consumers that have credit again.
 
-        All consumers of a queue are admitted before it deals, or the first one would go before one
-        of a higher priority. `among` are the candidates, in the order of their places; None: all.
+        All consumers of a queue are resumed before the queue dispatches; otherwise the first one
+        would be served ahead of one with a higher priority. `candidates` must be sorted by
+        `channel_turn`. None means all consumers of the channel.
         """
         paused: dict[BaseQueue, list[Consumer]] = {}
         for consumer in self.consumers.values() if among is None else among:
@@ -1078,10 +1273,10 @@ class Channel:
             queue.pump()
         self.shared.feed()
 
-    # -- acks that do not come
+    # -- Ack timeouts
 
     def _watch_timeouts(self, entry: Entry) -> None:
-        """An entry was handed out: look every so often whether it is acked."""
+        """Make sure that periodic ack-timeout checks cover a delivered entry."""
         timeouts, vhost = self.timeouts, self.vhost
         timeouts.expect(timeout_of(entry.queue, entry.consumer))
         if self.source is not None:
@@ -1127,17 +1322,17 @@ class Channel:
         self.connection.send(Cancelled(self, consumer.tag))
         self.settle(Settlement(entries, "lost", requeue=True))
 
-    # -- the end
+    # -- Closing
 
     def end(self, error: AMQPError) -> None:
-        """The broker closes the channel by itself, and says why."""
+        """Close the channel from the broker's side and report `error` to the client."""
         self.close()
         self.connection.send(ChannelClosed(self, error))
 
     def close(self) -> None:
-        """Close the channel: its consumers end, and what is unacked goes back to its place.
+        """Close the channel (`channel.close`), cancelling its consumers.
 
-        Closing twice does nothing (`channel.close`).
+        Unacked messages are requeued. Closing a closed channel does nothing.
         """
         if self.vhost.broker.elsewhere:
             self.closed = True
@@ -1151,9 +1346,9 @@ class Channel:
         self.finish()
 
     def leave(self) -> list[BaseQueue]:
-        """First part of closing: nothing comes in any more, and no queue deals to it.
+        """Run the first phase of closing: mark the channel closed and detach its consumers.
 
-        Returns the queues that it consumed from: others there may have their turn now.
+        Returns the queues that the channel consumed from, where other consumers may now be served.
         """
         self.closed = True
         self.source = None
@@ -1168,13 +1363,13 @@ class Channel:
             left.append(consumer.queue)
         self.drop_reply_queue()
         if self.gate.on:
-            self.gate.interrupt()  # a thread may wait to publish here
+            self.gate.interrupt()  # a thread may be blocked publishing on this channel
         return left
 
     def give_back(self, left: list[BaseQueue], much: bool = False) -> None:
-        """Second part of closing: what is unacked goes back, to consumers who are still there.
+        """Run the second phase of closing: requeue unacked messages for the remaining consumers.
 
-        `left` are the queues that `leave` returned; `much` as in `Settlement`.
+        `queues` is the result of `begin_close`. For `in_batches`, see `Settlement`.
         """
         if self.transaction is not None:
             self._take_back(self.transaction.settled)
@@ -1192,15 +1387,18 @@ class Channel:
 
 
 def _is_kept(queues: tuple[BaseQueue, ...]) -> bool:
-    """Whether a queue keeps also what was not published to outlive the broker."""
+    """Return whether any of the queues also writes transient messages to disk."""
     return any(queue.place is not None and queue.place.keeps_all for queue in queues)
 
 
-# -- what a publish has to pass, in the order of RabbitMQ's `rabbit_channel`
+# -- Publish validation, in the order of RabbitMQ's `rabbit_channel`
 
 
 def _owned(channel: Channel, properties: Properties) -> Properties:
-    """Properties that a message can keep, even if the publisher changes its headers afterwards."""
+    """Validate properties, and return a version that the publisher can no longer modify.
+
+    The headers are copied if the publisher may still hold a reference to them.
+    """
     headers, is_logged = properties.headers, channel.journal is not None
     if properties.checked:
         if is_logged:
@@ -1209,7 +1407,7 @@ def _owned(channel: Channel, properties: Properties) -> Properties:
             own = properties.with_headers(copy_table(headers))
             own.encoded, own.packed = properties.encoded, properties.packed
             return own
-        properties.checked = False  # from here on consumers have the headers
+        properties.checked = False  # consumers can now modify the headers
         return properties
     if not is_logged and properties.is_plain():
         if headers:
@@ -1233,7 +1431,7 @@ def _owned(channel: Channel, properties: Properties) -> Properties:
 
 
 def _cannot_be_carried(channel: Channel, error: Exception) -> None:
-    """Raise why AMQP cannot carry a value; only warn where no socket or log has to carry it."""
+    """Raise an encoding error, or only warn if the value never reaches a socket or the disk."""
     if not channel.is_in_memory:
         raise error
     warn_user(f"{error}: only a broker in memory takes that, and no server or log")
@@ -1242,7 +1440,7 @@ def _cannot_be_carried(channel: Channel, error: Exception) -> None:
 def checked_message(
     channel: Channel, exchange: str, routing_key: str, properties: Properties, body: bytes
 ) -> Message:
-    """The message of a publish. Raises AMQPError where the channel may not publish it."""
+    """Validate a publish and return its message. Raises `AMQPError` if it is not allowed."""
     check_name("routing key", routing_key)
     check_size(len(body), channel.max_message_size)
     channel.connection.access.check("write", "exchange", exchange)

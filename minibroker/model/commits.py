@@ -1,6 +1,6 @@
-"""Commits of transactions: in pieces, so that others are served meanwhile, and whole for a log.
+"""Transaction commits, which run in batches but reach the append-only log atomically.
 
-Source: RabbitMQ's `rabbit_channel` (3.10), `tx.commit`.
+Other clients are served between batches. Source: `tx.commit` in RabbitMQ 3.10's `rabbit_channel`.
 """
 
 from __future__ import annotations
@@ -21,50 +21,50 @@ if TYPE_CHECKING:
     from .transaction import Transaction
 
 RECORD = 100
-"""Bytes that a message takes besides its body, about."""
+"""Approximate size of a message's journal record without the body, in bytes."""
 
 
 @dataclass(slots=True)
 class Committed:
-    """The answer to `tx.commit`, for a client that no thread waits for."""
+    """The event that reports the result of `tx.commit` when no thread waits for it."""
 
     channel: Channel
     error: AMQPError | None
-    """What went wrong, if anything did."""
+    """The error, or None if the commit succeeded."""
 
 
 class Work:
-    """A job that is done in pieces, and that a log has as a whole or not at all."""
+    """A job that runs in steps, and whose changes are persisted all together or not at all."""
 
     def __init__(self, pieces: Iterator[object]) -> None:
-        """Each step of the iterator `pieces` does one piece."""
+        """Create a job that advances the iterator `steps` once per step."""
         self.done = False
         self.error: Exception | None = None
-        """What ended it before all was done."""
+        """The exception that ended the job early, if any."""
         self._pieces = pieces
 
     def go_on(self) -> bool:
-        """Do the next piece; whether there may be more."""
+        """Run the next step. Returns whether more steps may follow."""
         try:
             return next(self._pieces, self) is not self
-        except Exception as error:  # noqa: BLE001 -- whose work it is gets it
+        except Exception as error:  # noqa: BLE001 -- reported to the job's owner
             self.error = error
             return False
 
     def end(self) -> None:
-        """It is done, or has failed."""
+        """Mark the job as finished, whether it succeeded or failed."""
         self.done = True
 
     def handed_out(self) -> Iterator[Entry]:
-        """The deliveries that it still has to settle."""
+        """Iterate over the deliveries that the job has yet to settle."""
         return iter(())
 
 
 class Commits:
-    """The transactions and imports of one broker that are being carried out. Not thread-safe.
+    """A broker's transaction commits and imports in progress. Not thread-safe.
 
-    A log takes no batch while there are any, so it calls `go_on` first until nothing is left. So
-    do threads that wait for a commit; otherwise a timer does.
+    The journal must not write a batch while a job is pending, so it first calls `step` until all
+    jobs are done. Threads that wait for a commit do the same. Otherwise a timer runs the steps.
     """
 
     def __init__(self, timers: Timers, now: Callable[[], int]) -> None:
@@ -73,7 +73,7 @@ class Commits:
         self._timer = timers.new(self._run)
 
     def add(self, work: Work) -> None:
-        """Carry out the first piece; the others follow."""
+        """Queue a job, and run its first step now unless another job is pending."""
         self.begun.append(work)
         if len(self.begun) > 1 or self.go_on():
             self._timer.set(self._now())
@@ -83,23 +83,23 @@ class Commits:
             self._timer.set(now)
 
     def go_on(self) -> bool:
-        """Carry out the next piece; whether there are more."""
+        """Run the next step of the oldest job. Returns whether any job is still pending."""
         if self.begun and not self.begun[0].go_on():
             self.begun.popleft().end()
         return bool(self.begun)
 
 
 class Commit(Work):
-    """One transaction of a channel: first its messages, then what it settles."""
+    """The commit of one transaction: publishes its messages, then applies its settlements."""
 
     def __init__(self, channel: Channel, transaction: Transaction, answers: bool) -> None:
-        """`answers`: whether the client is told by an event when it is done."""
+        """Create a commit. With `send_event`, the client receives `Committed` when it is done."""
         super().__init__(self._carry_out())
         self.channel = channel
         self._transaction = transaction
         self._settled: deque[Settlement] = deque(transaction.settled)
         self._at = 0
-        """How many messages are published."""
+        """The number of messages published so far."""
         self._answers = answers
 
     def _carry_out(self) -> Iterator[None]:
@@ -130,17 +130,19 @@ class Commit(Work):
         return unsettled.go_on() or bool(self._settled)
 
     def _make_room(self, messages: list[Message]) -> None:
-        """Nobody else has to wait because the log gets so much at one time."""
+        """Raise the journal's write allowance, so that a large commit blocks no other publisher."""
         if self.channel.journal is not None:
             self.channel.journal.room += sum([len(each.body) + RECORD for each in messages])
 
     def handed_out(self) -> Iterator[Entry]:
-        """What is still to be settled."""
+        """Iterate over the deliveries that the commit has yet to settle."""
         for settlement in self._settled:
             yield from settlement.entries
 
     def end(self) -> None:
-        """All of it is carried out: whoever waits for that hears of it once the log has it."""
+        """Mark the commit as done, and arrange for any `Committed` event to follow the
+        disk write.
+        """
         self.done = True
         if not self._answers:
             return
@@ -154,11 +156,14 @@ class Commit(Work):
             journal.committer.has_work()
 
     def answer(self, _: int, ok: bool) -> None:
-        """The log has it, or could not be written: then it is undecided whether it will."""
+        """Send the `Committed` event after the disk write.
+
+        If the write failed (`ok` is false), the transaction may or may not be persisted later.
+        """
         error = self.error if ok else InternalError("the log cannot be written")
         if error is not None and not isinstance(error, AMQPError):
             self.channel.vhost.broker.failed("the commit of a transaction", error)
             error = InternalError("an error of the broker, see its log")
         if not self.channel.closed:
-            event: Any = Committed(self.channel, error)  # nobody else gets one
+            event: Any = Committed(self.channel, error)  # only requested with `send_event`
             self.channel.connection.send(event)

@@ -1,7 +1,7 @@
-"""One connection to a virtual host: its channels, its exclusive queues, and its outbox.
+"""The broker side of a connection: its channels, exclusive queues and delivery queue.
 
-Whoever owns the connection takes what lies in the outbox, and may ask to be woken when something is
-put there.
+The connection's owner (a server or an in-process client) drains the delivery queue, and can ask to
+be woken when an item is added.
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ _consumer = attrgetter("consumer")
 
 
 class Connection:
-    """One connection. Thread-safe as its channels are: calls take the broker's lock."""
+    """A connection to one virtual host. Thread-safe: client calls acquire the broker lock."""
 
     channel_type: type[Channel] = Channel
-    """What `channel` makes: the test kit has one that tells what happens on it."""
+    """The class that `channel` instantiates. The test kit substitutes an instrumented subclass."""
     is_local: ClassVar[bool] = False
-    """Whether a program publishes its own objects here, and may go on changing them."""
+    """Whether publishers are in this process, and so may modify objects after publishing them."""
 
     def __init__(
         self,
@@ -48,40 +48,43 @@ class Connection:
         self.user = user
         self.access = access
         self.name = ""
-        """What it is called where it is told of."""
+        """The connection's name in logs and reports."""
         vhost.broker.churn.connection_created += 1
         self.number = next(vhost.broker.numbers)
         self.address = f"in process {self.number}"
-        """What administrators call it: both ends of its socket, if it has one."""
+        """The name shown in the management interfaces: for TCP, both socket addresses."""
         self.since = vhost.now()
-        """When it was opened, in milliseconds."""
+        """When the connection was opened, in milliseconds since the epoch."""
         self.listed = True
-        """Whether administrators see it; what they do themselves, they do by one that is not."""
+        """Whether the management interfaces list the connection. Their own connections
+        are hidden.
+        """
         self.served = served
-        """What a server knows of its client."""
+        """The server's state for this client, or None for an in-process connection."""
         self.impersonates = False
-        """Whether it may publish in other users' names."""
+        """Whether the user may publish with another user's `user_id`."""
         self.outbox: deque[Entry | Event] = deque()
-        """Deliveries and events for the client, in order."""
+        """Pending deliveries and events for the client, in order."""
         self.wakes = served is not None
-        """Whether its owner is woken when something is put into the outbox."""
+        """Whether to wake the owner when an item is added to the delivery queue."""
         self.channels: list[Channel] = []
         self.opened = 0
-        """How many channels have been opened so far."""
+        """The total number of channels opened so far."""
         self.exclusive: dict[str, BaseQueue] = {}
-        """The queues that end with this connection."""
+        """The exclusive queues, which are deleted when the connection closes."""
         self.closed = False
         self.error: AMQPError | None = None
-        """Why the broker closed it, if it did."""
+        """The reason, if the broker closed the connection."""
         self.room: int | None = None
-        """Bytes of deliveries that the outbox takes before its consumers are paused, None for any
-        number; whoever owns the connection gives it again with `relieve`."""
+        """Bytes that may still be added to the delivery queue before consumers are paused. None
+        means unlimited. The owner renews the budget with `refill_send_budget`.
+        """
         self.congested = False
-        """Whether consumers are paused because there is no room."""
+        """Whether consumers are paused because the send budget is used up."""
         self._ending = False
 
     def congest(self) -> None:
-        """Pause the consumers of this connection, because its outbox is full."""
+        """Pause the connection's consumers because its delivery queue is full."""
         self.congested = True
         for channel in self.channels:
             for consumer in channel.consumers.values():
@@ -89,7 +92,7 @@ class Connection:
                     consumer.queue.consumers.pause(consumer)
 
     def relieve(self, room: int) -> None:
-        """Resume the consumers: the outbox was emptied, and has room for so many bytes."""
+        """Set a new send budget in bytes and resume consumers, after the queue was drained."""
         self.room = room
         if self.congested and not self._ending:
             self.congested = False
@@ -97,16 +100,27 @@ class Connection:
                 channel.resume()
 
     def stop_deliveries(self) -> None:
-        """Pause the consumers for good: see `BrokerModel.stop_deliveries`. Under the lock."""
+        """Pause the consumers permanently; see `BrokerModel.stop_deliveries`. Requires the lock."""
         self._ending = True
         self.congest()
 
     def ended_by(self) -> AMQPError:
-        """Why the broker closed the connection."""
+        """Return the error with which the broker closed the connection."""
         return self.error or ConnectionForced("the connection was closed by the broker")
 
     def channel(self, number: int | None = None) -> Channel:
-        """Open a new channel; without a number it gets the next one."""
+        """Open a new channel.
+
+        Args:
+            number: The channel number. `None` assigns the next one.
+
+        Returns:
+            The open channel.
+
+        Raises:
+            ConnectionForced: The connection is closed.
+            NotAllowed: The user's channel limit is reached.
+        """
         with self.vhost.guard:
             if self.closed:
                 raise ConnectionForced("the connection is closed")
@@ -118,46 +132,46 @@ class Connection:
             return channel
 
     def send(self, event: Event) -> None:
-        """Put an event into the outbox."""
+        """Append an event to the delivery queue."""
         self.outbox.append(event)
         if self.wakes:
             self.wake()
 
     def wake(self) -> None:
-        """Wake the owner. What that raises is logged: the call may be another client's."""
+        """Wake the owner. Errors are logged, not raised: the caller may be another client."""
         try:
             self._wake_owner()
-        except Exception as error:  # noqa: BLE001 -- it is told
+        except Exception as error:  # noqa: BLE001 -- reported below
             self.vhost.broker.failed(f"waking the client of {self.name or 'a connection'}", error)
 
     def _wake_owner(self) -> None:
-        """A server is woken once: it sets `wakes` again when it has emptied the outbox."""
+        """Wake the server once. It sets `needs_wakeup` again after draining the delivery queue."""
         self.wakes = False
         if self.served is not None:
             self.served.outlet.woken()
 
     def withdraw(self, channel: Channel, only: Consumer | None = None) -> None:
-        """Take deliveries that nobody has looked at yet out of the outbox.
+        """Remove a channel's pending manual-ack deliveries from the delivery queue.
 
-        Those of a channel that would have to be acked, or only those of one of its consumers.
+        If `only` is given, remove only that consumer's deliveries.
         """
-        if channel.had_consumers[0]:  # else the outbox, however long, has none
+        if channel.had_consumers[0]:  # otherwise there are none, so skip the scan
             self._take_out(
                 lambda each: each.channel is channel and not each.no_ack and only in {None, each}
             )
 
     def take_back(self, channel: Channel, tag: str) -> list[Entry]:
-        """Take what came for a consumer, and nobody has looked at, out of the outbox: in order.
+        """Remove a consumer's pending deliveries from the delivery queue and return them in order.
 
-        Whoever takes it has to settle it, or to put it back.
+        The caller must settle or requeue them.
         """
         return self._take_out(lambda each: each.channel is channel and each.tag == tag)
 
     def take_all(self) -> list[Entry | Event]:
-        """Empty the outbox, to put a part of it back. Under the lock.
+        """Empty the delivery queue and return its items in order. Requires the lock.
 
-        From the end, so that whoever drains the outbox at its head meanwhile, without a lock,
-        loses nothing and gets the rest in order.
+        Items are popped from the tail. A thread that concurrently drains the head without the lock
+        therefore loses nothing, and still gets items in order after the caller has re-added some.
         """
         items: list[Entry | Event] = []
         with suppress(IndexError):
@@ -166,7 +180,7 @@ class Connection:
         return items
 
     def _take_out(self, is_meant: Callable[[Consumer], bool]) -> list[Entry]:
-        """Take the deliveries of some consumers out of the outbox."""
+        """Remove and return the pending deliveries of consumers that match `predicate`."""
         items = self.take_all()
         entries = [item for item in items if isinstance(item, Entry)]
         consumers = {*map(_consumer, entries)} - {None}
@@ -180,10 +194,11 @@ class Connection:
     def close(self, error: AMQPError | None = None) -> None:
         """Close all channels, then delete the exclusive queues. Closing twice does nothing.
 
-        `error` is what the client is told where the broker closes the connection by itself.
+        All consumers are detached before any message is requeued. Otherwise a message would pass
+        through each closing channel in turn and be requeued more often than it was delivered.
 
-        All consumers leave before anything goes back: a message that went through each channel in
-        turn would come back more often than it was delivered.
+        Args:
+            error: The reason to report to the client, if the broker initiates the close.
         """
         if self.vhost.broker.elsewhere:
             self.closed = True
@@ -204,16 +219,17 @@ class Connection:
             self.vhost.broker.churn.connection_closed += 1
             if self.wakes:
                 self.wake()
-        self._take_out(lambda consumer: not consumer.no_ack)  # others need not wait for that
+        self._take_out(lambda consumer: not consumer.no_ack)  # slow, so done outside the lock
 
     def finish(self, go_on: Callable[[], bool]) -> None:
-        """Call `go_on` until it returns False, letting other threads in between the calls.
+        """Call `step` until it returns False, letting other threads run between the calls.
 
-        Only for connections whose thread may wait. This one does nothing: timers finish the work.
+        Only subclasses whose thread may wait implement this. The base class does nothing, and
+        timers finish the work.
         """
 
     def leave_to_parent(self, guard: Guard) -> None:
-        """In a forked child: see `BrokerModel.leave_to_parent`."""
+        """Disable the connection in a forked child; see `BrokerModel.disable_after_fork`."""
         deque.clear(self.outbox)
         for channel in self.channels:
             channel.guard = guard

@@ -1,7 +1,7 @@
-"""What happened to messages, under the names of RabbitMQ's statistics.
+"""Message statistics, under the names that RabbitMQ uses.
 
-Queues, exchanges and channels count what they do. This module adds that up, including the counts of
-those that were deleted, so that sums only grow.
+Queues, exchanges and channels keep their own counters. This module sums them, including the
+counters of deleted objects, so that totals never decrease.
 """
 
 from __future__ import annotations
@@ -20,22 +20,22 @@ if TYPE_CHECKING:
     from .vhost import VHost
 
 SIZES = (100, 1_000, 10_000, 100_000, 1_000_000, 10_000_000, 50_000_000, 100_000_000)
-"""Bytes: the upper ends of the classes into which bodies are counted."""
+"""Upper bounds of the body size histogram's buckets, in bytes."""
 
 
 def count_size(sizes: list[int], size: int) -> None:
-    """Count a body that came over a socket: in its class, and in the sum, which is the last."""
+    """Add a body size to its histogram bucket and to the total, which is the last element."""
     sizes[bisect_left(SIZES, size)] += 1
     sizes[-1] += size
 
 
 Counts = dict[str, int]
-"""By the names that RabbitMQ has for them; 0 is among them."""
+"""Counters by their RabbitMQ names. Zero values are included."""
 
 
 @dataclass(slots=True)
 class Churn:
-    """How much came and went in a broker, by the names that RabbitMQ has for it."""
+    """Counts of created and closed connections, channels and queues, under RabbitMQ's names."""
 
     connection_created: int = 0
     connection_closed: int = 0
@@ -59,8 +59,8 @@ _counted = attrgetter(
 
 
 def queue_counts(queues: Iterable[BaseQueue]) -> Counts:
-    """What happened in queues."""
-    # Of thousands most were never used: they cost 2 µs each, and add nothing.
+    """Return the summed delivery statistics of some queues."""
+    # With thousands of queues, most are unused. Each would cost 2 µs and add nothing.
     used = [each for each in queues if each.seq or each.handed or each.gets_in_vain]
     sums = list(map(sum, zip(*map(_counted, used), strict=True))) or [0] * 8
     handed, passed, gets, gets_unacked, gets_in_vain, acked, requeued, returned = sums
@@ -77,7 +77,7 @@ def queue_counts(queues: Iterable[BaseQueue]) -> Counts:
 
 
 def exchange_counts(exchange: Exchange) -> Counts:
-    """What went through an exchange."""
+    """Return the number of messages published into and out of an exchange."""
     return {
         "publish_in": exchange.published,
         "publish_out": exchange.published + exchange.spread,
@@ -85,9 +85,10 @@ def exchange_counts(exchange: Exchange) -> Counts:
 
 
 def channel_counts(channel: Channel) -> Counts:
-    """What was done on a channel, as far as that is known without a count for each message.
+    """Return the channel statistics that can be derived without a per-message counter.
 
-    Publishes are known in confirm mode only, deliveries unless only some of the consumers ack.
+    `publish` is only available in confirm mode. `deliver` and `deliver_no_ack` are omitted if the
+    channel has had both manual-ack and auto-ack consumers.
     """
     sent = {"publish": channel.published} if channel.confirms else {}
     dealt = {}
@@ -105,7 +106,7 @@ def channel_counts(channel: Channel) -> Counts:
 
 
 def answers(channel: Channel) -> Counts:
-    """What became of the messages that a channel published."""
+    """Return how many of a channel's publishes were confirmed, returned and dropped."""
     return {
         "confirm": channel.published,
         "return_unroutable": channel.returned,
@@ -114,7 +115,7 @@ def answers(channel: Channel) -> Counts:
 
 
 def vhost_counts(vhost: VHost) -> Counts:
-    """What happened in a virtual host since the broker began."""
+    """Return the statistics of a virtual host since the broker started."""
     published = sum([exchange.published for exchange in vhost.exchanges.values()])
     channels = [channel for each in vhost.connections for channel in each.channels]
     queues = queue_counts(vhost.queues.values())
@@ -122,7 +123,7 @@ def vhost_counts(vhost: VHost) -> Counts:
 
 
 def add_up(several: Iterable[Counts]) -> Counts:
-    """The sums of counts of the same names."""
+    """Sum several sets of counters by name."""
     total: Counter[str] = Counter()
     for each in several:
         total.update(each)

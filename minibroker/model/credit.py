@@ -1,6 +1,7 @@
-"""Consumers that say how many deliveries they want, as those of AMQP 1.0 do.
+"""Credit-based consumers, as in AMQP 1.0.
 
-An ack gives them nothing back: only a grant does. Source: AMQP 1.0 part 2, 2.6.7 "Flow Control".
+These consumers get credit only from an explicit grant, never from an ack. Source: AMQP 1.0 part 2,
+section 2.6.7, "Flow Control".
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
 
 
 def grant(consumer: Consumer, credit: int) -> None:
-    """Let a consumer have so many deliveries from here on, whatever it had left."""
+    """Set the number of further deliveries that a consumer may receive, replacing its credit."""
     channel = consumer.channel
     with channel.guard:
         consumer.full += credit - consumer.credit
@@ -31,7 +32,7 @@ def grant(consumer: Consumer, credit: int) -> None:
 
 
 def available(consumer: Consumer) -> int:
-    """How many messages its queue has that it has not got."""
+    """Return the number of messages in the consumer's queue that it has yet to receive."""
     queue = consumer.queue
     if isinstance(queue, Stream):
         first, end = queue.offsets.first, queue.offsets.next
@@ -40,14 +41,14 @@ def available(consumer: Consumer) -> int:
 
 
 def has_all(consumer: Consumer) -> bool:
-    """Whether its queue has nothing that it could have now."""
+    """Return whether the consumer is inactive or its queue has no messages left for it."""
     return not consumer.active or not available(consumer)
 
 
 def annotate(channel: Channel, tags: Iterable[int], added: Callable[[Message], Message]) -> None:
-    """Add to the messages of deliveries that are about to be settled; `added` gives the new ones.
+    """Replace the messages of unacked deliveries with `transform(message)` before settling.
 
-    Only quorum queues keep that (RabbitMQ documentation, "Modified Outcome").
+    Only quorum queues store the change (RabbitMQ documentation, "Modified Outcome").
     """
     with channel.guard:
         for tag in tags:
@@ -58,9 +59,10 @@ def annotate(channel: Channel, tags: Iterable[int], added: Callable[[Message], M
 
 
 def settle(channel: Channel, tags: Iterable[int], cause: str, requeue: bool = False) -> None:
-    """Settle deliveries, past any transaction. Tags that are not outstanding are passed over.
+    """Settle deliveries, bypassing any transaction. Tags that are not unacked are ignored.
 
-    `cause` is that of a `Settlement`: of `nack` and `reject` quorum queues may count only one.
+    For `cause`, see `Settlement`. Depending on the profile, quorum queues count `reject` but not
+    `nack` towards the delivery limit.
     """
     with channel.guard:
         unacked = channel.unacked

@@ -1,4 +1,4 @@
-"""Dead-lettering: what a queue gives up travels on through its dead-letter exchange.
+"""Dead-lettering: republishing a queue's dropped messages to its dead-letter exchange.
 
 Source: RabbitMQ documentation, "Dead Letter Exchanges"; RabbitMQ's `mc:record_death` and
 `mc:is_cycle`.
@@ -21,14 +21,14 @@ if TYPE_CHECKING:
     from .vhost import VHost
 
 WRITTEN = ("x-death", "x-first-death-", "x-last-death-")
-"""How the headers begin that dead-lettering writes."""
+"""Name prefixes of the headers that dead-lettering adds."""
 
 
 class DeadLetters:
-    """Routes what the queues of one virtual host give up.
+    """The dead-letter router of one virtual host.
 
-    What it pushes into other queues may make those give up entries in turn: they wait in line
-    here, so that a chain of queues does not become a chain of calls.
+    A dead letter can make its target queue dead-letter another message. Such messages wait in
+    `pending`, so that a chain of queues does not cause recursion.
     """
 
     def __init__(self, vhost: VHost) -> None:
@@ -37,28 +37,29 @@ class DeadLetters:
         self.line: deque[tuple[BaseQueue, Message, str]] = deque()
         self.running = False
         self._last: tuple[Properties, object, MarkedMessage] | None = None
-        """The properties of the last message that had not died before, what else its letter was
-        made of, and the letter."""
+        """The original properties, the cache key and the dead letter of the last message that was
+        dead-lettered for the first time.
+        """
         self._made_of: object = None
-        """What the last death was made of that was the first one of its message."""
+        """The cache key of `_first_death`."""
         self._alone: tuple[Death, ...] = ()
-        """That death."""
+        """The most recent one-element death history, shared by similar messages."""
         self._headers_alone: dict[str, FieldValue] | None = None
-        """The headers that a message without any gets by it."""
+        """The headers that `_first_death` gives a message that had no headers."""
         self._way: tuple[tuple[Death, ...], set[str]] = (), set()
-        """The deaths that were looked at last, and the names of their queues."""
+        """The last death history examined, and the set of its queue names."""
 
     def send(self, queue: BaseQueue, message: Message, reason: str) -> None:
-        """Route a message that a queue gave up, for `reason`."""
+        """Dead-letter a message that `queue` dropped for `reason`."""
         self.vhost.deaths[queue.kind, reason, queue.settings.dead_letter_strategy] += 1
         self.line.append((queue, message, reason))
         if not self.running:
             self._run()
 
     def deliver(self, message: Message, queues: tuple[BaseQueue, ...]) -> bool:
-        """Put a message into each of several queues; what they give up follows behind.
+        """Push a message to several queues, then route any dead letters that this causes.
 
-        False if one of them refused it.
+        Returns False if a queue rejected the message.
         """
         accepted = True
         running, self.running = self.running, True
@@ -85,7 +86,7 @@ class DeadLetters:
         if name is None or exchange is None:
             if self.vhost.watcher is not None:
                 self.vhost.watcher.undeliverable(queue, message, name or "")
-            return  # there may be one later; this message is dropped
+            return  # the message is dropped, even if the exchange is declared later
         letter = self._letter(
             queue, message, reason, (name, queue.settings.dead_letter_routing_key)
         )
@@ -101,12 +102,12 @@ class DeadLetters:
     def _letter(
         self, queue: BaseQueue, message: Message, reason: str, to: tuple[str, str | None]
     ) -> MarkedMessage:
-        """The message as it travels on: to an exchange, with a key of its own if there is one."""
+        """Return the dead-letter copy of a message for an (exchange, optional routing key) pair."""
         if message.deaths:
             return self._new_letter(queue, message, reason, to)
-        # A queue whose messages expire together gives up thousands that are alike but for their
-        # bodies. Their letters share the properties, which are then made and encoded once. What
-        # shows of the time are whole seconds.
+        # Thousands of messages that differ only in their bodies can expire together. Their dead
+        # letters share one properties object, which is then built and encoded only once. The header
+        # shows the time in whole seconds.
         origin = message.exchange, message.routing_key, message.copies
         made_of = origin, queue.name, reason, to, self.vhost.wall() // 1000
         last = self._last
@@ -139,7 +140,7 @@ class DeadLetters:
         return MarkedMessage(exchange, key, properties, message.body, copies=copies, deaths=deaths)
 
     def _record(self, message: Message, queue: str, reason: str) -> tuple[Death, ...]:
-        """The deaths of a message with this one in front."""
+        """Return the message's death history with this death first."""
         before = message.deaths
         if not before and self.profile.continues_client_x_death:
             before = _read_deaths(message.headers.get("x-death"))
@@ -161,15 +162,15 @@ class DeadLetters:
         return self._alone
 
     def _queues_of(self, deaths: tuple[Death, ...]) -> set[str]:
-        """Where a message died. On a way through a thousand queues it is not counted anew."""
+        """Return the queue names in a death history, cached to keep long queue chains fast."""
         if self._way[0] is not deaths:
             self._way = deaths, {death.queue for death in deaths}
         return self._way[1]
 
     def _headers_by_table(self, message: Message, queue: str, reason: str) -> dict[str, FieldValue]:
-        """The headers of a message with one more death, made from its header alone.
+        """Return the message's headers with one more death, using only its `x-death` header.
 
-        Source: RabbitMQ 3.10's `rabbit_dead_letter` (`update_x_death_header`).
+        Source: `update_x_death_header` in RabbitMQ 3.10's `rabbit_dead_letter`.
         """
         keys, now = _routing_keys(message), self.vhost.wall() // 1000 * 1000
         death = Death(queue, reason, message.exchange, keys, now, message.properties.expiration)
@@ -180,7 +181,7 @@ class DeadLetters:
         return headers
 
     def _headers(self, message: Message, deaths: tuple[Death, ...]) -> dict[str, FieldValue]:
-        """The headers of a message with these deaths."""
+        """Return the message's headers, updated to show this death history."""
         if not message.headers and deaths is self._alone:
             if self._headers_alone is None:
                 self._headers_alone = self._new_headers(message, deaths)
@@ -200,10 +201,11 @@ class DeadLetters:
 
 
 def is_cycle(queue: str, deaths: tuple[Death, ...]) -> bool:
-    """Whether a message may not enter a queue: it came from there, and nobody rejected it since.
+    """Return whether routing a dead letter to `queue` would form a cycle.
 
-    A loop in which a consumer rejects goes on for ever, as RabbitMQ lets it; one of expiries or
-    overflows alone ends (`mc:is_cycle`).
+    It would if the message was dead-lettered from that queue and has not been rejected since. As in
+    RabbitMQ, a loop that includes a consumer's rejection may run forever, but a loop of only
+    expiries and overflows is broken (`mc:is_cycle`).
     """
     for death in deaths:
         if death.reason == "rejected":
@@ -214,32 +216,32 @@ def is_cycle(queue: str, deaths: tuple[Death, ...]) -> bool:
 
 
 class Origin(NamedTuple):
-    """Where a message was before it was dead-lettered for the first time."""
+    """The queue, exchange and routing keys of a message before it was first dead-lettered."""
 
     queue: str
     exchange: str
-    """That it had been published to."""
+    """The exchange that the message was originally published to."""
     routing_keys: tuple[str, ...]
 
 
 def origin_of(message: Message) -> Origin | None:
-    """Where a dead letter came from; None for a message that never died."""
+    """Return the origin of a dead letter, or None if the message was never dead-lettered."""
     deaths = message.deaths or _read_deaths(message.headers.get("x-death"))
     if not deaths:
         return None
-    # A death that was repeated stands in front: the headers alone tell which one was the first.
+    # A repeated death moves to the front, so only the headers identify the first one.
     first = message.headers.get("x-first-death-queue"), message.headers.get("x-first-death-reason")
     death = next((each for each in deaths if (each.queue, each.reason) == first), deaths[-1])
     return Origin(death.queue, death.exchange, death.routing_keys)
 
 
 def without_deaths(headers: Table) -> dict[str, FieldValue]:
-    """The headers of a dead letter as they were before it died."""
+    """Return a copy of the headers without the ones that dead-lettering adds."""
     return {name: value for name, value in headers.items() if not name.startswith(WRITTEN)}
 
 
 def death_table(death: Death) -> Table:
-    """One row of the `x-death` header, which the death keeps: each letter behind it shows it."""
+    """Build the `x-death` row for a death, and cache it there for later dead letters."""
     row: dict[str, FieldValue] = {
         "count": Long(death.count),
         "reason": death.reason,
@@ -256,9 +258,9 @@ def death_table(death: Death) -> Table:
 
 
 def _with_row(header: FieldValue, row: Table) -> list[FieldValue]:
-    """The rows of an `x-death` header with one more, or with the one like it counted up.
+    """Add a row to an `x-death` header, or increment the row with the same queue and reason.
 
-    The others change their order where there are several, and rows that are alike become one.
+    If there are several existing rows, their order is reversed and duplicates are merged.
     """
     if not isinstance(header, list):
         return [row]
@@ -283,7 +285,7 @@ def _row_key(row: Table) -> tuple[Hashable, Hashable]:
 
 
 def _hashable(value: FieldValue) -> Hashable:
-    """What tells a field from others, also where a client put a list or a table there."""
+    """Return a hashable key for a field value, even if a client supplied a list or table."""
     return value if isinstance(value, str) else (type(value).__name__, repr(value))
 
 
@@ -294,7 +296,7 @@ def _write_death(headers: dict[str, FieldValue], which: str, death: Death, excha
 
 
 def _routing_keys(message: Message) -> tuple[str, ...]:
-    """The keys that it was routed by, without those that only BCC had."""
+    """Return the message's routing key and CC keys, omitting keys that only BCC contained."""
     shown = message.headers.get("CC") if message.copies else None
     if not isinstance(shown, list | tuple):
         return (message.routing_key,)
@@ -303,7 +305,7 @@ def _routing_keys(message: Message) -> tuple[str, ...]:
 
 
 def _read_deaths(header: FieldValue) -> tuple[Death, ...]:
-    """The deaths that a client wrote into a message; rows that are none are passed over."""
+    """Parse an `x-death` header that a client may have written, skipping malformed rows."""
     if not isinstance(header, list):
         return ()
     return tuple(death for row in header if (death := _read_death(row)) is not None)

@@ -1,8 +1,8 @@
-"""The rules of declaring, binding and deleting: what is refused, in which words.
+"""Validation and error texts for declaring, binding and deleting.
 
-Before anything changes every rule is checked, and that arguments can be encoded: with and without a
-log, nothing else is taken. Source: AMQP 0-9-1 sections 1.6 and 1.7, RabbitMQ's `rabbit_channel` and
-`rabbit_amqqueue`.
+All checks run before any state changes. They include that the arguments can be encoded, whether or
+not the broker has a data directory. Source: AMQP 0-9-1 sections 1.6 and 1.7; RabbitMQ's
+`rabbit_channel` and `rabbit_amqqueue`.
 """
 
 from __future__ import annotations
@@ -35,12 +35,12 @@ if TYPE_CHECKING:
     from .vhost import VHost
 
 LONGEST_NAME = 255
-"""Bytes of UTF-8 in a short string (AMQP 0-9-1 section 4.2.5.3)."""
+"""Maximum length of a short string, in UTF-8 bytes (AMQP 0-9-1 section 4.2.5.3)."""
 RESERVED = "amq."
 
 
 def check_text(what: str, text: str) -> bytes:
-    """A text as UTF-8. Raises TypeError or ValueError that names it."""
+    """Encode a string as UTF-8, or raise a `TypeError` or `ValueError` that mentions `label`."""
     if not isinstance(text, str):
         raise TypeError(f"{what} must be a str, not {text!r}")
     try:
@@ -50,9 +50,9 @@ def check_text(what: str, text: str) -> bytes:
 
 
 def check_name(what: str, name: str) -> str:
-    """A name or routing key as it is used: a short string.
+    """Check that a name or routing key is a valid AMQP short string, and return it.
 
-    Raises TypeError, ValueError or PreconditionFailed that names it.
+    Raises a `TypeError`, `ValueError` or `PreconditionFailed` that mentions `label`.
     """
     if len(check_text(what, name)) > LONGEST_NAME:
         raise PreconditionFailed(f"{what} '{name}' is longer than {LONGEST_NAME} bytes")
@@ -60,45 +60,49 @@ def check_name(what: str, name: str) -> str:
 
 
 def plain_name(what: str, name: str) -> str:
-    """A name as `check_name` takes it, without line ends.
+    """Validate a name with `check_name` and strip its CR and LF characters.
 
-    RabbitMQ takes those out of the names in declarations, bindings and deletions (24).
+    RabbitMQ strips them from names in declarations, bindings and deletions (semantics.md 24).
     """
     return check_name(what, name).replace("\r", "").replace("\n", "")
 
 
 class Declarations:
-    """What clients may ask of the entities of one virtual host."""
+    """Validates and executes client requests on one virtual host's exchanges and queues."""
 
     def __init__(self, vhost: VHost) -> None:
         self.vhost = vhost
 
-    # -- looking up
+    # -- Lookups
 
     def _where(self) -> str:
         return f"in vhost '{self.vhost.name}'"
 
     def exchange(self, name: str) -> Exchange:
-        """The exchange of that name, or NotFound."""
+        """Return the named exchange, or raise `NotFound`."""
         try:
             return self.vhost.exchanges[name]
         except KeyError:
             raise NotFound(f"no exchange '{name}' {self._where()}") from None
 
     def check_publishable(self, name: str) -> None:
-        """Refuse an exchange that is not there (NotFound) or is internal (AccessRefused)."""
+        """Raise `NotFound` if the exchange does not exist, or `AccessRefused` if it is internal."""
         if self.exchange(name).internal:
             raise AccessRefused(f"cannot publish to internal exchange '{name}' {self._where()}")
 
     def queue(self, name: str, connection: Connection) -> BaseQueue:
-        """The queue of that name, or NotFound; ResourceLocked if it is another connection's."""
+        """Return the named queue for use by a connection.
+
+        Raises `NotFound` if it does not exist, or `ResourceLocked` if it is exclusive to another
+        connection.
+        """
         queue = self.any_queue(name)
         if queue.owner is not None and queue.owner is not connection:
             raise self._locked(name)
         return queue
 
     def any_queue(self, name: str) -> BaseQueue:
-        """The queue of that name, whoever it belongs to, or NotFound."""
+        """Return the named queue regardless of its owner, or raise `NotFound`."""
         try:
             return self.vhost.queues[name]
         except KeyError:
@@ -111,12 +115,12 @@ class Declarations:
             "match that of the original declaration."
         )
 
-    # -- exchanges
+    # -- Exchanges
 
     def declare_exchange(
         self, declaration: ExchangeDeclaration, connection: Connection, passive: bool
     ) -> None:
-        """Make an exchange, or see that it is there and equivalent (`exchange.declare`)."""
+        """Create an exchange, or verify that an equivalent one exists (`exchange.declare`)."""
         name = declaration.name = plain_name("exchange name", declaration.name)
         if not name:
             raise refused_on_the_default()
@@ -141,7 +145,7 @@ class Declarations:
         self.vhost.add_exchange(declaration)
 
     def delete_exchange(self, name: str, connection: Connection, if_unused: bool) -> None:
-        """Delete an exchange if it is there (`exchange.delete`)."""
+        """Delete an exchange if it exists (`exchange.delete`)."""
         name = plain_name("exchange name", name)
         if not name:
             raise refused_on_the_default()
@@ -155,14 +159,14 @@ class Declarations:
             raise PreconditionFailed(f"exchange '{name}' {self._where()} in use")
         self.vhost.remove_exchange(exchange)
 
-    # -- queues
+    # -- Queues
 
     def declare_queue(
         self, declaration: QueueDeclaration, connection: Connection, passive: bool
     ) -> BaseQueue | None:
-        """Make a queue, or see that it is there and equivalent (`queue.declare`).
+        """Create a queue, or verify that an equivalent one exists (`queue.declare`).
 
-        None for a direct reply-to address that is alive.
+        Returns the queue, or None if the name is an active direct reply-to address.
         """
         name = declaration.name
         if passive or is_reply_address(name):
@@ -175,7 +179,7 @@ class Declarations:
         if not declaration.exclusive:
             self._give_type(declaration)
         if not declaration.server_named:
-            _not_reserved("queue", name)  # whether there is one or not, as RabbitMQ does
+            _not_reserved("queue", name)  # even if the queue exists, as in RabbitMQ
         connection.access.check("configure", "queue", name)
         current = self.vhost.queues.get(name)
         self.vhost.broker.churn.queue_declared += 1
@@ -187,7 +191,7 @@ class Declarations:
         return _used(current)
 
     def _give_type(self, declaration: QueueDeclaration) -> None:
-        """Let a queue that says no type have that of its virtual host, if it can be of it."""
+        """Give a declaration without `x-queue-type` the vhost's default type, if compatible."""
         default = self.vhost.default_queue_type
         if default is None or "x-queue-type" in declaration.arguments:
             return
@@ -208,14 +212,14 @@ class Declarations:
     def delete_queue(
         self, name: str, connection: Connection, if_unused: bool, if_empty: bool
     ) -> int:
-        """Delete a queue if it is there; how many entries were ready (`queue.delete`)."""
+        """Delete a queue if it exists, and return its ready message count (`queue.delete`)."""
         name = plain_name("queue name", name)
         connection.access.check("configure", "queue", name)
         if name not in self.vhost.queues:
             return 0
         queue = self.queue(name, connection)
         check_delete(queue, if_unused, if_empty)
-        if queue.kind == "stream":  # which passes conditions over, and counts nothing
+        if queue.kind == "stream":  # streams ignore the conditions and report no count
             self.vhost.remove_queue(queue)
             return 0
         if if_unused and queue.consumers.all:
@@ -227,13 +231,13 @@ class Declarations:
         return count
 
     def purge_queue(self, name: str, connection: Connection) -> int:
-        """Remove what is ready; how many entries that was (`queue.purge`)."""
+        """Remove a queue's ready messages and return their number (`queue.purge`)."""
         connection.access.check("read", "queue", name)
         queue = self.queue(name, connection)
         check_purge(queue)
         return queue.purge()
 
-    # -- bindings
+    # -- Bindings
 
     def binding(
         self,
@@ -244,7 +248,7 @@ class Declarations:
         arguments: Table,
         connection: Connection,
     ) -> Binding:
-        """A checked binding that the virtual host does not have yet: `VHost.bind` adds it."""
+        """Validate a binding and return it without adding it; `VHost.bind` does that."""
         refused = self.vhost.profile.direct_reply_bindings_refused
         if what == "queue" and refused and is_reply_address(destination):
             raise noted(
@@ -258,7 +262,7 @@ class Declarations:
         binding = Binding(origin, end, routing_key, copy_table(arguments))
         origin.validate(binding)
         if what == "queue":
-            self.queue(destination, connection)  # whose it is, is asked last, as RabbitMQ does
+            self.queue(destination, connection)  # ownership is checked last, as in RabbitMQ
         return binding
 
     def unbind(
@@ -270,13 +274,13 @@ class Declarations:
         arguments: Table,
         connection: Connection,
     ) -> None:
-        """Remove a binding if it is there (`queue.unbind`, `exchange.unbind`)."""
+        """Remove a binding if it exists (`queue.unbind`, `exchange.unbind`)."""
         destination, source = self._ends(what, destination, source, routing_key, connection)
         origin = self.vhost.exchanges.get(source)
         ends = self.vhost.exchanges if what == "exchange" else self.vhost.queues
         end = ends.get(destination)
         if origin is None or end is None or not origin.find(end, routing_key, arguments):
-            return  # before asking whose queue it is, as RabbitMQ does
+            return  # before the ownership check, as in RabbitMQ
         if what == "queue":
             self.queue(destination, connection)
         self.vhost.unbind(origin, end, routing_key, arguments)
@@ -284,7 +288,9 @@ class Declarations:
     def _ends(
         self, what: Kind, destination: str, source: str, routing_key: str, connection: Connection
     ) -> tuple[str, str]:
-        """The names of a binding's destination and source, which this client may bind or unbind."""
+        """Check names and permissions for a binding; return the normalized destination
+        and source.
+        """
         destination = plain_name(f"{what} name", destination)
         source = plain_name("exchange name", source)
         if not source or (not destination and what == "exchange"):
@@ -299,7 +305,9 @@ class Declarations:
 
 
 def _used(queue: BaseQueue) -> BaseQueue:
-    """The queue, which was declared again: that renews its `x-expires`, but for quorum queues."""
+    """Restart a redeclared queue's `x-expires` timer, except for quorum queues;
+    return the queue.
+    """
     if queue.kind != "quorum":
         queue.touch()
     return queue

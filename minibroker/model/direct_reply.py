@@ -1,7 +1,7 @@
-"""Direct reply-to: an address that leads straight to one channel, without a queue that stores.
+"""Direct reply-to: a pseudo-queue that delivers straight to one channel and stores nothing.
 
-Source: RabbitMQ documentation, "Direct Reply-To". The default exchange looks for an address where
-it finds no queue of that name.
+The default exchange looks up a reply address when no queue has that name. Source: RabbitMQ
+documentation, "Direct Reply-To".
 """
 
 from __future__ import annotations
@@ -18,18 +18,18 @@ if TYPE_CHECKING:
 
 
 def is_reply_address(name: str) -> bool:
-    """Whether a name is that of a direct reply-to address, dead or alive."""
+    """Return whether a name has the form of a direct reply-to address, active or not."""
     return name.startswith(PSEUDO_QUEUE)
 
 
 def counts_as_routed(message: Message, vhost: VHost) -> bool:
-    """Whether a message is a reply that `mandatory` does not bring back, though nobody is there."""
+    """Return whether a message is a direct reply that is not returned even if undeliverable."""
     is_reply = not message.exchange and message.routing_key.startswith(f"{PSEUDO_QUEUE}.")
     return is_reply and not vhost.profile.replies_leave_at_once
 
 
 class ReplyQueue(BaseQueue):
-    """The address of one channel, alive as long as its consumer; it stores nothing."""
+    """A channel's direct reply-to address. It stores nothing, and lives as long as its consumer."""
 
     __slots__ = ()
 
@@ -39,13 +39,13 @@ class ReplyQueue(BaseQueue):
     def __init__(self, token: str, vhost: VHost) -> None:
         name = f"{PSEUDO_QUEUE}.{token}"
         super().__init__(QueueDeclaration(name, exclusive=True), QueueSettings(), vhost)
-        self.ledger = None  # what is never kept is never counted
+        self.ledger = None  # replies are never stored, so they are not tracked
 
     def push(self, message: Message) -> bool:
-        """Hand a reply over at once."""
+        """Deliver a reply immediately, or drop it if the consumer is gone."""
         if self.waiting:
             channel = self.waiting[0].channel
             self.deal(Entry(self, message, 0))
             if self.vhost.profile.replies_leave_at_once:
-                channel.last_tag -= 1  # they carry the next tag, and do not use it up
+                channel.last_tag -= 1  # a reply carries the next tag without using it up
         return True

@@ -1,6 +1,6 @@
-"""Whether publishers have to wait, and why.
+"""Flow control: blocks publishers during a memory or disk alarm, or while the log catches up.
 
-Source: RabbitMQ documentation, "Memory and Disk Alarms", "Blocked Connection Notifications".
+Source: RabbitMQ documentation, "Memory and Disk Alarms" and "Blocked Connection Notifications".
 """
 
 from __future__ import annotations
@@ -16,20 +16,22 @@ if TYPE_CHECKING:
 MEMORY = "memory"
 DISK = "disk"
 BEHIND = "log"
-"""The log writes more slowly than publishers publish: they wait, and no connection is told."""
+"""The reason used when disk writes lag behind publishers. Connections are not notified of it."""
 ANNOUNCED = (MEMORY, DISK)
 QUIET = 2500
-"""Milliseconds after "you may go on" in which nobody is told to wait again: RabbitMQ looks at its
-memory as often (`vm_memory_monitor`), and near a limit that would change with every message."""
+"""Milliseconds after `connection.unblocked` during which no `connection.blocked` is sent. Near a
+limit the state would otherwise flip with every message. RabbitMQ checks its memory at the same
+interval (`vm_memory_monitor`).
+"""
 FOR_EVER = 4_000_000
-"""Seconds above which a timeout is none: on Windows a lock cannot wait much longer."""
+"""Longer timeouts, in seconds, count as infinite: on Windows a lock cannot wait much longer."""
 
 
 class Gate:
-    """The one gate of a broker, which every publish passes. Not thread-safe.
+    """A broker's flow control state, which every publish checks. Not thread-safe.
 
-    `on` says that nothing may be published. `holds` says that this will pass, so that publishers
-    wait; otherwise they are refused at once.
+    `blocked` is true while publishing is not allowed. `should_wait` is true if the cause is
+    temporary, so that publishers wait; otherwise they fail immediately.
     """
 
     def __init__(
@@ -40,16 +42,20 @@ class Gate:
         timeout: float | None = None,
         make_room: Callable[[], None] = lambda: None,
     ) -> None:
-        """`changed` is called when what connections are told changes, with the words for it or
-        None, `failed` with what a callback of `when_open` raised.
+        """Create the flow control state, initially unblocked.
 
-        Threads wait up to `timeout` seconds (None: for ever) where they do not say themselves;
-        without `waiting` none does. `make_room` is called before one waits: it may be the one who
-        can open the gate.
+        Args:
+            on_change: Called with the new `blocked_reason` when it changes.
+            on_error: Called with a description and the exception if a `call_when_unblocked`
+                callback raises.
+            unblocked: The condition variable that publishers wait on. If None, no thread waits.
+            timeout: The default time to wait, in seconds. None waits indefinitely.
+            make_room: Called before a thread waits, because that thread may be the one that can
+                clear the block.
         """
         self.on = self.holds = False
         self._lasting: set[str] = set()
-        """The reasons that do not pass by themselves."""
+        """The reasons that will not clear by themselves."""
         self._reasons: dict[str, Callable[[], str]] = {}
         self._callbacks: dict[Callable[[], None], None] = {}
         self._changed = changed
@@ -59,9 +65,9 @@ class Gate:
         self._make_room = make_room
 
     def shut(self, reason: str, detail: Callable[[], str], *, lasting: bool = False) -> None:
-        """There is one reason more to wait; `detail` tells more of it to those who ask.
+        """Block publishers for `reason`; `detail` returns a description for error messages.
 
-        A `lasting` one does not pass by itself: nobody waits.
+        A `permanent` reason will not clear by itself, so publishers fail instead of waiting.
         """
         before = self.words
         self._reasons[reason] = detail
@@ -73,7 +79,7 @@ class Gate:
             self._release()
 
     def open(self, reason: str) -> None:
-        """One reason less. One that there is not is ignored."""
+        """Clear one reason for blocking. A reason that is not set is ignored."""
         if self._reasons.pop(reason, None) is None:
             return
         self._lasting.discard(reason)
@@ -90,13 +96,15 @@ class Gate:
         for each in callbacks:
             try:
                 each()
-            except Exception as error:  # noqa: BLE001 -- it is told
+            except Exception as error:  # noqa: BLE001 -- reported below
                 self._failed("telling a publisher to go on", error)
 
     def wait(self, timeout: float | None, ended: Callable[[], bool]) -> None:
-        """Return when publishing may go on, or `ended` says that it is no use any more.
+        """Block until publishing may resume or `is_cancelled` returns true.
 
-        Raises PublisherBlocked after `timeout` seconds, PublisherRefused where waiting is no use.
+        Raises:
+            PublisherBlocked: `timeout` seconds elapsed first.
+            PublisherRefused: Publishers are blocked for a permanent reason.
         """
         if self._waiting is None:
             return
@@ -112,27 +120,27 @@ class Gate:
             raise PublisherRefused(self.detail)
 
     def interrupt(self) -> None:
-        """Let those who wait ask again whether that is any use."""
+        """Wake the waiting threads so that they recheck their conditions."""
         if self._waiting is not None:
             self._waiting.notify_all()
 
     def when_open(self, callback: Callable[[], None]) -> None:
-        """Call back once when there is nothing to wait for, for those who cannot in a thread."""
+        """Call `callback` once when the wait ends, for callers that cannot block a thread."""
         self._callbacks[callback] = None
 
     def forget(self, callback: Callable[[], None]) -> None:
-        """Do not call back any more."""
+        """Remove a callback registered with `call_when_unblocked`."""
         self._callbacks.pop(callback, None)
 
     @property
     def words(self) -> str | None:
-        """What connections are told, as RabbitMQ says it; None when there is nothing to tell."""
+        """RabbitMQ's reason text for `connection.blocked`, or None if there is no alarm."""
         short = [reason for reason in ANNOUNCED if reason in self._reasons]
         return f"low on {' & '.join(short)}" if short else None
 
     @property
     def detail(self) -> str:
-        """Everything there is to say about why publishers wait."""
+        """A full description of why publishers are blocked."""
         said = "; ".join(detail() for detail in self._reasons.values())
         return f"{self.words}: {said}" if self.words else said
 

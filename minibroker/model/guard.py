@@ -1,4 +1,4 @@
-"""The lock that every call of a client takes, and what stands in its place."""
+"""The type of the broker lock, and its substitutes for single-threaded and forked brokers."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ if TYPE_CHECKING:
     from threading import RLock
 
 Guard: TypeAlias = "RLock | NoGuard"
-"""The broker's lock: reentrant, and taken by every call that a client can make."""
+"""The broker lock, which is reentrant and acquired by every client call."""
 
 
 class NoGuard:
-    """No lock, for a model that one thread alone uses."""
+    """A no-op lock for a model that only one thread uses."""
 
     def acquire(self, blocking: bool = True) -> bool:
-        """Nothing to wait for."""
+        """Succeed immediately."""
         return True
 
     def release(self) -> None:
-        """Nothing to give back."""
+        """Do nothing."""
 
     def __enter__(self) -> Self:
         return self
@@ -31,16 +31,16 @@ class NoGuard:
 
 
 class ParentsGuard(NoGuard):
-    """The lock of a broker that was inherited over a fork: nobody gets it.
+    """The lock of a broker inherited across a fork, which can never be acquired.
 
-    So every call that a client can make raises BrokerElsewhere with the given text.
+    As a result, every client call raises `BrokerElsewhere` with the given text.
     """
 
     def __init__(self, text: str) -> None:
         self.text = text
 
     def acquire(self, blocking: bool = True) -> bool:
-        """Raise."""
+        """Raise `BrokerElsewhere`."""
         raise BrokerElsewhere(self.text)
 
     def __enter__(self) -> Self:

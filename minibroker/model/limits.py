@@ -1,8 +1,8 @@
-"""How many queues, exchanges and connections there may be, and what is said to one too many.
+"""Limits on queues, exchanges, connections, channels and message size.
 
-Source: RabbitMQ documentation, "Virtual Hosts" and "Per-User Limits"; RabbitMQ's
-`rabbit_queue_type`, `rabbit_exchange` and `rabbit_reader` for the texts (46). RabbitMQ's cluster
-and node are the whole broker here.
+Source: RabbitMQ documentation, "Virtual Hosts" and "Per-User Limits". The error texts come from
+`rabbit_queue_type`, `rabbit_exchange` and `rabbit_reader` (semantics.md 46). RabbitMQ's cluster and
+node limits both apply to the whole broker here.
 """
 
 from __future__ import annotations
@@ -23,17 +23,18 @@ LARGEST = (1 << 63) - 1
 
 
 class TooManyQueues(PreconditionFailed):
-    """A limit of queues is reached. AMQP has no reply code for that; MQTT has."""
+    """A queue limit is reached. MQTT has a specific code for this error, unlike AMQP."""
 
 
 class TooManyConnections(NotAllowed):
-    """A limit of connections is reached."""
+    """A connection limit is reached."""
 
 
 @dataclass(slots=True)
 class Limits:
-    """How many there may be in a virtual host, or in the whole broker; None for any number, as for
-    RabbitMQ a negative one.
+    """Maximum object counts for a virtual host or the whole broker.
+
+    None means unlimited, as does a negative number (as in RabbitMQ).
     """
 
     queues: int | None = None
@@ -42,7 +43,7 @@ class Limits:
 
 
 def check_limit(what: str, limit: object) -> None:
-    """Refuse what is no limit. Raises TypeError, or ValueError beyond 64 bits, that names it."""
+    """Raise `TypeError` unless a limit is an integer or None, or `ValueError` beyond 64 bits."""
     if limit is None:
         return
     if not isinstance(limit, int) or isinstance(limit, bool):
@@ -52,7 +53,7 @@ def check_limit(what: str, limit: object) -> None:
 
 
 def check_queue_limits(vhost: VHost, name: str) -> None:
-    """Refuse to make one more queue. Raises PreconditionFailed."""
+    """Raise `TooManyQueues` if another queue would exceed a limit."""
     for limit, vhosts, where in (
         (vhost.limits.queues, (vhost,), f"vhost '{vhost.name}'"),
         (vhost.broker.limits.queues, vhost.broker.vhosts.values(), "cluster"),
@@ -64,7 +65,7 @@ def check_queue_limits(vhost: VHost, name: str) -> None:
 
 
 def check_exchange_limits(vhost: VHost, name: str) -> None:
-    """Refuse to make one more exchange. Raises PreconditionFailed."""
+    """Raise `PreconditionFailed` if another exchange would exceed a limit."""
     for limit, vhosts in (
         (vhost.limits.exchanges, (vhost,)),
         (vhost.broker.limits.exchanges, vhost.broker.vhosts.values()),
@@ -77,7 +78,7 @@ def check_exchange_limits(vhost: VHost, name: str) -> None:
 
 
 def check_connection_limits(vhost: VHost, user: str, own: int | None) -> None:
-    """Refuse to open one more connection; `own` is the user's limit. Raises NotAllowed."""
+    """Raise `TooManyConnections` if another connection would exceed a limit."""
     broker = vhost.broker
     limit = broker.limits.connections
     if _reached(limit, (len(each.connections) for each in broker.vhosts.values())):
@@ -95,7 +96,7 @@ def check_connection_limits(vhost: VHost, user: str, own: int | None) -> None:
 
 
 def check_channel_limits(broker: BrokerModel, user: str) -> None:
-    """Refuse to open one more channel of a user. Raises NotAllowed."""
+    """Raise `NotAllowed` if another channel would exceed the user's limit."""
     limit = broker.parameters.get((None, USER_LIMITS, user), {}).get("max-channels")
     if _reached(limit, (len(each.channels) for each in broker.connections() if each.user == user)):
         raise NotAllowed(
@@ -105,7 +106,7 @@ def check_channel_limits(broker: BrokerModel, user: str) -> None:
 
 
 def check_size(size: int, most: int) -> None:
-    """Refuse a body of so many bytes where that is more than may be."""
+    """Raise `PreconditionFailed` if a body of `size` bytes exceeds the maximum message size."""
     if size > most:
         raise noted(
             PreconditionFailed(f"message size {size} is larger than configured max size {most}"),
@@ -114,5 +115,5 @@ def check_size(size: int, most: int) -> None:
 
 
 def _reached(limit: int | None, counts: Iterable[int]) -> bool:
-    """Without a limit nothing is counted: making one more must not look at all others."""
+    """Return whether the counts add up to the limit. Without a limit they are not evaluated."""
     return limit is not None and 0 <= limit <= sum(counts)

@@ -1,6 +1,6 @@
-"""What was published, and what the broker reads out of its properties.
+"""Published messages, and the values that the broker parses from their properties.
 
-A message is shared by all its queues and consumers and never changes; its place in one queue is
+A message never changes and is shared by all its queues and consumers. Its position in one queue is
 an `Entry`. Source: RabbitMQ's `rabbit_basic` (`parse_expiration`, `header_routes`).
 """
 
@@ -21,25 +21,28 @@ _NO_KEYS: tuple[tuple[str, ...], tuple[str, ...]] = ((), ())
 
 
 class Message:
-    """Exchange, routing key, properties and body, as published.
+    """A published message. All its queues and consumers share it, so do not modify it.
 
-    The class attributes are what nearly every message has; a `MarkedMessage` is one for which the
-    broker wrote something else there (72 bytes and 100 ns that the others do not pay).
+    Args:
+        exchange: The exchange that the message was published to.
+        routing_key: The routing key that it was published with.
+        properties: The message properties, including the headers.
+        body: The message body.
     """
 
     __slots__ = ("body", "exchange", "position", "properties", "routing_key", "share")
 
     share: int
-    """Bytes that each of its places takes in the log; set once it has a position."""
+    """The log bytes attributed to each of the message's entries. Set along with `position`."""
 
     ttl: int | None = None
-    """Milliseconds from the parsed `expiration`, None without one."""
+    """The parsed `expiration` in milliseconds, or None if there is none."""
     deaths: tuple[Death, ...] = ()
-    """Why and where it was dead-lettered, latest first."""
+    """The dead-letter history, most recent first."""
     spilled: bool = False
-    """Whether it is in the log only to be out of memory: it does not outlive the process."""
+    """Whether the message is on disk only to save memory, and will not survive a restart."""
     copies: tuple[str, ...] = ()
-    """Further routing keys: those of its CC header, which stay with it, and of BCC."""
+    """Additional routing keys from the CC and BCC headers. Only CC stays in the headers."""
 
     def __init__(
         self, exchange: str, routing_key: str, properties: Properties, body: bytes
@@ -49,22 +52,30 @@ class Message:
         self.properties = properties
         self.body = body
         self.position = 0
-        """Where it is in the log; 0: it is not kept there, below 0: it will be written."""
+        """The position in the append-only log: 0 if not stored, negative if the write
+        is pending.
+        """
 
     @property
     def persistent(self) -> bool:
-        """Whether it was published to outlive the broker (`delivery_mode` 2)."""
+        """Whether the message was published as persistent (`delivery_mode` 2)."""
         return self.properties.delivery_mode == PERSISTENT
 
     @property
     def headers(self) -> Table:
-        """The headers table, empty when there is none. Not to be changed."""
+        """The message headers, empty if there are none. Do not modify them."""
         return self.properties.headers or {}
 
     def with_headers(self, added: Table) -> Message:
-        """A copy of the message with more headers, in the order of their names, for one delivery.
+        """Return a copy of the message with additional headers, for a single delivery.
 
-        RabbitMQ's `rabbit_misc:set_table_value` sorts the whole table.
+        All headers of the copy are sorted by name, as by RabbitMQ's `rabbit_misc:set_table_value`.
+
+        Args:
+            added: The headers to add. They replace existing headers of the same name.
+
+        Returns:
+            The new message.
         """
         properties = self.properties.replace(headers=in_order({**self.headers, **added}))
         return Message(self.exchange, self.routing_key, properties, self.body)
@@ -77,11 +88,15 @@ class Message:
 
 
 class MarkedMessage(Message):
-    """A message with a time to live, further routing keys, or a history of deaths."""
+    """A message with a TTL, additional routing keys or a dead-letter history.
+
+    Plain messages use the class-level defaults of `Message` instead, which saves 72 bytes and 100
+    ns each.
+    """
 
     __slots__ = ("copies", "deaths", "ttl")
 
-    def __init__(  # noqa: PLR0913 -- a message and the three marks
+    def __init__(  # noqa: PLR0913 -- the message fields and three extensions
         self,
         exchange: str,
         routing_key: str,
@@ -98,7 +113,7 @@ class MarkedMessage(Message):
 
 
 class SpilledMessage(Message):
-    """A transient message that is in the log, to be out of memory."""
+    """A transient message that was spilled to disk to save memory."""
 
     __slots__ = ()
 
@@ -106,7 +121,7 @@ class SpilledMessage(Message):
 
 
 class SpilledMarkedMessage(MarkedMessage):
-    """A transient message with marks that is in the log, to be out of memory."""
+    """A transient `ExtendedMessage` that was spilled to disk to save memory."""
 
     __slots__ = ()
 
@@ -114,7 +129,7 @@ class SpilledMarkedMessage(MarkedMessage):
 
 
 def spilled(message: Message) -> SpilledMessage | SpilledMarkedMessage:
-    """A copy that the log keeps only while this process lives."""
+    """Return a copy of a message that the log stores only until the process exits."""
     same = message.exchange, message.routing_key, message.properties, message.body
     if isinstance(message, MarkedMessage):
         return SpilledMarkedMessage(*same, message.ttl, message.copies, message.deaths)
@@ -122,9 +137,9 @@ def spilled(message: Message) -> SpilledMessage | SpilledMarkedMessage:
 
 
 def copied(message: Message, properties: Properties | None = None) -> Message:
-    """A copy with the same marks, and other properties if they are given.
+    """Copy a message with its TTL, extra keys and deaths, optionally replacing its properties.
 
-    The log may keep it in another place than the original.
+    The copy has no log position yet, so it can be stored separately from the original.
     """
     same = message.exchange, message.routing_key, properties or message.properties, message.body
     if isinstance(message, MarkedMessage):
@@ -134,9 +149,9 @@ def copied(message: Message, properties: Properties | None = None) -> Message:
 
 @dataclass(slots=True, eq=False)
 class Death:
-    """One row of `x-death`: how often a message was dead-lettered by one queue for one reason.
+    """One `x-death` row: how often one queue dead-lettered a message for one reason.
 
-    All but `count` describe the first such death (RabbitMQ's `mc:record_death`).
+    All fields except `count` describe the first such death (RabbitMQ's `mc:record_death`).
     """
 
     queue: str
@@ -144,27 +159,26 @@ class Death:
     exchange: str
     routing_keys: tuple[str, ...]
     time: int | None
-    """Milliseconds since the epoch, of a whole second; None where a client wrote the row and left
-    it out."""
+    """Milliseconds since the epoch, in whole seconds. None if a client wrote the row without it."""
     original_expiration: str | None = None
     count: int = 1
     row: Table | None = None
-    """What the header shows of it, once it did."""
+    """The cached header row, once it has been built."""
 
     def again(self) -> Death:
-        """A copy with the count one higher: other messages may share the original."""
+        """Return a copy with `count` incremented. Other messages may share the original."""
         return replace(self, count=counted_up(self.count), row=None)
 
 
 def counted_up(count: int) -> int:
-    """One more. Behind the end of 64 bits it begins anew, as RabbitMQ's count of deaths does."""
+    """Add 1, wrapping around at the signed 64-bit limit as RabbitMQ's death count does."""
     return (count + 1 + _HALF) % (2 * _HALF) - _HALF
 
 
 def inspected(exchange: str, routing_key: str, properties: Properties, body: bytes) -> Message:
-    """A new message, marked with what the broker reads out of its properties: expiration, CC, BCC.
+    """Build a message, parsing its `expiration` property and its CC and BCC headers.
 
-    Raises PreconditionFailed where one of them is invalid.
+    BCC is removed from the headers. Raises `PreconditionFailed` if one of the three is invalid.
     """
     if not properties.inspect:
         return Message(exchange, routing_key, properties, body)
@@ -179,9 +193,9 @@ def inspected(exchange: str, routing_key: str, properties: Properties, body: byt
 
 
 def parse_expiration(text: str) -> int:
-    """Milliseconds from the property `expiration`, 0 up to ten years (58).
+    """Parse the `expiration` property into milliseconds (semantics.md 58).
 
-    Raises PreconditionFailed for anything but a decimal number in that range.
+    Raises `PreconditionFailed` unless it is a decimal integer between 0 and ten years.
     """
     match = _NUMBER.fullmatch(text)
     if match is None:
@@ -191,7 +205,7 @@ def parse_expiration(text: str) -> int:
         reason = f"{{leftover_string,{erlang_string(rest)}}}"
     elif sign == "-" and digits != "0":
         reason = f"{{value_negative,-{digits}}}"
-    # Compared as text first: Python refuses to convert thousands of digits.
+    # Check the length first, because Python refuses to convert thousands of digits.
     elif len(digits) > len(str(MAX_EXPIRY)) or int(digits) > MAX_EXPIRY:
         reason = f"{{value_too_large,{digits}}}"
     else:
@@ -200,9 +214,9 @@ def parse_expiration(text: str) -> int:
 
 
 def sender_selected(headers: Table | None) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """The further routing keys in the headers CC and BCC (51); what is no string is skipped.
+    """Return the routing keys in the CC and BCC headers, skipping non-strings (semantics.md 51).
 
-    Raises PreconditionFailed where one of them is not an array.
+    Raises `PreconditionFailed` if either header is not an array.
     """
     if not headers or ("CC" not in headers and "BCC" not in headers):
         return _NO_KEYS

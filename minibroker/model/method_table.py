@@ -1,7 +1,7 @@
-"""What the methods of AMQP do to a channel: a record goes in, and that of the answer comes out.
+"""The dispatch table from AMQP method records to `Channel` calls and reply records.
 
-The table has all methods but those that come with each message. Servers and the transports in this
-process pass on the records that they get.
+It covers the channel methods that are not on the per-message path. Both the servers and the
+in-process transports dispatch through it.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from .channel import Channel
 
 
 def call(channel: Channel, method: spec.MethodRecord) -> spec.MethodRecord | None:
-    """Do what one of `METHODS` asks for; its answer, None where there is none.
+    """Execute a method from `METHODS` on a channel and return its reply, or None if it has none.
 
-    Raises AMQPError, and leaves the channel open.
+    An `AMQPError` propagates and leaves the channel open.
     """
     do, answer = METHODS[type(method)]
     done = do(channel, method)
@@ -37,7 +37,8 @@ def _flow(_: Channel, method: spec.ChannelFlow) -> bool:
 METHODS: dict[
     type, tuple[Callable[[Channel, Any], Any], Callable[..., spec.MethodRecord] | None]
 ] = {
-    spec.AccessRequest: (lambda _, __: None, spec.AccessRequestOk),  # checked where needed (23)
+    # A no-op: permissions are checked per operation (semantics.md 23).
+    spec.AccessRequest: (lambda _, __: None, spec.AccessRequestOk),
     spec.BasicQos: (
         lambda channel, it: channel.qos(it.prefetch_count, it.global_, it.prefetch_size),
         spec.BasicQosOk,
@@ -97,4 +98,4 @@ METHODS: dict[
     spec.TxRollback: (lambda channel, _: channel.tx_rollback(), spec.TxRollbackOk),
     spec.TxSelect: (lambda channel, _: channel.tx_select(), spec.TxSelectOk),
 }  # fmt: skip
-"""By the type of the record: what is called, and what its answer is made of."""
+"""The handler and the reply type for each method record type."""

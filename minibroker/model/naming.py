@@ -1,4 +1,4 @@
-"""How connections, channels, consumers and exchanges are called in texts."""
+"""Human-readable names of connections, channels, consumers, queues and exchanges."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ if TYPE_CHECKING:
 
 
 def exchange_name(name: str) -> str:
-    """An exchange, by its name."""
+    """Return "exchange 'name'", or "the default exchange" for the empty name."""
     return f"exchange {name!r}" if name else "the default exchange"
 
 
 def queue_names(names: Sequence[str]) -> str:
-    """Queues, by their names; empty for none."""
+    """Return "queue 'a'" or "queues 'a', 'b'", or an empty string if there are no names."""
     if not names:
         return ""
     word = "queue" if len(names) == 1 else "queues"
@@ -25,22 +25,22 @@ def queue_names(names: Sequence[str]) -> str:
 
 
 def name_of_connection(connection: Connection) -> str:
-    """A connection, by its number and how its client calls itself."""
+    """Return the connection's display name, or a description by user if it has none."""
     return connection.name or f"a connection of {connection.user}"
 
 
 def name_of_channel(channel: Channel) -> str:
-    """A channel, by its number and its connection."""
+    """Describe a channel by its number and its connection."""
     return f"channel {channel.number} of {name_of_connection(channel.connection)}"
 
 
 def number_of_channel(channel: Channel) -> str:
-    """A channel by numbers alone, for a text that has named it before."""
+    """Describe a channel without the client's name, for a text that has already mentioned it."""
     return (
         f"channel {channel.number} of {name_of_connection(channel.connection).partition(' (')[0]}"
     )
 
 
 def name_of_consumer(consumer: Consumer) -> str:
-    """A consumer, by its tag and its channel."""
+    """Describe a consumer by its tag and its channel."""
     return f"consumer {consumer.tag!r} on {name_of_channel(consumer.channel)}"

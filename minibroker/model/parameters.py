@@ -1,17 +1,17 @@
-"""What administrators set by a name, for the broker or a virtual host."""
+"""Runtime parameters: named values that administrators set on the broker or a virtual host."""
 
 from __future__ import annotations
 
 from typing import Any, TypeAlias
 
 Parameters: TypeAlias = dict[tuple[str | None, str, str], Any]
-"""Values of JSON, by virtual host (None: of the broker), component and name."""
+"""JSON values keyed by virtual host (None for the whole broker), component and name."""
 
 METADATA = "vhost-metadata", "metadata"
-"""Component and name of what is said of a virtual host."""
+"""The component and name of a virtual host's metadata."""
 PROTECTED = "protected_from_deletion"
-"""What is said there of one that cannot be deleted."""
+"""The metadata key that protects a virtual host from deletion."""
 QUEUE_EXPIRY = "queue-expiry"
-"""The component with the milliseconds that count in place of `x-expires`, by queue."""
+"""The component that overrides `x-expires`, in milliseconds, keyed by queue name."""
 USER_LIMITS = "user-limits"
-"""The component with limits of users, by their names."""
+"""The component that holds per-user limits, keyed by user name."""

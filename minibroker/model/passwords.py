@@ -1,8 +1,8 @@
-"""Passwords as they are kept: salted and hashed the way RabbitMQ does, so that both can read them.
+"""Password hashing, compatible with RabbitMQ in both directions.
 
-Source: RabbitMQ documentation, "Credentials and Passwords": four bytes of salt, then the SHA-256 of
-salt and password, all of it in base64. What RabbitMQ hashed with SHA-512 or MD5 is known by its
-length.
+A hash is the base64 encoding of a four-byte salt followed by the SHA-256 of salt and password
+(RabbitMQ documentation, "Credentials and Passwords"). RabbitMQ's SHA-512 and MD5 hashes are
+recognized by their length.
 """
 
 from __future__ import annotations
@@ -12,13 +12,15 @@ import hashlib
 import hmac
 
 SALT_SIZE = 4
-"""Bytes of salt."""
+"""The salt length in bytes."""
 HASHES = {16: "md5", 32: "sha256", 64: "sha512"}
-"""What RabbitMQ can hash with, by the bytes that come out."""
+"""RabbitMQ's hash algorithms, by digest length in bytes."""
 
 
 def hash_password(password: str, salt: bytes) -> str:
-    """What is kept of a password. Raises ValueError for an empty one, or a salt of another size."""
+    """Return a password's salted hash. Raises `ValueError` if it is empty or the salt
+    is invalid.
+    """
     if not isinstance(password, str):
         raise TypeError(f"a password must be a str, not {type(password).__name__}")
     if not password:
@@ -29,19 +31,19 @@ def hash_password(password: str, salt: bytes) -> str:
 
 
 def matches(password: bytes, kept: str) -> bool:
-    """Whether a password is the one of which `kept` was made; takes as long for a wrong one."""
+    """Return whether a password matches a hash, using a constant-time comparison."""
     salted = base64.b64decode(kept)
     found = _salted(password, salted[:SALT_SIZE], algorithm_of(kept))
     return hmac.compare_digest(found, salted)
 
 
 def algorithm_of(kept: str) -> str:
-    """What a password was hashed with: "sha256", "sha512" or "md5"."""
+    """Return the algorithm of a password hash: "sha256", "sha512" or "md5"."""
     return HASHES[len(base64.b64decode(kept)) - SALT_SIZE]
 
 
 def is_hash(kept: str) -> bool:
-    """Whether a text is the hash of a password, by any algorithm of RabbitMQ."""
+    """Return whether a string is a password hash in one of RabbitMQ's formats."""
     try:
         return len(base64.b64decode(kept, validate=True)) - SALT_SIZE in HASHES
     except ValueError:

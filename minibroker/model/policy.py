@@ -1,7 +1,7 @@
-"""Policies: settings for queues and exchanges by name pattern.
+"""Policies, which configure queues and exchanges by name pattern.
 
-Source: RabbitMQ documentation, "Policies"; `rabbit_policies` for the keys, `capabilities` of each
-kind of queue for those that keep a policy from it, `args_policy_lookup` for what wins over what.
+Source: RabbitMQ documentation, "Policies". The keys come from `rabbit_policies`, the keys that
+exclude a queue type from each type's `capabilities`, and precedence from `args_policy_lookup`.
 """
 
 from __future__ import annotations
@@ -41,13 +41,13 @@ KEYS_WITHOUT_EFFECT = frozenset(
         *(name[2:] for name, each in QUEUE_ARGUMENTS.items() if each.in_policies == "ignored"),
     }
 )
-"""Keys that RabbitMQ knows and that mean nothing where there is one node."""
+"""Keys that RabbitMQ accepts and that have no effect on a single node."""
 _SETTINGS = {
     name[2:]: each
     for name, each in QUEUE_ARGUMENTS.items()
     if each.in_policies in {"argument wins", "policy wins", "lower wins"}
 }
-"""Keys that are arguments of queues, too. `alternate-exchange` is the one of exchanges."""
+"""Policy keys that correspond to queue arguments. Exchanges have only `alternate-exchange`."""
 _KINDS: dict[str, tuple[QueueKind, ...]] = {
     "consumer-disconnected-timeout": KINDS,
     "consumer-timeout": KINDS,
@@ -56,7 +56,7 @@ _KINDS: dict[str, tuple[QueueKind, ...]] = {
     "target-group-size": ("quorum", "stream"),
     **{key: ("classic",) for key in KEYS_WITHOUT_EFFECT if key.startswith("ha-")},
 }
-"""Which queues a policy with this key applies to, where that is not who has the argument."""
+"""The queue types that a key applies to, where they differ from those of the argument."""
 
 
 def _is_valid(key: str, value: FieldValue) -> bool:
@@ -70,19 +70,19 @@ def _is_valid(key: str, value: FieldValue) -> bool:
 
 @dataclass(slots=True, eq=False)
 class Policy:
-    """One policy. Unchanging.
+    """A policy or operator policy. Treat instances as immutable.
 
-    Raises ValueError, naming the policy and what is wrong, for a pattern that is no regular
-    expression, an unknown `apply_to`, an unknown key of the definition or a value it cannot have.
+    The constructor raises `ValueError` for an invalid pattern, an unknown `apply_to`, or an unknown
+    key or invalid value in the definition.
     """
 
     name: str
     pattern: str
-    """A regular expression that matches anywhere in a name, as RabbitMQ's do."""
+    """A regular expression that may match anywhere in a name, as in RabbitMQ."""
     definition: Mapping[str, FieldValue]
-    """Keys without `x-`: `message-ttl` (milliseconds), `max-length-bytes` (bytes) and so on."""
+    """The settings, named without `x-`: `message-ttl` (milliseconds), `max-length-bytes`, etc."""
     priority: int = 0
-    """Of the policies that match, the one with the highest priority applies, and no other."""
+    """Only the matching policy with the highest priority applies."""
     apply_to: ApplyTo = "all"
     matches: Callable[[str], object] = field(init=False, repr=False)
 
@@ -115,9 +115,10 @@ class Policy:
             )
 
     def check(self, profile: Profile, operator: bool) -> None:
-        """Refuse what the RabbitMQ of a profile refuses, when a policy is set. Raises ValueError.
+        """Raise `ValueError` if the profile's RabbitMQ version would reject setting this policy.
 
-        Not asked when a log is opened: it may have policies that were taken without this.
+        Not called during recovery, because a data directory may hold policies that were accepted
+        without this check.
         """
         self._check_known(profile)
         self._check_delays()
@@ -143,8 +144,10 @@ class Policy:
             )
 
     def applies_to_queue(self, name: str, kind: QueueKind, profile: Profile) -> bool:
-        """Whether it matches a queue of that name and kind. One with a single key that the kind
-        does not have applies to none of them, and leaves them to other policies.
+        """Return whether the policy matches a queue of this name and type.
+
+        If the queue type does not support even one of its keys, the policy does not match, and
+        another policy may apply instead.
         """
         is_known_to_it = kind != "classic" or profile.classic_leader_locator
         return (
@@ -155,14 +158,14 @@ class Policy:
         )
 
     def applies_to_exchange(self, name: str) -> bool:
-        """Whether it matches an exchange of that name."""
+        """Return whether the policy matches an exchange of this name."""
         return self.apply_to in _EXCHANGE_TARGETS and self.matches(name) is not None
 
 
 class PolicySet:
-    """The policies and, with `operator`, the operator policies of one virtual host.
+    """The policies and operator policies of one virtual host. Not thread-safe.
 
-    Not thread-safe.
+    The `operator` parameter of each method selects the operator policies.
     """
 
     def __init__(self, profile: Profile | None = None) -> None:
@@ -173,43 +176,44 @@ class PolicySet:
         return sum(map(len, self._by_name.values()))
 
     def set(self, policy: Policy, operator: bool = False) -> None:
-        """Add a policy that was checked, in place of one with its name."""
+        """Add a validated policy, replacing any existing one of the same name."""
         self._by_name[operator][policy.name] = policy
 
     def delete(self, name: str, operator: bool = False) -> Policy | None:
-        """Remove a policy, and return it; None if there is none of that name."""
+        """Remove and return the named policy, or return None if it does not exist."""
         return self._by_name[operator].pop(name, None)
 
     def copy(self) -> PolicySet:
-        """A copy that can be changed independently."""
+        """Return a copy that can be modified independently."""
         copied = PolicySet(self._profile)
         copied._by_name = {operator: dict(some) for operator, some in self._by_name.items()}
         return copied
 
     def list(self, operator: bool = False) -> tuple[Policy, ...]:
-        """The policies, by name."""
+        """Return the policies, sorted by name."""
         policies = self._by_name[operator]
         return tuple(policies[name] for name in sorted(policies))
 
     def match_queue(self, name: str, kind: QueueKind, operator: bool = False) -> Policy | None:
-        """The policy that applies to a queue: of those that match, the highest priority, and of
-        equal priorities the first by name (RabbitMQ leaves that open).
+        """Return the matching policy with the highest priority for a queue, or None.
+
+        Ties go to the first policy by name. RabbitMQ leaves them unspecified.
         """
         policies, profile = self._by_name[operator].values(), self._profile
         return _highest(each for each in policies if each.applies_to_queue(name, kind, profile))
 
     def definition(self, name: str, kind: QueueKind) -> dict[str, FieldValue]:
-        """What policy and operator policy together say of a queue."""
+        """Return the merged definition of a queue's policy and operator policy."""
         return _merged(self.match_queue(name, kind), self.match_queue(name, kind, operator=True))
 
     def match_exchange(self, name: str) -> Policy | None:
-        """The policy that applies to an exchange, chosen like `match_queue`."""
+        """Return the matching policy with the highest priority for an exchange, or None."""
         return _highest(
             each for each in self._by_name[False].values() if each.applies_to_exchange(name)
         )
 
     def queue_settings(self, name: str, settings: QueueSettings) -> QueueSettings:
-        """The settings that apply to a queue, from those of its arguments."""
+        """Return a queue's effective settings, given the settings from its arguments."""
         if not len(self):
             return settings
         kind = settings.kind
@@ -217,7 +221,7 @@ class PolicySet:
         return effective(settings, own, operators)
 
     def alternate_exchange(self, name: str, argument: str | None) -> str | None:
-        """The alternate exchange of an exchange: its argument, or else that of its policy."""
+        """Return an exchange's alternate exchange: the argument if set, otherwise its policy's."""
         if argument is not None or (policy := self.match_exchange(name)) is None:
             return argument
         alternate = policy.definition.get("alternate-exchange")
@@ -236,7 +240,7 @@ def _kinds_with(key: str) -> tuple[QueueKind, ...]:
 
 
 def _merged(policy: Policy | None, operator_policy: Policy | None) -> dict[str, FieldValue]:
-    """One definition: the operator policy on top, where the lower of two numbers counts."""
+    """Merge two definitions. For a shared key, the lower number or the operator's string wins."""
     merged = {} if policy is None else dict(policy.definition)
     for key, value in ({} if operator_policy is None else operator_policy.definition).items():
         merged[key] = _lower(merged[key], value) if key in merged else value
@@ -244,8 +248,9 @@ def _merged(policy: Policy | None, operator_policy: Policy | None) -> dict[str, 
 
 
 def _lower(a: FieldValue, b: FieldValue) -> FieldValue:
-    """The lower of two limits; below 0 means no limit (`resolve_delivery_limit`). Of two texts the
-    second.
+    """Return the lower of two limits, or `b` if it is a string.
+
+    A negative limit means unlimited (RabbitMQ's `resolve_delivery_limit`).
     """
     if isinstance(b, str):
         return b
@@ -254,7 +259,7 @@ def _lower(a: FieldValue, b: FieldValue) -> FieldValue:
 
 
 def _who_wins(key: str, kind: QueueKind) -> InPolicies:
-    """What counts where a queue has a setting from both its arguments and a policy."""
+    """Return the rule that applies when both an argument and a policy set a key."""
     if kind == "stream" or (kind, key) == ("quorum", "overflow"):
         return "policy wins"
     return _SETTINGS[key].in_policies
@@ -263,12 +268,12 @@ def _who_wins(key: str, kind: QueueKind) -> InPolicies:
 def effective(
     settings: QueueSettings, policy: Policy | None, operator_policy: Policy | None = None
 ) -> QueueSettings:
-    """What applies to a queue: its arguments, its policy and its operator policy merged (111).
+    """Merge a queue's arguments, policy and operator policy (semantics.md 111).
 
-    Of TTL, expiry, lengths and delivery limit the lower of argument and policy counts, of
-    dead-lettering and the overflow of a classic queue the argument, of the overflow of a quorum
-    queue and of all that a stream has the policy. Without any policy the same settings are
-    returned, otherwise new ones.
+    For TTLs, expiry, length limits and the delivery limit, the lower value wins. For dead-lettering
+    and a classic queue's overflow mode, the argument wins. For a quorum queue's overflow mode and
+    all stream settings, the policy wins. Returns `settings` itself if no policy sets anything, and
+    a new object otherwise.
     """
     changes: dict[str, FieldValue] = {}
     for key, value in _merged(policy, operator_policy).items():

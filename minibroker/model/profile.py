@@ -1,7 +1,8 @@
-"""What differs between RabbitMQ versions, as one table of data.
+"""Profiles: a table of the differences between RabbitMQ versions.
 
-Nothing else in the broker looks at a version: a rule that changed is a field here. Sources are the
-numbered lines of the semantics page, and RabbitMQ's own (`deps/rabbit/src`).
+No other code in the broker checks a version number. Every rule that changed between versions is a
+field here. Numbers in parentheses refer to the rules in docs/semantics.md; the other source is
+RabbitMQ's code (`deps/rabbit/src`).
 """
 
 from __future__ import annotations
@@ -19,132 +20,154 @@ MIB = 1 << 20
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Profile:
-    """One RabbitMQ version as its clients see it. Unchanging, so shared between threads.
+    """The behaviour of one RabbitMQ version, as seen by its clients.
 
-    To build one of your own use `dataclasses.replace` on one of `PROFILES`.
+    Profiles are immutable and can be shared between threads. To build a custom profile, call
+    `dataclasses.replace` on one from `PROFILES`. The constructor takes each attribute as a keyword
+    argument. Numbers in parentheses refer to the rules in docs/semantics.md.
     """
 
     name: str
-    """By which `Broker(profile=...)` finds it, such as "rabbitmq-4.2"."""
+    """The name to pass to `Broker(profile=...)`, such as "rabbitmq-4.2"."""
     product: str
-    """Announced to clients: Kombu and Celery choose their prefetch mode by it (13)."""
+    """The product name sent to clients. Kombu and Celery choose their prefetch mode by it (13)."""
     version: str
-    """The version that is announced to clients."""
+    """The version sent to clients."""
 
     frame_min: int
-    """Bytes of a frame that everybody takes: the limit before tuning, and the least that may be
-    negotiated (3, 5)."""
+    """The frame size limit before tuning, and the smallest negotiable limit, in bytes (3, 5)."""
     prefers_amqp_1: bool
-    """Whether AMQP 1.0 is spoken (1)."""
+    """Whether AMQP 1.0 is supported (1)."""
     anonymous_login: bool
-    """Whether clients of AMQP may log in without a name, by the mechanism `ANONYMOUS` (8)."""
+    """Whether AMQP clients may log in with the `ANONYMOUS` mechanism (8)."""
     amqp_0_8: bool
-    """Whether AMQP 0-8 is spoken, too (1)."""
+    """Whether AMQP 0-8 is also supported (1)."""
     max_message_size: int
-    """Bytes of body; a longer one is refused (20)."""
+    """The maximum body size, in bytes (20)."""
     delivery_mode_above_2: bool
-    """Whether a delivery mode that is neither 1 nor 2 is taken, as transient, instead of refused
-    (60)."""
+    """Whether a delivery mode other than 1 or 2 is treated as transient instead of
+    rejected (60).
+    """
 
     sender_checked_first: bool
-    """Whether a publish is refused for its topic or its user before its other properties are read,
-    so that the keys in `CC` and `BCC` need no topic permission (56, 119)."""
+    """Whether topic permissions and `user_id` are checked before the other properties are parsed,
+    so that `CC` and `BCC` keys need no topic permission (56, 119).
+    """
     replies_leave_at_once: bool
-    """Whether a direct reply goes out when it is published, also in a transaction, counts as
-    unroutable for `mandatory`, and does not use up its delivery tag (117)."""
+    """Whether a direct reply is delivered immediately even in a transaction, counts as unroutable
+    for `mandatory`, and does not use up its delivery tag (117).
+    """
 
     unknown_exchange_type_error: type[AMQPError]
-    """The error for an exchange type that does not exist (42)."""
+    """The error raised for an unknown exchange type (42)."""
     newer_exchange_types: frozenset[str]
-    """Types of exchanges besides those that every version has, or has with a plugin (42)."""
+    """Exchange types beyond the ones that every version has built in or as a plugin (42)."""
     queue_consumer_timeout: bool
-    """Whether `x-consumer-timeout` of a queue means anything (87)."""
+    """Whether the queue argument `x-consumer-timeout` has an effect (87)."""
     transient_nonexclusive_queues: bool
-    """Whether a queue may be neither durable nor exclusive; a 541 otherwise (43)."""
+    """Whether a queue may be neither durable nor exclusive. If not, declaring one
+    gives 541 (43).
+    """
     server_name_prefix: bool
-    """Whether `x-name-prefix` shapes the names that the broker makes for queues: an addition of
-    MiniBroker's, which no RabbitMQ has (28)."""
+    """Whether `x-name-prefix` sets the prefix of server-named queues. This is a MiniBroker
+    extension that no RabbitMQ version has (28).
+    """
     queue_mode_refused: bool
-    """Whether `x-queue-mode` and `x-queue-version` 1 are refused instead of ignored (44)."""
+    """Whether `x-queue-mode` and `x-queue-version` 1 are rejected instead of ignored (44)."""
     master_locator_refused: bool
-    """Whether `x-queue-master-locator` is refused, with 541, instead of ignored (44)."""
+    """Whether `x-queue-master-locator` is rejected with 541 instead of ignored (44)."""
     master_locator_must_be_text: bool
-    """Whether one that is no text ends the connection, with 541."""
+    """Whether a non-string `x-queue-master-locator` closes the connection with 541."""
     max_topic_hashes: int | None
-    """How many words `#` a binding key of a topic exchange may have, None for any number (45)."""
+    """The maximum number of `#` words in a topic binding key, or `None` for no limit (45)."""
     exact_header_numbers: bool
-    """Whether a headers exchange tells 1 from 1.0, and reads the timestamps of a message, but not
-    those of a binding, as milliseconds (49)."""
+    """Whether a headers exchange distinguishes 1 from 1.0, and reads timestamps in a message (but
+    not in a binding) as milliseconds (49).
+    """
     direct_reply_bindings_refused: bool
-    """Whether binding a direct reply-to address is refused as such, with 403 (55)."""
+    """Whether binding a direct reply-to address is explicitly rejected with 403 (55)."""
 
     global_qos: bool
-    """Whether `qos(global=true)` is one limit for the channel; per consumer otherwise (77)."""
+    """Whether `qos(global=true)` sets one limit for the channel instead of one per
+    consumer (77).
+    """
     recover_without_requeue: bool
-    """Whether `recover(requeue=false)` exists; a 540 otherwise (75)."""
+    """Whether `recover(requeue=false)` is supported. If not, it gives 540 (75)."""
     consumer_timeout: int
-    """Milliseconds that a delivery may stay unacked, where nothing else says (87)."""
+    """The default time that a delivery may stay unacked, in milliseconds (87)."""
     consumer_timeout_cancels: bool
-    """Whether the timeout is for quorum queues only, whose consumers may have their own, and
-    cancels the consumer, instead of closing the channel whatever the queue (87)."""
+    """Whether the consumer timeout applies only to quorum queues, can be set per consumer, and
+    cancels the consumer. Otherwise it closes the channel, for any queue type (87).
+    """
 
     quorum_delivery_limit: int | None
-    """How often an entry of a quorum queue comes back by default, None without limit (74)."""
+    """The default delivery limit of quorum queues, or `None` for no limit (74)."""
     delivery_limit_checked: bool
-    """Whether a delivery limit that is no integer is refused; no RabbitMQ looks at it, and such a
-    queue has none."""
+    """Whether a non-integer delivery limit is rejected. No RabbitMQ version validates it; such a
+    queue has no limit.
+    """
     get_shows_count_0: bool
-    """Whether what `get` takes from a quorum queue has `x-delivery-count` the first time (73)."""
+    """Whether `get` from a quorum queue includes `x-delivery-count` on the first delivery (73)."""
     nack_counts_delivery: bool
-    """Whether `nack` with requeue counts towards that limit as `reject` does (73)."""
+    """Whether `nack` with requeue counts towards the delivery limit, as `reject` does (73)."""
     letters_show_rejections: bool
-    """Whether a quorum queue delivers a dead letter as redelivered, and with `x-delivery-count`,
-    if quorum queues have rejected it (110)."""
+    """Whether a quorum queue delivers a dead letter as redelivered and with `x-delivery-count` if
+    it was rejected in a quorum queue (110).
+    """
     quorum_priorities: Literal["none", "two-levels", "strict"]
-    """Priorities in quorum queues: none, 5 and above before the rest two to one, or 32 levels in
-    strict order (113)."""
+    """Priority support in quorum queues: none, two levels (5 and above are served two to one), or
+    32 strict levels (113).
+    """
     quorum_takeover_by_priority: bool
-    """Whether the single active consumer of a quorum queue is that of the highest priority instead
-    of the first that came (86)."""
+    """Whether a quorum queue's single active consumer is chosen by priority instead of by
+    subscription order (86).
+    """
     quorum_returns_by_age: bool
-    """Whether what a closed channel held comes back to a quorum queue by the age of its consumers,
-    and then what `get` took; otherwise that first, and then by consumer tag (71)."""
+    """Whether a closed channel's messages are requeued to a quorum queue by consumer age, followed
+    by `get` deliveries. Otherwise `get` deliveries come first, then consumers by tag (71).
+    """
     quorum_relaxed_redeclare: bool
-    """Whether a quorum queue may be declared again as a classic one (31; RabbitMQ's setting
-    `quorum_relaxed_checks_on_redeclaration`, which is off by default)."""
+    """Whether a quorum queue may be redeclared as a classic queue (31). This is RabbitMQ's
+    `quorum_relaxed_checks_on_redeclaration` setting, which is off by default.
+    """
     classic_leader_locator: bool
-    """Whether classic queues have `x-queue-leader-locator`; a 406 otherwise."""
+    """Whether classic queues accept `x-queue-leader-locator`. If not, it gives 406."""
     stream_filters: bool
-    """Whether streams have arguments for filters, and their consumers; unknown otherwise."""
+    """Whether the stream filter arguments of streams and their consumers are recognized."""
     stream_filters_refused: bool
-    """Whether consumers of other queues are refused for those arguments."""
+    """Whether stream filter arguments are rejected for consumers of other queue types."""
     failover_argument: bool
-    """Whether `x-cancel-on-ha-failover` is checked, and for classic queues only; unknown otherwise
-    (139)."""
+    """Whether `x-cancel-on-ha-failover` is validated and restricted to classic queues. Otherwise it
+    is ignored (139).
+    """
     stream_rejects: bool
-    """Whether `nack` and `reject` of a stream's entry count as an ack; a 540 otherwise."""
+    """Whether `nack` and `reject` on a stream count as an ack. If not, they give 540."""
     delayed_retry: bool
-    """Whether quorum queues take `x-delayed-retry-type`, `-min` and `-max` (113b)."""
+    """Whether quorum queues accept `x-delayed-retry-type`, `-min` and `-max` (113b)."""
 
     last_death_headers: bool
-    """Whether dead-lettering writes `x-last-death-*` (106)."""
+    """Whether dead-lettering adds the `x-last-death-*` headers (106)."""
     x_death_as_table: bool
-    """Whether the history is the header alone: entries that are added to it or counted up have
-    their fields by name, and the others change their order each time (105)."""
+    """Whether the death history is kept only in the `x-death` header. New and incremented rows then
+    have their fields sorted by name, and the other rows are reordered each time (105).
+    """
     continues_client_x_death: bool
-    """Whether an `x-death` header that a client publishes is read and counted on (107)."""
+    """Whether an `x-death` header published by a client is parsed and its counts
+    continued (107).
+    """
     keeps_cc_with_dlrk: bool
-    """Whether the CC header survives dead-lettering with a routing key of its own (103)."""
+    """Whether the CC header survives dead-lettering with `x-dead-letter-routing-key` (103)."""
 
     access_texts_with_verb: bool
-    """Whether refusals say which access was refused: "read access to ..." (118)."""
+    """Whether access errors name the missing permission, as in "read access to ..." (118)."""
     texts_of_4: bool
-    """Whether refusals name the kinds of queues in the words of 4.x."""
+    """Whether error texts name queue types in the wording of RabbitMQ 4.x."""
     untyped_is_classic: bool
-    """Whether a queue or a virtual host that names no type is given "classic": it is compared so
-    when it is declared again, and the HTTP API says so."""
+    """Whether a queue or virtual host without a queue type is recorded as "classic". This affects
+    equivalence checks and the HTTP API.
+    """
     passive_declare_needs_permission: bool
-    """Whether a passive declare needs any one of the three permissions (120)."""
+    """Whether a passive declare requires at least one of the three permissions (120)."""
 
 
 _V3_10 = Profile(
@@ -259,14 +282,14 @@ _V4_3 = replace(
 )
 
 PROFILES = {profile.name: profile for profile in (_V3_10, _V3_13, _V4_2, _V4_3)}
-"""The profiles by name."""
+"""The built-in profiles, by name."""
 DEFAULT = "rabbitmq-4.2"
 
 
 def get_profile(name: str | Profile = DEFAULT) -> Profile:
-    """The profile of that name; a Profile is returned as it is.
+    """Return the named profile, or `name` itself if it is already a `Profile`.
 
-    Raises ValueError that lists the known names.
+    Raises a `ValueError` that lists the valid names if the name is unknown.
     """
     if isinstance(name, Profile):
         return name
@@ -278,9 +301,9 @@ def get_profile(name: str | Profile = DEFAULT) -> Profile:
 
 
 def taken_by(takes: Callable[[Profile], object]) -> str:
-    """Which profile takes what another one refuses, in words: the newest; "" where none does.
+    """Return a hint naming the newest profile that accepts an operation, or an empty string.
 
-    `takes` returns something false, or raises AMQPError, for a profile that refuses it as well.
+    `accepts` must return a false value or raise `AMQPError` for a profile that rejects it.
     """
     for profile in reversed(PROFILES.values()):
         try:
@@ -293,9 +316,10 @@ def taken_by(takes: Callable[[Profile], object]) -> str:
 
 
 def noted(error: Refusal, takes: Callable[[Profile], object]) -> Refusal:
-    """The error, with a note which profile takes what it refuses, if one does; see `taken_by`.
+    """Add a note to `error` that names a profile that would accept the operation, and return it.
 
-    The note is for logs and tracebacks: on the wire goes what RabbitMQ says.
+    The note appears only in logs and tracebacks; clients receive RabbitMQ's text. See
+    `profile_hint`.
     """
     note = taken_by(takes)
     if note:

@@ -1,8 +1,8 @@
-"""From an exchange and a message to queues.
+"""The router, which finds the queues for a message published to an exchange.
 
-A walk follows bindings between exchanges and alternate exchanges; its outcome is remembered in
-`exchange.memo` where the routing key alone decides it. Not thread-safe: the broker's lock is held
-by whoever calls. Source: RabbitMQ's `rabbit_exchange:route`; semantics.md 50 and 52.
+It follows exchange-to-exchange bindings and alternate exchanges. If the result depends only on the
+routing key, it is cached in `exchange.route_cache`. Not thread-safe: callers must hold the broker
+lock. Source: RabbitMQ's `rabbit_exchange:route`; semantics.md 50 and 52.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from .message import Message
 from .queues import BaseQueue
 
 MEMO_KEYS: Final = 4096
-"""How many routing keys one exchange remembers; all are forgotten when there would be more."""
+"""Maximum number of routing keys cached per exchange. A full cache is cleared."""
 
 
 class _Held(tuple[()]):
-    """An empty tuple that is not `()`."""
+    """An empty tuple that is distinguishable from `()` by identity."""
 
     __slots__ = ()
 
@@ -28,34 +28,35 @@ class _Held(tuple[()]):
 
 
 HELD: Final[tuple[BaseQueue, ...]] = _Held()
-"""No queue yet, but an exchange holds the message for later: it did not come back unroutable.
+"""The route of a message that reached no queue yet but is held by a delayed exchange.
 
-Told apart by `is`; it is empty and false like the `()` of an unroutable message, so the code that
-fills queues need not know it.
+Such a message is not unroutable. Test for this value with `is`. It is empty and false like the `()`
+of an unroutable message, so code that only pushes to queues needs no special case.
 """
 
 
 class Route(NamedTuple):
-    """Where a message would go: nothing has happened yet."""
+    """A planned route for a message. Planning has no side effects."""
 
     queues: tuple[BaseQueue, ...]
-    """Each once."""
+    """The target queues, without duplicates."""
     holders: tuple[Exchange, ...]
-    """Exchanges that would hold the message for later."""
+    """The exchanges that would delay the message."""
     by_key: bool
-    """Whether the routing key alone decided."""
+    """Whether the route depends only on the routing key."""
     turning: tuple[Exchange, ...]
-    """Exchanges whose turn it would use up."""
+    """The exchanges whose round-robin position advances if the route is taken."""
     replies: tuple[BaseQueue, ...] = ()
-    """Direct reply-to addresses that get it at once, and do not count as queues."""
+    """Direct reply-to addresses that receive the message immediately and do not count as queues."""
 
 
 class Router:
-    """Routes within one virtual host.
+    """The router of one virtual host.
 
-    `exchanges` is the virtual host's own table, for alternate exchanges. The virtual host calls
-    `forget` after any change of exchanges, bindings or alternates, and when a queue is deleted.
-    `replies_at_once` says whether direct reply-to addresses get a message before all queues.
+    `exchanges` is the virtual host's live table, used to look up alternate exchanges. The virtual
+    host calls `clear_cache` after any change to exchanges, bindings or alternate exchanges, and
+    after deleting a queue. With `immediate_replies`, direct reply-to addresses receive a message
+    before any queue does.
     """
 
     __slots__ = ("_exchanges", "_memoised", "_replies_at_once")
@@ -66,10 +67,11 @@ class Router:
         self._memoised: list[Exchange] = []
 
     def route(self, exchange: Exchange, message: Message) -> tuple[BaseQueue, ...]:
-        """The queues for a message that enters at an exchange, each once; empty: unroutable.
+        """Route a message and return its queues without duplicates; empty means unroutable.
 
-        `HELD` if there is none yet, but an exchange holds the message. Fills `exchange.memo`
-        under the message's routing key, if it is the only key and keys alone decided.
+        Returns `HELD` if the message reaches no queue now but a delayed exchange holds it. The
+        result is cached if the message has a single routing key and only that key determined the
+        route.
         """
         key = message.routing_key
         if message.copies:
@@ -85,15 +87,15 @@ class Router:
     def walk(
         self, exchange: Exchange, message: Message, keys: tuple[str, ...]
     ) -> tuple[BaseQueue, ...]:
-        """As `route`, for these keys instead of the message's, and remembering nothing."""
+        """Route a message by the given keys instead of its own, bypassing the cache."""
         return _taken(self._walk(exchange, message, keys), message)
 
     def plan(self, exchange: Exchange, message: Message) -> Route:
-        """Where `route` would send the message, for those who may send it later, or never."""
+        """Return the route that a message would take, without side effects."""
         return self._walk(exchange, message, (message.routing_key, *message.copies))
 
     def forget(self) -> None:
-        """Forget all routes. O(routes remembered since the last time)."""
+        """Clear all route caches. O(routes cached since the last call)."""
         for exchange in self._memoised:
             exchange.memo.clear()
         self._memoised.clear()
@@ -113,7 +115,7 @@ class Router:
         waiting = [exchange]
         by_key = True
         turning: tuple[Exchange, ...] = ()
-        for current in waiting:  # which grows meanwhile: breadth first, and no recursion
+        for current in waiting:  # breadth first: the list grows during iteration
             by_key = by_key and current.routes_by_key
             if current.holds(message):
                 holders.append(current)
@@ -134,12 +136,12 @@ class Router:
 
     def _alternate(self, exchange: Exchange) -> tuple[Exchange, ...]:
         if not exchange.alternate:
-            return ()  # also the default exchange: to a walk that comes there nothing is bound
+            return ()  # an empty name means the default exchange, which has no bindings here
         alternate = self._exchanges.get(exchange.alternate)
         return () if alternate is None else (alternate,)
 
     def _check(self) -> None:
-        """Assert the invariants; for tests."""
+        """Assert the invariants. Used by tests."""
         memoised = [exchange for exchange in self._memoised if exchange.memo]
         assert len(memoised) == len(set(memoised)) == len(self._memoised)
         for exchange in self._exchanges.values():
@@ -148,7 +150,11 @@ class Router:
 
 
 def _taken(route: Route, message: Message) -> tuple[BaseQueue, ...]:
-    """The queues of a route that is taken now: who would hold the message, holds it."""
+    """Apply a route's side effects and return its queues, or `HELD`.
+
+    The side effects are advancing round-robin exchanges, sending direct replies and holding delayed
+    messages.
+    """
     for exchange in route.turning:
         exchange.next_turn()
     for reply in route.replies:

@@ -1,6 +1,6 @@
-"""Deliveries that were settled: in which order the queues hear of them, and how many at a time.
+"""Applying acks, rejections and requeues to queues, in RabbitMQ's order and in batches.
 
-Source: RabbitMQ documentation, "Consumer Acknowledgements", and RabbitMQ's `rabbit_channel`.
+Source: RabbitMQ documentation, "Consumer Acknowledgements"; RabbitMQ's `rabbit_channel`.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from .vhost import VHost
 
 Place: TypeAlias = tuple[str, int, int, str]
-"""What groups are sorted by."""
+"""The key that orders the groups of a settlement."""
 
 _consumer = attrgetter("consumer")
 _queue = attrgetter("queue")
@@ -26,22 +26,24 @@ _queue = attrgetter("queue")
 
 @dataclass(slots=True, eq=False)
 class Settlement:
-    """Deliveries that were settled, and how."""
+    """A set of deliveries that were settled together, and how they were settled."""
 
     entries: list[Entry]
     cause: str
-    """`ack`, `nack`, `reject`, or `recover`, `lost` and `unseen` for what only goes back."""
+    """`ack`, `nack` or `reject`; or `recover`, `lost` or `unseen`, which always requeue."""
     requeue: bool = False
     much: bool = False
-    """Whether it is a part, maybe a small one, of much that is settled at one time."""
+    """Whether to use the backlog even for few entries, because they are part of a
+    large operation.
+    """
 
 
 def groups(settlement: Settlement) -> Iterable[list[Entry]]:
-    """The entries by queue and consumer, sorted by the names of both.
+    """Group a settlement's entries by queue and consumer, sorted by queue name and consumer tag.
 
-    RabbitMQ tells its queues in this order, and each group is dealt again before the next one
-    arrives (`rabbit_channel:foreach_per_queue`). Each `get` that is requeued is a group of its own.
-    A classic queue gets all that a lost channel held as one group.
+    RabbitMQ notifies its queues in this order, and each group is redelivered before the next one
+    arrives (`rabbit_channel:foreach_per_queue`). Each requeued `get` delivery forms its own group.
+    A classic queue receives all entries of a closed channel as one group.
     """
     entries = settlement.entries
     if len(entries) > 1 and _is_of_one_consumer(entries):
@@ -67,7 +69,7 @@ def groups(settlement: Settlement) -> Iterable[list[Entry]]:
 
 
 def in_order(settlement: Settlement) -> list[Entry]:
-    """The entries of much that is settled, as `groups` has them, without a list for each group."""
+    """Return the entries in the order of `group_by_consumer`, without building a list per group."""
     entries = settlement.entries
     consumers = dict.fromkeys(map(_consumer, entries))
     if len(consumers) > 1:
@@ -75,13 +77,13 @@ def in_order(settlement: Settlement) -> list[Entry]:
             return [entry for group in groups(settlement) for entry in group]
         ranks = _ranks(cast("Iterable[Consumer]", consumers), settlement.cause == "lost")
         return sorted(entries, key=lambda entry: ranks[entry.consumer])
-    if None in consumers and len({*map(_queue, entries)}) > 1:  # each would be a group
+    if None in consumers and len({*map(_queue, entries)}) > 1:  # avoid a group per `get`
         return sorted(entries, key=attrgetter("queue.name"))
     return entries
 
 
 def _ranks(consumers: Iterable[Consumer], at_once: bool) -> dict[Consumer | None, int]:
-    """The places of their groups; `at_once` says that a classic queue sees all of them at once."""
+    """Rank consumers in group order. With `is_lost`, a classic queue's consumers share a rank."""
     together: dict[object, list[Consumer]] = {}
     for consumer in consumers:
         queue = consumer.queue
@@ -97,7 +99,7 @@ def _is_of_one_consumer(entries: list[Entry]) -> bool:
 
 
 def _place(queue: BaseQueue, consumer: Consumer | None, is_lost: bool, tag: int = 0) -> Place:
-    """Where the group of a consumer stands, or that of the `get` with a delivery tag."""
+    """Return the sort key of a consumer's group, or of the `get` delivery with `tag`."""
     by_age = is_lost and queue.kind == "quorum" and queue.vhost.profile.quorum_returns_by_age
     if consumer is None:
         return queue.name, 2 if by_age else 0, tag, ""
@@ -105,26 +107,27 @@ def _place(queue: BaseQueue, consumer: Consumer | None, is_lost: bool, tag: int 
 
 
 class SettlementBacklog:
-    """Large settlements of one virtual host, which are carried out in pieces. Not thread-safe.
+    """A virtual host's large settlements, which are applied in batches. Not thread-safe.
 
-    Their tags are invalid at once, but their entries count as unacked until the queues are told.
-    Others are served between the pieces. The caller may run `go_on` until nothing is left;
-    otherwise a timer does.
+    Their delivery tags become invalid immediately, but the entries count as unacked until their
+    batch is applied. Other clients are served between batches. The caller may call `step` until the
+    backlog is empty; otherwise a timer does.
     """
 
     def __init__(self, vhost: VHost) -> None:
         self._vhost = vhost
         self._left: deque[tuple[Channel, Settlement]] = deque()
         self._ordered: Settlement | None = None
-        """That whose entries are in order; its last one is the next: so pieces are cut off without
-        touching the rest."""
+        """The settlement whose entries are already sorted. They are in reverse order, so that a
+        batch can be cut off the end without moving the rest.
+        """
         self._timer = vhost.timers.new(self._run)
 
     def __bool__(self) -> bool:
         return bool(self._left)
 
     def add(self, channel: Channel, settlement: Settlement) -> None:
-        """Take over a settlement of a channel; its list of entries is changed from now on."""
+        """Queue a channel's settlement, taking ownership of its list of entries."""
         self._left.append((channel, settlement))
         self._timer.set(self._vhost.now())
 
@@ -133,7 +136,7 @@ class SettlementBacklog:
             self._timer.set(now)
 
     def go_on(self) -> bool:
-        """Carry out the next piece; whether there are more."""
+        """Apply the next batch. Returns whether more remain."""
         if self._left:
             channel, rest = self._left[0]
             if rest is not self._ordered:
@@ -152,6 +155,6 @@ class SettlementBacklog:
         return bool(self._left)
 
     def entries(self) -> Iterator[Entry]:
-        """All entries that are left."""
+        """Iterate over all entries that have not been applied yet."""
         for _, rest in self._left:
             yield from rest.entries

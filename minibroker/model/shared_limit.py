@@ -1,6 +1,6 @@
-"""The limit that all consumers of a channel share (`basic.qos` with `global`).
+"""The prefetch limit shared by all consumers of a channel (`basic.qos` with `global`).
 
-Source: RabbitMQ documentation, "Consumer Prefetch", and RabbitMQ's `rabbit_limiter`.
+Source: RabbitMQ documentation, "Consumer Prefetch"; RabbitMQ's `rabbit_limiter`.
 """
 
 from __future__ import annotations
@@ -13,52 +13,57 @@ from .queues import Consumer
 
 
 class SharedLimit:
-    """How many deliveries all consumers of a channel may hold unacked together.
+    """A channel-wide limit on unacked deliveries.
 
-    It counts those that were unacked when it was set, and those to consumers of classic queues
-    since; the count falls with each delivery to a consumer that is settled. At the limit classic
-    queues have to wait, also with what needs no ack.
+    The count starts with the deliveries that are unacked when the limit is set. It rises with each
+    delivery to a classic queue consumer, and falls with each settled consumer delivery. At the
+    limit, classic queues stop delivering, even to auto-ack consumers.
 
-    Consumers of a queue that only this limit can stop, and that have no others beside them, are
-    not touched: the queue asks when it has an entry, and sets all of them aside at once. So a
-    message costs the same however many consumers the channel has. Where others may go on, each is
-    paused, for it loses its turn.
+    If this limit alone can stop a queue's consumers, they are not paused one by one. The queue
+    checks the limit when it has an entry, and stops them as a group, so the cost per message is
+    independent of the number of consumers. If other consumers of the queue could continue, each
+    affected consumer is paused individually, because it loses its turn.
     """
 
     def __init__(self) -> None:
         self.most: int | None = None
-        """The limit, if there is one."""
+        """The limit, or None if there is none."""
         self.held = 0
-        """How many deliveries count towards it."""
+        """The number of deliveries that count towards the limit."""
         self.crowd: dict[Consumer, None] = {}
-        """Consumers whom it concerns, and who have others at their queues whom it does not, or who
-        have limits of their own."""
+        """Consumers that must be paused one by one: they have their own limit, or share their queue
+        with consumers that this limit does not affect.
+        """
         self.starved: SortedDict[int, Consumer] = SortedDict()
-        """The first in turn at queues where all wait for the limit and an entry is there, by their
-        places."""
+        """The first consumer of each queue that has a ready entry but is stopped by this limit,
+        keyed by `channel_turn`.
+        """
         self._places = 0
 
     def set(self, most: int | None, unacked: int) -> None:
-        """Change the limit while so many deliveries are unacked; None: there is none any more."""
+        """Set the limit, or remove it with None. `unacked` is the channel's current
+        unacked count.
+        """
         if most is None:
             self.held = 0
         elif self.most is None:
-            self.held = unacked  # what `get` took is among them, and stays so
+            self.held = unacked  # includes `get` deliveries, which are never subtracted
         self.most = most
 
     @property
     def is_reached(self) -> bool:
-        """Whether all consumers of classic queues have to wait."""
+        """Whether the limit is reached, so that classic queues must stop delivering."""
         return self.most is not None and self.held >= self.most
 
     def place_last(self, consumer: Consumer) -> None:
-        """A consumer has its turn behind all others of the channel."""
+        """Move a consumer to the back of the channel's rotation."""
         self._places = consumer.place = self._places + 1
 
     def has_to_wait(self, consumer: Consumer) -> bool:
-        """Whether a consumer whose turn it is cannot take the entry that is there.
+        """Return whether the limit blocks a consumer whose turn it is.
 
-        Its queue is pumped when there is room again.
+        If it does, the queue's waiting consumers are stopped, and the queue dispatches again once
+        the count drops below the limit.
         """
         if not consumer.shares or not self.is_reached:
             return False
@@ -68,7 +73,7 @@ class SharedLimit:
         return True
 
     def delivered(self, consumer: Consumer) -> None:
-        """A consumer of a classic queue got an entry."""
+        """Count a delivery to a classic queue consumer, and pause consumers at the limit."""
         self.held += 1
         self.starved.pop(consumer.place, None)
         self.place_last(consumer)
@@ -77,7 +82,7 @@ class SharedLimit:
                 other.queue.consumers.pause(other)
 
     def settled(self, count: int) -> None:
-        """So many deliveries to consumers, whichever, count no longer (`rabbit_limiter`)."""
+        """Subtract settled deliveries, of whichever consumers, as `rabbit_limiter` does."""
         if self.held:
             self.held -= count
             for consumer in self._in_turn(paused=True):
@@ -86,14 +91,15 @@ class SharedLimit:
                     consumers.admit((consumer,))
 
     def _in_turn(self, paused: bool) -> list[Consumer]:
-        """The paused or the other consumers of the crowd, in the order in which queues serve them.
+        """Return the paused or the running members of `individually_paused`, in dispatch order.
 
-        In that order each is at an end of its queue's line, and is found without a search.
+        In that order each consumer is at one end of its queue's rotation, and is found without a
+        search.
         """
         return sorted([each for each in self.crowd if each.paused is paused], key=_order)
 
     def feed(self, before: int = sys.maxsize) -> None:
-        """Let queues deal whose consumers all met the limit, in turn, up to a place."""
+        """Dispatch the starved queues in turn while the limit allows, up to the turn `before`."""
         starved = self.starved
         while starved and not self.is_reached and starved.peekitem(0)[0] < before:
             _, consumer = starved.popitem(0)

@@ -1,8 +1,8 @@
-"""Deadlines of one broker, in order. The time is a number that is passed in.
+"""A broker's timers, ordered by deadline. The current time is always passed in.
 
-A `Timer` belongs to whoever waits for something (a queue's head that expires, an idle queue, an
-unacked delivery); `Timers` holds those that are set and runs what falls due. Setting and clearing
-cost O(log n) of the timers that are set. Nothing here is thread-safe: the broker's lock is held.
+A `Timer` belongs to the object that needs it, for example a queue with an expiring head, an idle
+queue, or a channel with unacked deliveries. `Timers` holds the timers that are set and runs them
+when due. Setting and clearing are O(log n). Not thread-safe: callers must hold the broker lock.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from collections.abc import Callable, Iterator
 from sortedcontainers import SortedList
 
 RETRY = 1000
-"""Milliseconds after which a callback that raised is called again."""
+"""Milliseconds after which a callback that raised an exception is retried."""
 
 
 class Timer:
-    """One deadline and what is called at it, made by `Timers.new`. Not thread-safe."""
+    """A deadline and its callback. Create one with `Timers.new`. Not thread-safe."""
 
     __slots__ = ("_callback", "_order", "_timers", "when")
 
@@ -25,14 +25,15 @@ class Timer:
         self._callback = callback
         self._order = 0
         self.when: int | None = None
-        """The deadline in milliseconds since the epoch, None while the timer is not set. Read only:
-        change it with `set` and `clear`."""
+        """The deadline in milliseconds since the epoch, or None if the timer is not set. Change it
+        only through `set` and `clear`.
+        """
 
     def set(self, when: int) -> None:
-        """Call back at `when` (milliseconds since the epoch), instead of when it was set for.
+        """Set the deadline to `when`, in milliseconds since the epoch, replacing the old one.
 
-        A deadline in the past falls due at the next `run_due`. Setting the deadline that is set
-        already changes nothing, not even the order among equal deadlines.
+        A deadline in the past fires at the next `run_due`. Setting the current deadline again has
+        no effect, not even on the order among equal deadlines.
         """
         if self.when == when:
             return
@@ -41,14 +42,14 @@ class Timer:
         self._timers._add(self, when)
 
     def clear(self) -> None:
-        """Do not call back. Clearing a timer that is not set does nothing."""
+        """Cancel the timer. Does nothing if it is not set."""
         if self.when is not None:
             self._timers._deadlines.remove((self.when, self._order, self))
             self.when = None
 
     @property
     def purpose(self) -> str:
-        """What is called, and of whom."""
+        """The name of the callback and the object that it is bound to, for error messages."""
         owner = getattr(self._callback, "__self__", None)
         name = getattr(self._callback, "__qualname__", repr(self._callback))
         return name if owner is None else f"{name} of {owner!r}"
@@ -58,21 +59,24 @@ class Timer:
 
 
 class Timers:
-    """All timers of one broker that are set, in order of deadline and then of setting."""
+    """All set timers of one broker, ordered by deadline and then by when they were set."""
 
     def __init__(
         self,
         on_earlier: Callable[[int], bool] | None = None,
         on_error: Callable[[Timer, Exception], None] | None = None,
     ) -> None:
-        """`on_earlier` is called with the earliest deadline (milliseconds) when setting a timer
-        made it earlier than it was, or made it the only one: whoever sleeps until `next` has to
-        wake up. False: nobody does, for want of a thread; then each setting is told.
+        """Create an empty collection.
 
-        `on_error` is called with what a callback raised. Without it the caller of `run_due` gets
-        that.
+        Args:
+            on_earlier: Called with the earliest deadline, in milliseconds, whenever setting a timer
+                moves that deadline earlier or creates it, so that a thread sleeping until `next`
+                can wake up. If it returns False (no thread could be started), it is called again
+                each time a timer is set.
+            on_error: Called with the timer and the exception when a callback raises. If None, the
+                exception propagates from `run_due`.
         """
-        # The order is unique, so two timers are never compared with each other.
+        # The order number is unique, so `Timer` objects are never compared.
         self._deadlines: SortedList[tuple[int, int, Timer]] = SortedList()
         self._order = 0
         self._on_earlier = on_earlier
@@ -80,38 +84,36 @@ class Timers:
         self._unattended = False
 
     def new(self, callback: Callable[[int], None]) -> Timer:
-        """A timer that is not set yet; `callback` gets the time at which it is run, in
-        milliseconds since the epoch.
-        """
+        """Create an unset timer. `callback` receives the time in milliseconds since the epoch."""
         return Timer(self, callback)
 
     @property
     def next(self) -> int | None:
-        """The earliest deadline in milliseconds since the epoch, None when nothing is set."""
+        """The earliest deadline in milliseconds since the epoch, or None if no timer is set."""
         return self._deadlines[0][0] if self._deadlines else None
 
     def __len__(self) -> int:
         return len(self._deadlines)
 
     def __iter__(self) -> Iterator[Timer]:
-        """Those that are set, in the order in which they will run."""
+        """Iterate over the set timers in firing order."""
         return (timer for _, _, timer in self._deadlines)
 
     def run_due(self, now: int) -> int | None:
-        """Call back everything that is due at `now` (milliseconds since the epoch).
+        """Run all timers that are due at `now`, and return the next deadline or None.
 
-        In order of deadline, and of setting among equal ones, including what the callbacks set
-        for `now` or earlier. A timer counts as not set while its callback runs, which may set it
-        again. Returns the next deadline or None.
+        Timers run in deadline order, with ties in the order they were set. This includes timers
+        that a callback sets for `now` or earlier. A timer is unset while its callback runs, and the
+        callback may set it again.
 
-        A callback that raises is called again after `RETRY`: what it missed may be there by then.
+        A callback that raises is retried after `RETRY_DELAY`, because the cause may be temporary.
         """
         while self.run_next(now):
             pass
         return self.next
 
     def run_next(self, now: int) -> bool:
-        """Call back the first that is due at `now`; False: nothing is. See `run_due`."""
+        """Run the first timer that is due at `now`. Returns False if none is; see `run_due`."""
         deadlines = self._deadlines
         if not deadlines or deadlines[0][0] > now:
             return False

@@ -1,8 +1,7 @@
-"""What a channel in transaction mode did since the last commit (`tx`).
+"""The uncommitted publishes and settlements of a transactional channel.
 
-A commit looks for the queues anew: a message goes to those that have the names by then. Source:
-RabbitMQ's `rabbit_channel` (3.10), `deliver_to_queues`; RabbitMQ documentation, "Sender-selected
-Distribution".
+Target queues are stored by name and looked up again at commit time. Source: `deliver_to_queues` in
+RabbitMQ 3.10's `rabbit_channel`; RabbitMQ documentation, "Sender-selected Distribution".
 """
 
 from __future__ import annotations
@@ -20,27 +19,30 @@ if TYPE_CHECKING:
 
 
 class Destinations(NamedTuple):
-    """Where messages of a transaction go, by name."""
+    """The destinations of a message in a transaction, by name."""
 
     queues: tuple[str, ...]
-    """Queues and direct reply-to addresses, there or not."""
+    """The names of queues and direct reply-to addresses, which need not exist."""
     holders: tuple[str, ...]
-    """Exchanges that would hold the message for later."""
+    """The names of the exchanges that would delay the message."""
     mandatory: bool
 
 
 class Transaction:
-    """Publishes and acks that wait for the commit."""
+    """The publishes and settlements that await `tx.commit`."""
 
     def __init__(self, vhost: VHost) -> None:
         self.vhost = vhost
         self.published: list[tuple[Message, Destinations]] = []
         self.settled: list[Settlement] = []
         self._ways: dict[Destinations, Destinations] = {}
-        """Messages that go the same way share one."""
+        """Equal `Destinations` values, stored once and shared between messages."""
 
     def publish(self, message: Message, mandatory: bool) -> None:
-        """A message waits from now on; but a direct reply goes at once."""
+        """Route a message and buffer it until the commit.
+
+        Some profiles deliver direct replies immediately instead.
+        """
         route = self.vhost.router.plan(self.vhost.exchanges[message.exchange], message)
         for exchange in route.turning:
             exchange.next_turn()
@@ -50,14 +52,14 @@ class Transaction:
             replies.add(reply.name)
         if message.exchange:
             names = tuple(queue.name for queue in route.queues)
-        else:  # where the keys are the names, whether or not there is such a queue yet
+        else:  # default exchange: the keys are queue names, even if no such queue exists yet
             keys = dict.fromkeys((message.routing_key, *message.copies))
             names = tuple(key for key in keys if key not in replies)
         way = Destinations(names, tuple(each.name for each in route.holders), mandatory)
         self.published.append((message, self._ways.setdefault(way, way)))
 
     def queues_of(self, message: Message, way: Destinations) -> tuple[BaseQueue, ...]:
-        """The queues that a message would come to now; HELD as of a route."""
+        """Look up a message's destination queues by name. Returns `HELD` if it is only delayed."""
         default = self.vhost.default
         if len(way.queues) == 1 and way.queues[0] in default.memo:
             return default.memo[way.queues[0]]
@@ -65,7 +67,7 @@ class Transaction:
         return found or (HELD if self.holders_of(message, way) else ())
 
     def holders_of(self, message: Message, way: Destinations) -> list[Exchange]:
-        """The exchanges that would hold a message for later."""
+        """Return the destination exchanges that still exist and would delay the message."""
         exchanges = self.vhost.exchanges
         there = [exchanges[name] for name in way.holders if name in exchanges]
         return [exchange for exchange in there if exchange.holds(message)]

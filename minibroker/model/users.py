@@ -1,4 +1,4 @@
-"""Who may connect to a broker, as whom, and with which permissions.
+"""Users, their passwords and their permissions.
 
 Source: RabbitMQ documentation, "Access Control".
 """
@@ -15,68 +15,70 @@ from .passwords import SALT_SIZE, hash_password, matches
 from .profile import Profile
 
 IMPERSONATOR = "impersonator"
-"""The tag that lets a user publish with somebody else's `user_id`."""
+"""The tag that allows a user to publish with another user's `user_id`."""
 GUEST = "guest"
-"""The user, and its password, of a broker that nobody added users to."""
+"""The default user name and password, valid while the broker has no users."""
 NOBODY = hash_password(GUEST, bytes(SALT_SIZE))
-"""What the password of a user is compared with who is not there, for as long as one who is."""
+"""The hash checked for an unknown user, so that the login takes as long as for a known one."""
 
 
 @dataclass(slots=True)
 class User:
-    """A user: tags, and permissions by virtual host."""
+    """A user with tags and per-vhost permissions."""
 
     name: str
     tags: frozenset[str] = frozenset()
     permissions: dict[str, Permissions] = field(default_factory=dict)
     topics: dict[str, list[TopicPermissions]] = field(default_factory=dict)
     connections: int | None = None
-    """How many it may have at one time; None for any number."""
+    """The maximum number of concurrent connections, or None for no limit."""
     password: str | None = None
-    """Hashed; None: it cannot log in with one."""
+    """The password hash, or None if the user cannot log in with a password."""
 
     def copy(self) -> User:
-        """A copy whose permissions can be changed independently."""
+        """Return a copy whose permissions can be modified independently."""
         topics = {vhost: list(several) for vhost, several in self.topics.items()}
         return replace(self, permissions=dict(self.permissions), topics=topics)
 
 
 class Users:
-    """The users of one broker. While there is none, everybody may do everything in process, and
-    `guest` on a socket.
+    """The users of one broker.
+
+    While there are no users, in-process connections are unrestricted, and TCP clients log in as
+    `guest` with full access.
     """
 
     def __init__(self) -> None:
         self.by_name: dict[str, User] = {}
         self.loopback = frozenset({GUEST})
-        """Who may log in from this machine only (RabbitMQ's `loopback_users`)."""
+        """Users that may log in only from the local machine (RabbitMQ's `loopback_users`)."""
         self.attempts: Counter[tuple[str, bool]] = Counter()
-        """Attempts to log in, by protocol, and whether they succeeded."""
+        """Login attempts, counted by protocol and success."""
 
     def add(self, name: str, tags: Iterable[str] = (), connections: int | None = None) -> None:
-        """Add a user, or change its tags and how many connections it may have."""
+        """Add a user, or update an existing user's tags and connection limit."""
         user = self.by_name.setdefault(name, User(name))
         user.tags = frozenset(tags)
         user.connections = connections
 
     def get(self, name: str) -> User:
-        """The user of that name. Raises KeyError that names it."""
+        """Return the named user, or raise `KeyError`."""
         try:
             return self.by_name[name]
         except KeyError:
             raise KeyError(f"no user {name!r}") from None
 
     def remove(self, name: str) -> None:
-        """Remove a user. Raises KeyError that names it."""
+        """Remove the named user, or raise `KeyError`."""
         self.get(name)
         del self.by_name[name]
 
     def knows(self, name: str) -> bool:
-        """Whether there is a user of that name who can log in."""
+        """Return whether a user exists, counting the implicit `guest` of a broker without users."""
         return name in self.by_name or (not self.by_name and name == GUEST)
 
     def verify(self, name: str, password: bytes) -> bool:
-        """Whether a user has this password. Takes as long for one who is not there."""
+        """Return whether a password is correct. Takes equally long for an unknown user."""
         if not self.by_name:
             return name == GUEST and password == GUEST.encode()
         user = self.by_name.get(name)
@@ -85,26 +87,28 @@ class Users:
 
     @property
     def guest_is_locked(self) -> bool:
-        """Whether there is a `guest` whose password is not `guest`. To ask is no login."""
+        """Whether a `guest` user exists whose password is not `guest`. Counts as no
+        login attempt.
+        """
         user = self.by_name.get(GUEST)
         return user is not None and not (user.password and matches(GUEST.encode(), user.password))
 
     def impersonates(self, name: str) -> bool:
-        """Whether a user may publish in other users' names."""
+        """Return whether a user may publish with another user's `user_id`."""
         user = self.by_name.get(name)
         return user is not None and IMPERSONATOR in user.tags
 
     def connections(self, name: str) -> int | None:
-        """How many connections a user may have at one time; None for any number."""
+        """Return a user's connection limit, or None if there is none."""
         user = self.by_name.get(name)
         return None if user is None else user.connections
 
     def access(
         self, name: str, vhost: str, profile: Profile, client_id: str | None = None
     ) -> Access:
-        """What a user may do in a virtual host; `client_id` is that of MQTT.
+        """Return a user's access checks for a virtual host; `client_id` is the MQTT client ID.
 
-        Raises NotAllowed for an unknown user, and for one without permissions there.
+        Raises `NotAllowed` if the user is unknown or has no permissions in the virtual host.
         """
         if not self.by_name:
             return UNRESTRICTED

@@ -1,7 +1,6 @@
-"""One virtual host: names to exchanges, queues and bindings, and what happens when one goes.
+"""A virtual host: its exchanges, queues and bindings, and the effects of deleting them.
 
-Not thread-safe: whoever calls holds the broker's lock. What makes a declaration valid is in
-`declare`.
+Not thread-safe: callers must hold the broker lock. Declarations are validated in `declare.py`.
 """
 
 from __future__ import annotations
@@ -46,18 +45,18 @@ PREDECLARED = {
     "amq.rabbitmq.trace": "topic",
     "amq.topic": "topic",
 }
-"""Exchanges that every virtual host has; amq.rabbitmq.trace is internal."""
+"""The exchanges that every virtual host has. `amq.rabbitmq.trace` is internal."""
 
 
 class Follower(Protocol):
-    """Something that wants to be told when a queue is deleted, and is no consumer of it."""
+    """An object other than a consumer that must be notified when a queue is deleted."""
 
     def queue_deleted(self) -> None:
-        """Called with the broker's lock held, so it may only take note."""
+        """Handle the deletion. The broker lock is held, so only record the event."""
 
 
 class VHost:
-    """The entities of one virtual host."""
+    """A virtual host with its exchanges, queues, policies and connections."""
 
     def __init__(self, name: str, broker: BrokerModel) -> None:
         self.name = name
@@ -67,27 +66,27 @@ class VHost:
         self.timers = broker.timers
         self.now = broker.now
         self.wall = broker.now if broker.wall is None else broker.wall
-        """What the wall clock says, in milliseconds since the epoch."""
+        """Returns the wall-clock time, in milliseconds since the epoch."""
         self.most = broker.most
-        """Entries that are looked at in one go: then others are served first."""
+        """The number of entries processed at a time before other clients are served."""
         self.gate = broker.gate
         self.watcher = broker.watcher
         self.ledger = both(broker.alarm, broker.watcher)
-        """Who counts the entries of all queues."""
-        self.journal: Journal | None = None  # not while the predeclared exchanges are made
+        """The listener that tracks the entries of all queues."""
+        self.journal: Journal | None = None  # set last: predeclared exchanges are not journaled
         self.limits = Limits()
         self.policies = PolicySet(broker.profile)
         self.queues: dict[str, BaseQueue] = {}
         self.exchanges: dict[str, Exchange] = {}
         self.replies: dict[str, ReplyQueue] = {}
-        """The direct reply-to addresses that are alive."""
+        """The active direct reply-to addresses."""
         self.connections: set[Connection] = set()
         self._followers: dict[str, WeakSet[Follower]] = {}
-        """By the name of the queue."""
+        """Deletion listeners by queue name."""
         self.mqtt: VHostClients | None = None
-        """What its clients of MQTT share, once there was one."""
+        """State shared by the virtual host's MQTT clients, created for the first one."""
         self.gone: Counter[str] = Counter()
-        """What the queues, exchanges and channels did that are not there any more."""
+        """The accumulated statistics of deleted queues and exchanges and of closed channels."""
         self.deaths = broker.deaths
         self.unsettled = SettlementBacklog(self)
         self.router = Router(self.exchanges, broker.profile.replies_leave_at_once)
@@ -103,17 +102,17 @@ class VHost:
 
     @property
     def metadata(self) -> Mapping[str, Any]:
-        """What an administrator said of it: `description`, `tags`, `default_queue_type`."""
+        """The metadata set by an administrator: `description`, `tags` and `default_queue_type`."""
         found: Mapping[str, Any] = self.broker.parameters.get((self.name, *METADATA), {})
         return found
 
     @property
     def default_queue_type(self) -> str | None:
-        """The type of queues that name none; None where neither it nor the broker has one."""
+        """The default queue type of the virtual host, or else of the broker, or None."""
         return self.metadata.get("default_queue_type") or self.broker.default_queue_type
 
     def handed_out(self) -> Iterator[Entry]:
-        """What is unacked on any channel, or settled and not carried out."""
+        """Iterate over all unacked entries, including settled ones that are not yet applied."""
         for connection in self.connections:
             for channel in connection.channels:
                 yield from channel.handed_out()
@@ -121,10 +120,10 @@ class VHost:
         for commit in self.broker.commits.begun:
             yield from (entry for entry in commit.handed_out() if entry.queue.vhost is self)
 
-    # -- exchanges and bindings
+    # -- Exchanges and bindings
 
     def add_exchange(self, declaration: ExchangeDeclaration) -> Exchange:
-        """Make an exchange. Raises for an unknown type, or arguments that the type refuses."""
+        """Create an exchange. Raises `AMQPError` for an unknown type or invalid arguments."""
         exchange = create(declaration, self)
         self._set_alternate(exchange)
         self.exchanges[exchange.name] = exchange
@@ -138,7 +137,7 @@ class VHost:
         exchange.alternate = self.policies.alternate_exchange(exchange.name, argument)
 
     def remove_exchange(self, exchange: Exchange) -> None:
-        """Delete an exchange with its bindings, and the auto-delete ones that end with them."""
+        """Delete an exchange, its bindings, and any auto-delete exchanges left without bindings."""
         self._drop_exchange(exchange)
         self._unbind_everywhere(exchange)
 
@@ -153,7 +152,7 @@ class VHost:
     def bind(
         self, source: Exchange, destination: Destination, routing_key: str, arguments: Table
     ) -> None:
-        """Bind; binding again changes nothing."""
+        """Add a binding. Does nothing if it already exists."""
         binding = Binding(source, destination, routing_key, arguments)
         if source.bind(binding):
             self._sources.bound(source, destination)
@@ -162,7 +161,7 @@ class VHost:
                 self.journal.bound(self.name, binding)
 
     def bind_later(self, source: Exchange, bindings: Iterable[Binding]) -> None:
-        """Add bindings when they are first needed (`Exchange.bind_later`); no log is told."""
+        """Add bindings on first use (`Exchange.bind_lazily`), without journaling them."""
         source.bind_later(bindings)
         self._sources.forget()
         self.router.forget()
@@ -170,7 +169,7 @@ class VHost:
     def unbind(
         self, source: Exchange, destination: Destination, routing_key: str, arguments: Table
     ) -> None:
-        """Unbind; an auto-delete exchange goes with its last binding."""
+        """Remove a binding, and delete an auto-delete exchange if it was the last one."""
         binding = source.find(destination, routing_key, arguments)
         if binding is not None and source.unbind(destination, routing_key, arguments):
             self._sources.unbound(source, destination)
@@ -182,14 +181,14 @@ class VHost:
 
     def _unbind_everywhere(self, destination: Destination) -> None:
         gone = [destination]
-        for each in gone:  # which grows meanwhile: a chain of them is no chain of calls
+        for each in gone:  # the list grows during iteration, which avoids recursion
             for source in self._sources.pop(each):
                 if source.unbind_all(each) and _ends_unbound(source):
                     self._drop_exchange(source)
                     gone.append(source)
         self.router.forget()
 
-    # -- queues
+    # -- Queues
 
     def add_queue(
         self,
@@ -197,7 +196,7 @@ class VHost:
         settings: QueueSettings,
         owner: Connection | None = None,
     ) -> BaseQueue:
-        """Make a queue; `settings` are those of its arguments alone."""
+        """Create and journal a queue. `settings` come from its arguments, without policies."""
         place = None
         if self.journal is not None and declaration.lasting:
             place = self.journal.new_place(declaration)
@@ -214,7 +213,7 @@ class VHost:
         owner: Connection | None,
         place: QueuePlace[Any] | None,
     ) -> BaseQueue:
-        """Make a queue that the journal knows of, or need not know of."""
+        """Create and register a queue without journaling it, applying the matching policies."""
         expires = self.broker.parameters.get((self.name, QUEUE_EXPIRY, declaration.name))
         if expires is not None:
             settings = replace(settings, expires=expires)
@@ -227,12 +226,12 @@ class VHost:
         return queue
 
     def enter_queue(self, queue: BaseQueue) -> None:
-        """A queue that was made for this virtual host can be found from now on."""
+        """Make a queue reachable by name and through the default exchange."""
         self.queues[queue.name] = queue
         self.default.memo[queue.name] = (queue,)
 
     def remove_queue(self, queue: BaseQueue) -> None:
-        """Delete a queue with its entries and bindings, and tell its consumers."""
+        """Delete a queue with its entries and bindings, and cancel its consumers."""
         del self.queues[queue.name]
         del self.default.memo[queue.name]
         if queue.owner is not None:
@@ -253,7 +252,7 @@ class VHost:
             follower.queue_deleted()
 
     def set_expiry(self, queue: BaseQueue, milliseconds: int) -> None:
-        """Let another time count in place of the `x-expires` with which a queue was declared."""
+        """Override the `x-expires` value that a queue was declared with."""
         if queue.declared.expires != milliseconds:
             self._keep_expiry(queue, milliseconds)
             queue.declared = replace(queue.declared, expires=milliseconds)
@@ -269,15 +268,15 @@ class VHost:
             self.journal.parameter_set(*key, milliseconds)
 
     def follow(self, queue: BaseQueue, follower: Follower) -> None:
-        """Tell `follower` when a queue is deleted, if it still exists then."""
+        """Notify `listener` when a queue is deleted. The listener is held by weak reference."""
         self._followers.setdefault(queue.name, WeakSet()).add(follower)
 
-    # -- policies
+    # -- Policies
 
     def apply_policies(self, *changed: Policy) -> Iterator[bool]:
-        """Policies came or went: tell each queue and exchange that they match what applies now.
+        """Reconfigure the queues and exchanges that match added or removed policies.
 
-        One in each step; the answer of each is that there may be more.
+        This generator handles one object per step, and yields True to signal that more may follow.
         """
         for queue in list(self.queues.values()):
             if not queue.deleted and any(each.matches(queue.name) for each in changed):
@@ -289,10 +288,10 @@ class VHost:
             yield True
         self.router.forget()
 
-    # -- delayed messages
+    # -- Delayed messages
 
     def release(self, exchange: Exchange, held: Message, message: Message) -> None:
-        """A message that an exchange held falls due, and travels on as another one."""
+        """Route `message`, the released copy of the delayed message `held`."""
         queues = self.router.walk(exchange, message, (message.routing_key, *message.copies))
         if self.watcher is not None:
             self.watcher.released(self.name, exchange, held, message, queues)

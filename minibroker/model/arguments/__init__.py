@@ -1,7 +1,7 @@
-"""What declarations and consumers ask for, checked and parsed once.
+"""Validation and parsing of queue, exchange and consumer arguments.
 
-Everything later reads the parsed settings, never a table of arguments. The errors are RabbitMQ's,
-word for word where a client may look at them.
+Arguments are parsed once. The rest of the model reads the resulting settings, never the argument
+table. Error texts that a client may inspect match RabbitMQ's exactly.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
-"""What the value of an argument may be: each check says why not, as an Erlang term, or None.
+"""Validators for argument values.
 
-Source of order and wording: RabbitMQ's `rabbit_amqqueue` (`declare_args`, `consume_args`) and
-`rabbit_misc:check_expiry`.
+Each validator returns None for a valid value, and otherwise the reason as an Erlang term. Order and
+wording follow RabbitMQ's `rabbit_amqqueue` (`declare_args`, `consume_args`) and
+`rabbit_misc:check_expiry`. The validators' docstrings appear in docs/arguments.md as the accepted
+values, so they are noun phrases.
 """
 
 from __future__ import annotations
@@ -16,7 +18,7 @@ from .texts import erlang_string
 Check: TypeAlias = Callable[[FieldValue], str | None]
 
 MAX_EXPIRY = 315_360_000_000
-"""The longest TTL, expiration and `x-expires`: ten years in milliseconds."""
+"""Maximum message TTL, `expiration` and `x-expires`: ten years, in milliseconds."""
 MAX_AGE_DIGITS = 12
 
 _AGE = re.compile(r"([0-9]+)([YMDhms])")
@@ -31,7 +33,7 @@ _AGE_UNITS = {
 
 
 def parse_age(text: str) -> int | None:
-    """Milliseconds from an age such as "7D" (Y, M, D, h, m, s), None if it is not one."""
+    """Parse an age such as "7D" (units Y, M, D, h, m, s) into milliseconds; None if invalid."""
     match = _AGE.fullmatch(text)
     if match is None or len(match[1]) > MAX_AGE_DIGITS:
         return None
@@ -39,16 +41,17 @@ def parse_age(text: str) -> int | None:
 
 
 def begins_with_number(text: str) -> bool:
-    """Whether an age can be read out of it: where RabbitMQ finds no number it fails, with 541."""
+    """Return whether a string starts with a digit. RabbitMQ fails with 541 on other ages."""
     return re.match("[0-9]", text) is not None
 
 
 def integer(
     values: str, least: int | None = None, most: int | None = None, above: str = ""
 ) -> Check:
-    """A check for integers from `least` (0 or 1) to `most`; `above` is the word for a larger one.
+    """Build a validator for integers from `minimum` (0 or 1) to `maximum`.
 
-    `values` describes them in the manual.
+    `too_large_reason` is the Erlang atom reported for a value above `maximum`. `description`
+    becomes the validator's docstring and appears in the manual.
     """
 
     def check(value: FieldValue) -> str | None:
@@ -71,12 +74,12 @@ check_max_priority = integer("An integer from 0 to 255", 0, 255, "max_value_exce
 
 
 def check_text(value: FieldValue) -> str | None:
-    """Text."""
+    """A string."""
     return None if isinstance(value, str) else f"{{unacceptable_type,{type_name(value)}}}"
 
 
 def check_bool(value: FieldValue) -> str | None:
-    """True or false."""
+    """A boolean."""
     return None if isinstance(value, bool) else f"{{unacceptable_type,{type_name(value)}}}"
 
 
@@ -97,19 +100,19 @@ def check_queue_version(value: FieldValue) -> str | None:
 
 
 def refuse_queue_version_1(value: FieldValue) -> str | None:
-    """What `x-queue-version` may be where version 1 is gone."""
+    """Validate `x-queue-version` for profiles that no longer support version 1."""
     if value == 1 and check_integer(value) is None:
         return erlang_string("unsupported queue version '1'")
     return check_queue_version(value)
 
 
 def refuse_queue_mode(value: FieldValue) -> str | None:
-    """`x-queue-mode` where no value is taken any more."""
+    """Reject every `x-queue-mode` value, for profiles that no longer support the argument."""
     return check_text(value) or erlang_string(f"unsupported queue mode '{value!s}'")
 
 
 def one_of(choices: tuple[str, ...], refusal: str) -> Check:
-    """A check for text out of `choices`; `{}` in the refusal stands for the value."""
+    """Build a validator for a string in `choices`; `{}` in `reason_template` is the bad value."""
 
     def check(value: FieldValue) -> str | None:
         error = check_text(value)

@@ -1,4 +1,4 @@
-"""From a consumer's arguments to its settings."""
+"""Parsing of `basic.consume` arguments into consumer settings."""
 
 from __future__ import annotations
 
@@ -20,22 +20,25 @@ StreamOffset: TypeAlias = str | int | datetime | timedelta
 
 @dataclass(slots=True)
 class ConsumerSettings:
-    """The arguments of a consumer, parsed. Unchanging, so consumers may share one."""
+    """The parsed arguments of a consumer. Never modified, so consumers may share an instance."""
 
     priority: int = 0
-    """Higher ones are served first."""
+    """Consumer priority. Higher priorities are served first."""
     timeout: int | None = None
-    """Milliseconds that a delivery may stay unacked; None: as the queue has it."""
+    """How long a delivery may stay unacked, in milliseconds. None uses the queue's timeout."""
     stream_offset: StreamOffset | None = None
-    """Where a stream is read from: "first", "last" or "next", an offset, a point in time, or how
-    long ago (a timedelta); None means "next"."""
+    """Where to start reading a stream: "first", "last", "next", an offset, a timestamp or an age (a
+    timedelta). None means "next".
+    """
     stream_filter: frozenset[str] | None = None
-    """The values of `x-stream-filter-value` that a reader of a stream wants; None: all messages."""
+    """The `x-stream-filter-value` values that a stream consumer receives. None
+    disables filtering.
+    """
     match_unfiltered: bool = False
-    """Whether it also wants messages without such a value."""
+    """Whether a filtering consumer also receives messages that have no filter value."""
 
     def wants(self, headers: Table) -> bool:
-        """Whether a reader of a stream with a filter gets a message with these headers."""
+        """Return whether a message with these headers passes the consumer's stream filter."""
         value = headers.get("x-stream-filter-value")
         if isinstance(value, str):
             return self.stream_filter is None or value in self.stream_filter
@@ -53,11 +56,11 @@ _CHECKS = {
 def parse_consumer(
     arguments: Table | None, queue: str, vhost: str, kind: QueueKind, profile: Profile
 ) -> ConsumerSettings:
-    """The settings of a consumer of `queue`.
+    """Validate the arguments of a consumer of `queue` and return its settings.
 
-    Raises PreconditionFailed with RabbitMQ's words for a value that is refused, or an argument
-    that consumers of that kind of queue do not have; and InternalError for the offset of a stream
-    that RabbitMQ fails at.
+    Raises:
+        PreconditionFailed: A value is invalid, or the queue type does not support an argument.
+        InternalError: The stream offset is one that RabbitMQ also fails on with 541.
     """
     if not arguments:
         return _NO_ARGUMENTS
@@ -91,7 +94,7 @@ def parse_consumer(
 
 
 def _of_some_kinds(profile: Profile) -> frozenset[str]:
-    """The arguments that are refused for a kind of queue that does not have them."""
+    """Return the consumer arguments that are rejected by queue types that do not support them."""
     known = consumer_arguments(None, profile)
     if profile.stream_filters_refused:
         return known
@@ -104,7 +107,7 @@ def _stream_offset(value: FieldValue, where: str) -> StreamOffset:
     if isinstance(value, str) and value in {"first", "last", "next"}:
         return value
     if not isinstance(value, str) or not begins_with_number(value):
-        # RabbitMQ converts it without a look, and the connection ends with that (observed).
+        # RabbitMQ converts the value without validating it, which closes the connection (observed).
         raise InternalError(f"x-stream-offset of {where} is no offset: {erlang_term(value)}")
     age = parse_age(value)
     if age is not None:

@@ -1,8 +1,8 @@
-"""Whether something declared again is the same as what is there.
+"""Equivalence checks for redeclared queues and exchanges.
 
 Source: RabbitMQ's `rabbit_misc` (`assert_args_equivalence`, `assert_field_equivalence`), including
-which of its two wordings an error has: where both sides have an argument only the values are
-shown, where one side lacks it the other's type is shown too.
+its two error wordings. If both declarations have an argument, the error shows only the values. If
+one lacks it, the error also shows the type of the other's value.
 """
 
 from __future__ import annotations
@@ -28,16 +28,16 @@ RELAXED_ARGUMENTS = (
     "x-single-active-consumer",
     "x-message-ttl",
 )
-"""All that counts where a quorum queue may be declared again as a classic one."""
+"""The only arguments compared when a quorum queue may be redeclared as a classic queue."""
 
 
 def check_equivalent_queue(
     current: QueueDeclaration, requested: QueueDeclaration, profile: Profile
 ) -> None:
-    """Refuse to declare an existing queue as something else (29 to 31).
+    """Raise `PreconditionFailed` if a redeclaration differs from the existing queue.
 
-    Compares durable, auto_delete and the arguments that the current kind of queue has; whether
-    it is exclusive is a question of access, asked before. Raises PreconditionFailed.
+    Compares `durable`, `auto_delete` and the arguments that the existing queue's type supports
+    (semantics.md 29 to 31). The caller checks exclusivity beforehand, as a matter of access.
     """
     where = str(current)
     as_classic = current.kind == "quorum" and requested.arguments.get("x-queue-type") == "classic"
@@ -56,10 +56,10 @@ def check_equivalent_queue(
 def check_equivalent_exchange(
     current: Exchange | ExchangeDeclaration, requested: ExchangeDeclaration, vhost: str = "/"
 ) -> None:
-    """Refuse to declare an existing exchange as something else (29, 30).
+    """Raise `PreconditionFailed` if a redeclaration differs from the existing exchange.
 
-    Compares type, durable, auto_delete, internal and the alternate exchange. Raises
-    PreconditionFailed.
+    Compares `type`, `durable`, `auto_delete`, `internal` and the alternate exchange (semantics.md
+    29, 30).
     """
     where = resource("exchange", current.name, vhost)
     _check_property("type", where, current.type, requested.type)

@@ -1,7 +1,7 @@
-"""From a queue's declaration to its settings, or the error that refuses it.
+"""Validation of a queue declaration, and parsing of its arguments into settings.
 
-Only for a new queue: RabbitMQ compares with an existing one (`check_equivalent_queue`) before it
-looks at any value.
+Only new queues are validated. For an existing queue, RabbitMQ checks equivalence
+(`check_equivalent_queue`) before it validates any value.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from .table import QUEUE_ARGUMENTS, kind_arguments
 from .texts import invalid_argument
 
 MAX_NAME_PREFIX = 64
-"""Bytes of UTF-8 in `x-name-prefix`."""
+"""Maximum length of `x-name-prefix`, in UTF-8 bytes."""
 
 _STREAM_SIZES: dict[str, tuple[int, int, str]] = {
     "x-stream-max-segment-size-bytes": (
@@ -35,15 +35,17 @@ _FIELDS = {
     for name in QUEUE_ARGUMENTS
     if (field := name[2:].replace("-", "_")) in QueueSettings.__slots__
 }
-"""Arguments that mean something here, and where their values go."""
+"""The `QueueSettings` field for each argument that has an effect."""
 
 
 def parse_queue(declaration: QueueDeclaration, profile: Profile) -> QueueSettings:
-    """The settings that a new queue is declared with.
+    """Validate the declaration of a new queue and return its settings.
 
-    Raises PreconditionFailed with RabbitMQ's words for a value that is refused, an argument that
-    the kind of queue does not have, or a property that the kind cannot have; and InternalError
-    for what the profile denies, and for an age that RabbitMQ fails at.
+    Raises:
+        PreconditionFailed: A value is invalid, or the queue type does not support an argument or a
+            property. The text is RabbitMQ's.
+        InternalError: The profile forbids a deprecated feature, or RabbitMQ also fails on the value
+            with 541.
     """
     try:
         return _parsed(declaration, profile)
@@ -73,9 +75,9 @@ def _parsed(declaration: QueueDeclaration, profile: Profile) -> QueueSettings:
 
 
 def parse_name_prefix(declaration: QueueDeclaration, profile: Profile) -> str | None:
-    """How the name that the broker makes for a queue begins, None for its own way (28).
+    """Return the `x-name-prefix` for a server-named queue, or None for the default prefix.
 
-    Raises PreconditionFailed for what is no string, or longer than 64 bytes.
+    Raises `PreconditionFailed` if the prefix is not a string or exceeds 64 bytes (semantics.md 28).
     """
     if not profile.server_name_prefix or "x-name-prefix" not in declaration.arguments:
         return None
@@ -89,7 +91,7 @@ def parse_name_prefix(declaration: QueueDeclaration, profile: Profile) -> str | 
 
 
 def _check_dead_letter_exchange(declaration: QueueDeclaration) -> None:
-    # RabbitMQ's channel looks at this one before the others, and words it in its own way.
+    # RabbitMQ's channel validates this argument first, with a different error text.
     name = declaration.arguments.get("x-dead-letter-exchange", "")
     if not isinstance(name, str):
         raise PreconditionFailed(
@@ -145,7 +147,7 @@ def _deprecated(feature: str) -> InternalError:
 
 
 def _check_replicated(declaration: QueueDeclaration, kind: QueueKind) -> None:
-    """What quorum queues and streams cannot be, in the order in which RabbitMQ looks."""
+    """Reject properties that quorum queues and streams cannot have, in RabbitMQ's order."""
     if declaration.server_named or not declaration.name:
         raise PreconditionFailed(
             f"Cannot declare a server-named queue for type rabbit_{kind}_queue"
@@ -168,9 +170,9 @@ def _check_stream_sizes(arguments: Table, profile: Profile) -> None:
 
 
 def restored_queue(declaration: QueueDeclaration, profile: Profile) -> QueueSettings:
-    """The settings of a declaration that was checked, maybe before a restart.
+    """Build settings from a declaration that was validated earlier, possibly before a restart.
 
-    Nothing is refused here, even if the profile is another one now.
+    Never raises, even if the broker now runs with a different profile.
     """
     given = {
         name: declaration.arguments[key]
@@ -188,13 +190,13 @@ def restored_queue(declaration: QueueDeclaration, profile: Profile) -> QueueSett
         elif not isinstance(settings.delivery_limit, int) or settings.delivery_limit < 0:
             settings.delivery_limit = None
         settings.overflow = quorum_overflow(settings.overflow)
-    if not isinstance(settings.consumer_timeout, int):  # up to 4.2 nobody looks at it before
+    if not isinstance(settings.consumer_timeout, int):  # not validated up to RabbitMQ 4.2
         settings.consumer_timeout = None
     return settings
 
 
 def is_known(key: str, profile: Profile) -> bool:
-    """Whether an argument means anything in a profile."""
+    """Return whether a profile recognizes a queue argument."""
     if key == "x-consumer-timeout":
         return profile.queue_consumer_timeout
     since = QUEUE_ARGUMENTS[key].since
@@ -202,7 +204,9 @@ def is_known(key: str, profile: Profile) -> bool:
 
 
 def quorum_overflow(overflow: Overflow) -> Overflow:
-    """The overflow mode of a quorum queue: RabbitMQ takes `reject-publish-dlx`, logs that it is
-    invalid, and drops from the head (`rabbit_quorum_queue:overflow`).
+    """Return the effective overflow mode of a quorum queue.
+
+    RabbitMQ accepts `reject-publish-dlx`, logs that it is invalid, and uses `drop-head` instead
+    (`rabbit_quorum_queue:overflow`).
     """
     return "drop-head" if overflow == "reject-publish-dlx" else overflow

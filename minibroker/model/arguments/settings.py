@@ -1,4 +1,4 @@
-"""What a queue was asked to be: as it was declared, and parsed."""
+"""A queue's declaration and its parsed settings."""
 
 from __future__ import annotations
 
@@ -15,44 +15,46 @@ KINDS: tuple[QueueKind, ...] = ("classic", "quorum", "stream")
 
 @dataclass(slots=True)
 class QueueSettings:
-    """The arguments of a queue, parsed; once merged with policies, what applies to it.
+    """The parsed arguments of a queue or, after merging with policies, its effective settings.
 
-    Unchanging: a policy makes new settings. None means without limit, or not set. Times are
-    milliseconds, sizes are bytes of message bodies.
+    Treat instances as immutable: applying a policy creates a new one. None means unlimited or not
+    set. Times are in milliseconds, and sizes are bytes of message bodies.
     """
 
     kind: QueueKind = "classic"
     message_ttl: int | None = None
     expires: int | None = None
-    """How long the queue lives unused (milliseconds, over 0)."""
+    """How long the queue may stay unused before it is deleted. Greater than 0."""
     max_length: int | None = None
     max_length_bytes: int | None = None
     overflow: Overflow = "drop-head"
     max_priority: int | None = None
-    """The highest priority of a classic queue with priorities, 1 to 255; 0 is one level."""
+    """The highest priority of a classic priority queue, 1 to 255. 0 gives a single level."""
     single_active_consumer: bool = False
     dead_letter_exchange: str | None = None
     dead_letter_routing_key: str | None = None
     dead_letter_strategy: str = "at-most-once"
-    """`at-most-once` or `at-least-once`, quorum queues only."""
+    """`at-most-once` or `at-least-once`. Quorum queues only."""
     delivery_limit: int | None = None
-    """How often an entry of a quorum queue may come back; where no argument says, what the profile
-    has."""
+    """How often a quorum queue may requeue an entry. Defaults to the profile's limit."""
     consumer_timeout: int | None = None
-    """None: what the profile has."""
+    """The delivery acknowledgement timeout. None uses the profile's."""
     max_age: int | None = None
-    """How long a stream keeps its entries."""
+    """How long a stream retains its entries."""
     delayed_retry_type: str = "disabled"
-    """`all`, `failed` or `returned`; any other text: nothing waits. Quorum queues only."""
+    """`all`, `failed` or `returned`; any other string disables delays. Quorum queues only."""
     delayed_retry_min: int | None = None
     delayed_retry_max: int | None = None
     given: frozenset[str] = frozenset()
-    """Names of the fields above that an argument set, as opposed to a default: a policy asks."""
+    """Names of the fields that were set by an argument, which decides precedence over a policy."""
 
 
 @dataclass(slots=True, eq=False)
 class QueueDeclaration:
-    """The fields of `queue.declare`, and where. Unchanging; the arguments are not copied."""
+    """The fields of `queue.declare` and the virtual host.
+
+    Treat instances as immutable. The arguments are not copied.
+    """
 
     name: str
     durable: bool = False
@@ -61,16 +63,16 @@ class QueueDeclaration:
     arguments: Table = field(default_factory=dict)
     vhost: str = "/"
     server_named: bool = False
-    """Whether the broker made the name: the client's was empty."""
+    """Whether the broker generated the name because the client sent an empty one."""
 
     @property
     def kind(self) -> QueueKind:
-        """What `x-queue-type` says, once that was checked."""
+        """The queue type from `x-queue-type`. Only valid after the argument was validated."""
         return cast("QueueKind", self.arguments.get("x-queue-type", "classic"))
 
     @property
     def lasting(self) -> bool:
-        """Whether the queue outlives the broker: an exclusive one does not, durable or not."""
+        """Whether the queue survives a restart. An exclusive queue does not, even if durable."""
         return self.durable and not self.exclusive
 
     def __str__(self) -> str:

@@ -1,7 +1,7 @@
-"""Every argument of a queue and of a consumer: who has it, what it may be, what it does.
+"""The table of queue and consumer arguments: queue types, valid values and effects.
 
-Declarations, policies and profiles read it, the client looks for misspelled names in it, and
-docs/amqp-coverage.md is made from it.
+Declarations, policies and profiles read this table. The client uses it to detect misspelled names,
+and docs/arguments.md is generated from it.
 """
 
 from __future__ import annotations
@@ -20,26 +20,29 @@ InPolicies: TypeAlias = Literal["", "ignored", "argument wins", "policy wins", "
 
 @dataclass(frozen=True, slots=True)
 class Argument:
-    """One argument."""
+    """The definition of one queue or consumer argument."""
 
     name: str
     kinds: tuple[QueueKind, ...]
-    """Which queues have it. They compare it when they are declared again; others refuse it."""
+    """Queue types that support the argument and compare it on redeclaration. Other
+    types reject it.
+    """
     does: str
     check: Check | None = None
-    """Why a value is refused; None takes any."""
+    """The validator. None accepts any value."""
     in_policies: InPolicies = ""
-    """Whether policies have it, without its `x-`: as a setting that means nothing where there is
-    one node, or as one of which the argument counts, the policy, or the lower one."""
+    """How the policy key (the name without `x-`) combines with the argument. Empty if there is no
+    such key, and "ignored" if it has no effect on a single node.
+    """
     for_operators: bool = False
-    """Whether operator policies have it, too."""
+    """Whether operator policies may set the key, too."""
     since: str = ""
-    """The field of a profile that says whether it is known; "" for always."""
+    """The `Profile` field that enables the argument. Empty if every profile has it."""
     since_for: Mapping[str, str] = field(default_factory=dict)
-    """The same for single kinds of queues, where that differs."""
+    """Overrides of `profile_flag` for individual queue types."""
 
     def belongs_to(self, kind: QueueKind, profile: Profile) -> bool:
-        """Whether queues of a kind, or their consumers, have it in a profile."""
+        """Return whether a queue type, or its consumers, support the argument in a profile."""
         asked = self.since_for.get(kind, self.since)
         return kind in self.kinds and (not asked or getattr(profile, asked) is True)
 
@@ -48,7 +51,7 @@ CLASSIC: tuple[QueueKind, ...] = ("classic",)
 QUORUM: tuple[QueueKind, ...] = ("quorum",)
 STREAM: tuple[QueueKind, ...] = ("stream",)
 MESSAGES = CLASSIC + QUORUM
-"""The kinds whose messages leave when they are acked."""
+"""The queue types that remove a message when it is acked."""
 
 QUEUE_ARGUMENTS = {
     argument.name: argument
@@ -136,14 +139,14 @@ QUEUE_ARGUMENTS = {
                  since="server_name_prefix"),
     )
 }  # fmt: skip
-"""In the order in which RabbitMQ checks them, which decides which of two errors is reported."""
+"""Queue arguments in RabbitMQ's validation order, which decides the error reported first."""
 
 _COMPARED_AFTER = {
     "x-expires": "x-dead-letter-strategy",
     "x-message-ttl": "x-delivery-limit",
     "x-queue-leader-locator": "x-message-ttl",
 }
-"""What quorum queues compare later than they check it: after which."""
+"""Arguments that quorum queues compare out of validation order, each with its predecessor."""
 
 CONSUMER_ARGUMENTS = {
     argument.name: argument
@@ -171,7 +174,7 @@ CONSUMER_ARGUMENTS = {
 
 
 def _compared(kind: QueueKind) -> tuple[Argument, ...]:
-    """The arguments of a kind of queue, in the order in which it compares them."""
+    """Return a queue type's arguments in the order in which a redeclaration compares them."""
     names = [each.name for each in QUEUE_ARGUMENTS.values() if kind in each.kinds]
     if kind == "quorum":
         for name, before in _COMPARED_AFTER.items():
@@ -184,12 +187,12 @@ _COMPARED = {kind: _compared(kind) for kind in KINDS}
 
 
 def kind_arguments(kind: QueueKind, profile: Profile) -> tuple[str, ...]:
-    """The arguments that a kind of queue takes and compares in a profile, in RabbitMQ's order."""
+    """Return the arguments that a queue type accepts and compares, in RabbitMQ's order."""
     return tuple(each.name for each in _COMPARED[kind] if each.belongs_to(kind, profile))
 
 
 def consumer_arguments(kind: QueueKind | None, profile: Profile) -> frozenset[str]:
-    """The arguments that consumers of a kind of queue have in a profile; of any kind with None."""
+    """Return the consumer arguments that a queue type supports, or any type if `kind` is None."""
     kinds = KINDS if kind is None else (kind,)
     return frozenset(
         each.name

@@ -1,6 +1,6 @@
-"""Words that RabbitMQ's errors are made of.
+"""Formatting helpers for error texts that imitate RabbitMQ's.
 
-RabbitMQ prints Erlang terms into its texts, so values are written the way Erlang writes them.
+RabbitMQ embeds Erlang terms in its errors, so values are formatted as Erlang prints them.
 """
 
 from __future__ import annotations
@@ -14,29 +14,26 @@ from ...errors import PreconditionFailed
 from ...wire.fields import scaled, type_name
 
 EXACT = 1 << 53
-"""Above it not every integer is a float, and Erlang writes floats with an exponent."""
+"""From here on floats cannot represent every integer, and Erlang prints them with an exponent."""
 
 
 def resource(kind: str, name: str, vhost: str) -> str:
-    """How a queue or an exchange is called in errors: `queue 'jobs' in vhost '/'`."""
+    """Format a queue or exchange for an error text, as in `queue 'jobs' in vhost '/'`."""
     return f"{kind} '{name}' in vhost '{vhost}'"
 
 
 def invalid_argument(key: str, where: str, reason: str) -> PreconditionFailed:
-    """The error for an argument whose value is refused; `reason` is an Erlang term."""
+    """Build the error for an invalid argument value; `reason` is an Erlang term."""
     return PreconditionFailed(f"invalid arg '{key}' for {where}: {reason}")
 
 
 def erlang_string(text: str) -> str:
-    """Text in double quotes, as Erlang prints a string."""
+    """Format a string as Erlang prints it, escaped and in double quotes."""
     return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'
 
 
 def erlang_term(value: object) -> str:
-    """A field value as Erlang prints it within a term.
-
-    Raises TypeError for what no field can hold.
-    """
+    """Format an AMQP field value as an Erlang term. Raises `TypeError` for any other value."""
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, float):
@@ -71,7 +68,7 @@ def _typed(value: object) -> str:
 
 
 def _float(value: float) -> str:
-    """The shorter of two notations, as Erlang has it: `100.0`, but `1.0e3`."""
+    """Format a float in the shorter of two notations, as Erlang does: `100.0`, but `1.0e3`."""
     if not math.isfinite(value):
         return repr(value)
     plain = f"{Decimal(repr(value)):f}"

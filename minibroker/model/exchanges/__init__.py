@@ -1,4 +1,4 @@
-"""The exchange types, and how one is made from its declaration."""
+"""The exchange types, and the factory that creates an exchange from its declaration."""
 
 from __future__ import annotations
 
@@ -41,11 +41,11 @@ __all__ = [
 
 
 def create(declaration: ExchangeDeclaration, vhost: VHost) -> Exchange:
-    """A new exchange of the declared type.
+    """Create an exchange of the declared type.
 
-    Raises the profile's error for an unknown type (semantics.md 42), `PreconditionFailed` for
-    arguments that the type does not take. One that only other profiles know may be there from
-    before a restart.
+    A type that only other profiles support is accepted here, because the exchange may date from
+    before a restart. Raises the profile's error for an unknown type (semantics.md 42), and
+    `PreconditionFailed` for arguments that are invalid for the type.
     """
     if declaration.type not in TYPES:
         check_type(declaration.type, vhost.profile)
@@ -53,9 +53,9 @@ def create(declaration: ExchangeDeclaration, vhost: VHost) -> Exchange:
 
 
 def check_type(name: str, profile: Profile) -> None:
-    """Raise the profile's error for a type that there is not (semantics.md 42)."""
+    """Raise the profile's error if it does not support an exchange type (semantics.md 42)."""
     if not _is_known(name, profile):
-        what = "unknown" if name else "invalid"  # for Erlang the empty word is no unknown one
+        what = "unknown" if name else "invalid"  # in Erlang, the empty atom always exists
         raise noted(
             profile.unknown_exchange_type_error(f"{what} exchange type '{name}'"),
             lambda other: _is_known(name, other),
@@ -72,8 +72,8 @@ def _create_delayed(declaration: ExchangeDeclaration, vhost: VHost) -> DelayedEx
         raise PreconditionFailed(
             "Invalid argument, 'x-delayed-type' must be an existing exchange type"
         )
-    # A delayed exchange in a delayed exchange would hold nothing: what the outer one releases
-    # has no delay left.
+    # Nesting delayed exchanges is pointless: a message that the outer one releases has no delay
+    # left.
     if inner not in TYPES or inner == DelayedExchange.type:
         raise PreconditionFailed(f"unknown exchange type '{inner}'")
     return DelayedExchange(declaration, vhost, TYPES[inner](declaration, vhost))
@@ -89,6 +89,6 @@ TYPES: dict[str, Callable[[ExchangeDeclaration, VHost], Exchange]] = {
     LocalRandomExchange.type: LocalRandomExchange,
     ModulusHashExchange.type: ModulusHashExchange,
 }
-"""What makes an exchange, by the name of its type."""
+"""Exchange factories by type name."""
 _NEWER = {LocalRandomExchange.type, ModulusHashExchange.type}
-"""Those that a profile has to name."""
+"""The types that are only available if the profile lists them."""

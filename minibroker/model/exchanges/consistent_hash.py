@@ -1,8 +1,9 @@
 """The consistent hash exchange.
 
-Source: RabbitMQ's plugin `rabbitmq_consistent_hash_exchange`; semantics.md 54. The hash itself is
-another one, so the queue that a key goes to differs from RabbitMQ's; how many keys move when
-queues come and go does not. Jump consistent hash: Lamping and Veach, 2014.
+Source: RabbitMQ's `rabbitmq_consistent_hash_exchange` plugin; semantics.md 54. The hash function
+differs from RabbitMQ's, so a key may map to a different queue. The share of keys that move when
+queues are added or removed is the same. The algorithm is jump consistent hash (Lamping and Veach,
+2014).
 """
 
 from __future__ import annotations
@@ -28,12 +29,12 @@ INTEGER = re.compile(r"[+-]?[0-9]+")
 
 
 class ConsistentHashExchange(Exchange):
-    """A message goes to one destination, the same for the same hashed value.
+    """An exchange that routes each message to one destination, chosen by a hash.
 
-    Hashed is the routing key, or the header named by the argument `hash-header`, or the property
-    named by `hash-property`. A binding key is a weight: the number of buckets its destination
-    gets. A new binding takes over its share of the values and moves no others. Matching is
-    O(log total weight); the first one after a change is O(bindings).
+    It hashes the routing key, the header named by `hash-header`, or the property named by
+    `hash-property`. A binding key is a weight: the number of buckets for its destination. A new
+    binding takes over its share of the values and moves no other value. Matching is O(log total
+    weight); the first match after a change is O(bindings).
     """
 
     __slots__ = ("_header", "_limits", "_owners", "_property")
@@ -53,7 +54,9 @@ class ConsistentHashExchange(Exchange):
         self._owners: list[Destination] = []
 
     def match(self, message: Message, keys: tuple[str, ...]) -> Sequence[Destination]:
-        """The one destination that owns the hashed value's bucket; none without bindings."""
+        """Return the destination that owns the message's bucket, or none if there are
+        no bindings.
+        """
         if not self._limits:
             self._limits = self._upper_limits()
             self._owners = [binding.destination for binding in self.bindings]
@@ -63,7 +66,10 @@ class ConsistentHashExchange(Exchange):
         return (self._owners[bisect_right(self._limits, bucket)],)
 
     def owner(self, message: Message, keys: tuple[str, ...]) -> Binding:
-        """The binding that `match` would choose, of at least one. Changes nothing. O(bindings)."""
+        """Return the binding that `match` would choose, without side effects. O(bindings).
+
+        The exchange must have at least one binding.
+        """
         limits = self._upper_limits()
         bucket = _jump(_hash(self._hashed(message, keys)), limits[-1])
         return list(self.bindings)[bisect_right(limits, bucket)]
@@ -77,12 +83,12 @@ class ConsistentHashExchange(Exchange):
         return keys[0]
 
     def _upper_limits(self) -> list[int]:
-        # Only the upper limit of each binding's buckets is kept, so a weight of a million costs
-        # no more than one of 1.
+        # Store only the upper bound of each binding's buckets, so that a weight of a million costs
+        # no more than a weight of 1.
         return list(accumulate(int(binding.routing_key) for binding in self.bindings))
 
     def validate(self, binding: Binding) -> None:
-        """Refuse a binding key that is no weight. Raises PreconditionFailed."""
+        """Raise `PreconditionFailed` unless the binding key is a positive integer."""
         key = binding.routing_key
         if INTEGER.fullmatch(key) is None:
             raise PreconditionFailed(
@@ -114,18 +120,18 @@ def _text_argument(arguments: Table, name: str) -> str | None:
 
 
 def _hash(value: FieldValue) -> int:
-    """64 bits that are the same in every process, which Python's own `hash` is not."""
+    """Return a 64-bit hash that, unlike Python's `hash`, is the same in every process."""
     text = value if isinstance(value, str) else repr(canonical(value))
     digest = hashlib.blake2b(text.encode(errors="surrogatepass"), digest_size=8).digest()
     return int.from_bytes(digest, "big")
 
 
 def _jump(key: int, buckets: int) -> int:
-    """The bucket of a 64-bit key; adding the n-th bucket moves 1/n of the keys, into it."""
+    """Map a 64-bit key to a bucket. Adding the n-th bucket moves 1/n of the keys into it."""
     bucket, following = 0, 0
     while following < buckets:
         bucket = following
         key = (key * 2862933555777941757 + 1) & 0xFFFFFFFFFFFFFFFF
-        # 53 bits, as a float holds no more.
+        # Use 53 bits, the precision of a float.
         following = int((bucket + 1) * ((1 << 53) / ((key >> 11) + 1)))
     return bucket

@@ -1,6 +1,6 @@
-"""The delayed message exchange: holds a message, then routes it as another type would.
+"""The delayed message exchange, which holds a message before routing it.
 
-Source: RabbitMQ's archived plugin `rabbitmq_delayed_message_exchange`; semantics.md 113b.
+Source: RabbitMQ's archived `rabbitmq_delayed_message_exchange` plugin; semantics.md 113b.
 """
 
 from __future__ import annotations
@@ -23,17 +23,19 @@ if TYPE_CHECKING:
 
 X_DELAY = "x-delay"
 LONGEST = 2**32 - 1
-"""Milliseconds. The plugin holds no longer: a message with a longer delay is routed at once."""
+"""The plugin's maximum delay, in milliseconds. Messages with a longer one are routed
+immediately.
+"""
 INTEGER = re.compile(r"([+-]?)0*([0-9]{1,100})")
-"""Bounded, as Python refuses to convert thousands of digits."""
+"""An integer of bounded length, because Python refuses to convert thousands of digits."""
 
 
 class DelayedExchange(Exchange):
-    """Holds a message for the milliseconds in its header `x-delay`, then routes it.
+    """An exchange that holds each message for `x-delay` milliseconds and then routes it.
 
-    `inner` is an exchange of the type named by the argument `x-delayed-type`; it has the
-    bindings. A message without a delay, or with one that is not a number between 1 and
-    `LONGEST`, is routed at once. Holding and releasing are O(log held).
+    Routing is delegated to `inner`, an exchange of the type named by `x-delayed-type` that has the
+    bindings. A message is routed immediately unless its `x-delay` header is a number from 1 to
+    `MAX_DELAY`. Holding and releasing are O(log n) in the number of held messages.
     """
 
     __slots__ = ("_held", "_last", "arrivals", "inner", "timer", "vhost")
@@ -47,25 +49,25 @@ class DelayedExchange(Exchange):
         self._bindings, self._by_destination = inner._bindings, inner._by_destination
         self.vhost = vhost
         self.timer = vhost.timers.new(self._run_due)
-        """When it lets go of the first one that it holds."""
-        # By the time they are due in milliseconds, then by the order of their arrival.
+        """The timer that releases the earliest held message."""
+        # Keyed by due time in milliseconds, then by arrival number.
         self._held: SortedDict[tuple[int, int], Message] = SortedDict()
         self.arrivals = 0
-        """The number of the last message that ever arrived to be held."""
+        """The arrival number of the most recently held message."""
         self._last: tuple[Properties, Properties] | None = None
-        """The properties of the last message that was released, before and after."""
+        """The original and the updated properties of the last released message."""
 
     @property
     def held(self) -> int:
-        """How many messages wait for their time."""
+        """The number of messages currently held."""
         return len(self._held)
 
     def holds(self, message: Message) -> bool:
-        """Whether the message has a delay."""
+        """Return whether the message has a valid delay."""
         return 0 < milliseconds_in(message.headers.get(X_DELAY)) <= LONGEST
 
     def hold(self, message: Message) -> bool:
-        """Keep the message if it has a delay; False: route it now."""
+        """Hold the message if it has a delay. Returns False if it must be routed now."""
         if not self.holds(message):
             return False
         due = self.vhost.now() + milliseconds_in(message.headers[X_DELAY])
@@ -77,9 +79,9 @@ class DelayedExchange(Exchange):
         return True
 
     def restore(self, held: list[tuple[int, int, Message]], arrivals: int) -> None:
-        """Take over what was held before a restart: due time, arrival and message of each.
+        """Restore held messages after a restart, from (due time, arrival number, message) tuples.
 
-        `arrivals` is the number of the last one that ever arrived.
+        `arrivals` is the highest arrival number assigned so far.
         """
         self.arrivals = arrivals
         for due, arrival, message in held:
@@ -87,7 +89,7 @@ class DelayedExchange(Exchange):
         self._arm()
 
     def bring_forward(self, position: int, milliseconds: int) -> None:
-        """What the log had before a position is due so much earlier than was thought."""
+        """Move the due times of messages stored before a log position `milliseconds` earlier."""
         held = self.all_held()
         self._held.clear()
         for due, arrival, message in held:
@@ -96,16 +98,16 @@ class DelayedExchange(Exchange):
         self._arm()
 
     def all_held(self) -> list[tuple[int, int, Message]]:
-        """What is held: due time, arrival and message of each, in order of time."""
+        """Return (due time, arrival number, message) for each held message, earliest first."""
         return [(due, arrival, message) for (due, arrival), message in self._held.items()]
 
     def held_from(self, due: int, arrival: int) -> Iterator[tuple[int, int, Message]]:
-        """As `all_held`, from a due time and an arrival on."""
+        """Yield (due time, arrival number, message) tuples, starting at the given key."""
         for key in self._held.irange((due, arrival)):
             yield *key, self._held[key]
 
     def delete(self) -> None:
-        """Give up all messages that are held: they are gone with the exchange."""
+        """Discard all held messages, because the exchange is being deleted."""
         if self.place is not None:
             for (_, arrival), message in self._held.items():
                 self.place.released(message, arrival)
@@ -113,12 +115,12 @@ class DelayedExchange(Exchange):
         self._arm()
 
     def bind_later(self, bindings: Iterable[Binding]) -> None:
-        """At once: the inner type is not asked first whether there are any."""
+        """Add the bindings immediately, because the inner exchange would not load lazy ones."""
         for binding in bindings:
             self.bind(binding)
 
     def validate(self, binding: Binding) -> None:
-        """As the inner type does."""
+        """Validate a binding with the inner exchange."""
         self.inner.validate(binding)
 
     def _add(self, binding: Binding) -> None:
@@ -128,11 +130,11 @@ class DelayedExchange(Exchange):
         self.inner._remove(binding)
 
     def match(self, message: Message, keys: tuple[str, ...]) -> Sequence[Destination]:
-        """As the inner type does, whatever the delay."""
+        """Return the inner exchange's destinations, ignoring the delay."""
         return self.inner.match(message, keys)
 
     def next_turn(self) -> None:
-        """As the inner type does."""
+        """Advance the inner exchange's round-robin position."""
         self.inner.next_turn()
 
     def _arm(self) -> None:
@@ -142,8 +144,8 @@ class DelayedExchange(Exchange):
             self.timer.set(due)
 
     def _run_due(self, now: int) -> None:
-        # Only what is due at the one time the timer was set for: when the broker is late,
-        # deadlines of others that lie between two of ours run between them.
+        # Release only the messages with the earliest due time. If the broker runs late, other
+        # timers whose deadlines lie between two due times then still run in order.
         due = self._held.peekitem(0)[0][0]
         left = self.vhost.most
         try:
@@ -157,7 +159,7 @@ class DelayedExchange(Exchange):
             self._arm()
 
     def _released(self, message: Message) -> Message:
-        # Messages with the same properties travel on with the same ones.
+        # Messages that shared their properties also share the updated ones.
         last = self._last
         after = last[1] if last is not None and last[0] is message.properties else None
         travelling = released(message, after)
@@ -171,7 +173,7 @@ class DelayedExchange(Exchange):
 
 
 def milliseconds_in(value: FieldValue) -> int:
-    """A delay as a whole number; 0 for what is none. The plugin reads digits in a string too."""
+    """Convert an `x-delay` value to an integer, or 0 if invalid. Numeric strings count, too."""
     if isinstance(value, str) and (match := INTEGER.fullmatch(value)):
         return int(match[1] + match[2])
     if isinstance(value, bool) or not isinstance(value, int | float | Decimal):
@@ -180,9 +182,10 @@ def milliseconds_in(value: FieldValue) -> int:
 
 
 def released(message: Message, properties: Properties | None = None) -> Message:
-    """The message with its delay negated: no exchange holds it again, and consumers can tell.
+    """Return a copy of a message with `x-delay` negated.
 
-    `properties` are those with the delay negated, if they are known.
+    The negative value marks the message as delayed for consumers, and prevents it from being held
+    again. Pass `properties` to reuse already negated properties.
     """
     if properties is None:
         delay = milliseconds_in(message.headers[X_DELAY])

@@ -18,7 +18,10 @@ if TYPE_CHECKING:
 
 
 class DirectExchange(Exchange):
-    """A message goes where the binding key is its routing key. Binding and matching are O(1)."""
+    """An exchange that routes to bindings whose key equals the routing key.
+
+    Binding and matching are O(1).
+    """
 
     __slots__ = ("_table",)
 
@@ -26,12 +29,12 @@ class DirectExchange(Exchange):
 
     def __init__(self, declaration: ExchangeDeclaration, vhost: VHost) -> None:
         super().__init__(declaration, vhost)
-        # A dict per key: adding to a tuple instead is quadratic where one key has many bindings,
-        # and the router remembers a tuple anyway.
+        # One dict per key: growing a tuple would be quadratic for a key with many bindings, and the
+        # router caches a tuple anyway.
         self._table: dict[str, dict[Identity, Binding]] = {}
 
     def match(self, message: Message, keys: tuple[str, ...]) -> Sequence[Destination]:
-        """The destinations whose binding key is one of the keys."""
+        """Return the destinations whose binding key equals one of the keys."""
         if self._late:
             self._bind_late()
         table = self._table
@@ -58,9 +61,10 @@ class DirectExchange(Exchange):
 
 
 class DefaultExchange(Exchange):
-    """The exchange without a name: the routing key is the name of the queue.
+    """The nameless exchange, which routes to the queue named by the routing key.
 
-    The virtual host keeps `memo` complete, queue name to `(queue,)`; the router leaves it alone.
+    The virtual host, not the router, maintains its `route_cache`, which maps every queue name to
+    `(queue,)`.
     """
 
     __slots__ = ("replies",)
@@ -73,25 +77,25 @@ class DefaultExchange(Exchange):
         self.replies = vhost.replies
 
     def bind(self, binding: Binding) -> NoReturn:
-        """Raises `AccessRefused`: every queue is bound here by its name, and only so."""
+        """Raise `AccessRefused`: the default exchange has only implicit bindings."""
         raise refused_on_the_default()
 
     def unbind(self, destination: Destination, routing_key: str, arguments: Table) -> NoReturn:
-        """Raises `AccessRefused`: the bindings here cannot be removed."""
+        """Raise `AccessRefused`: the implicit bindings cannot be removed."""
         raise refused_on_the_default()
 
     @property
     def bindings(self) -> Collection[Binding]:
-        """One for each queue, by its name (41). O(queues)."""
+        """The implicit bindings, one per queue (semantics.md 41). O(queues)."""
         return [Binding(self, queue, name, {}) for name, (queue,) in self.memo.items()]
 
     def bindings_to(self, destination: Destination) -> list[Binding]:
-        """The one of a queue."""
+        """Return the implicit binding of a queue, or an empty list for an exchange."""
         is_queue = self.memo.get(destination.name) == (destination,)
         return [Binding(self, destination, destination.name, {})] if is_queue else []
 
     def match(self, message: Message, keys: tuple[str, ...]) -> Sequence[Destination]:
-        """The queues that have one of the keys as their name, or as their reply-to address."""
+        """Return the queues and direct reply-to addresses named by the keys."""
         found: list[Destination] = []
         for key in keys:
             queues = self.memo.get(key)
@@ -109,5 +113,5 @@ class DefaultExchange(Exchange):
 
 
 def refused_on_the_default() -> AccessRefused:
-    """The error for declaring, deleting, binding or unbinding the default exchange."""
+    """Build the error for declaring, deleting, binding or unbinding the default exchange."""
     return AccessRefused("operation not permitted on the default exchange")

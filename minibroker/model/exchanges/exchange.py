@@ -1,8 +1,8 @@
-"""What all exchange types share: their bindings.
+"""The base class of all exchange types, which manages their bindings.
 
-An exchange says which destinations a message goes to; following exchanges, counting every queue
-once and alternate exchanges are the router's business. None of this is thread-safe: the broker's
-lock is held by whoever calls.
+An exchange only matches a message against its own bindings. The router follows exchange-to-exchange
+bindings and alternate exchanges, and removes duplicate queues. Not thread-safe: callers must hold
+the broker lock.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ if TYPE_CHECKING:
     from ..vhost import VHost
 
 Destination: TypeAlias = "BaseQueue | Exchange"
-"""Where a binding leads to. Compared by identity."""
+"""The target of a binding. Compared by identity."""
 
 Identity: TypeAlias = "tuple[Destination, str, Hashable]"
 
 
 @dataclass(slots=True, eq=False)
 class ExchangeDeclaration:
-    """What an exchange is declared with. `arguments` belongs to the exchange from then on."""
+    """The fields of `exchange.declare`. The exchange takes ownership of `arguments`."""
 
     name: str
     type: str = "direct"
@@ -43,10 +43,11 @@ class ExchangeDeclaration:
 
 @dataclass(slots=True, eq=False)
 class Binding:
-    """A way from an exchange to a destination. Unchanging; `arguments` are not copied.
+    """A binding from an exchange to a queue or another exchange.
 
-    `identity` is equal for what AMQP takes for the same binding of one exchange. `place` grows
-    with the order in which the exchange got its bindings.
+    Treat instances as immutable; `arguments` is not copied. Two bindings of one exchange have equal
+    `identity` values if AMQP considers them the same. `order` increases with each binding added to
+    the exchange.
     """
 
     source: Exchange
@@ -61,17 +62,19 @@ class Binding:
 
     @property
     def lasting(self) -> bool:
-        """Whether it outlives the broker: between ends that do (semantics.md 125)."""
+        """Whether the binding survives a restart, which requires both ends to
+        (semantics.md 125).
+        """
         return self.source.lasting and self.destination.lasting
 
 
 class Exchange(ABC):
-    """A named rule from messages to destinations.
+    """The abstract base class of exchanges, which map messages to destinations.
 
-    `alternate` is the name of the alternate exchange in force: the argument, until the virtual
-    host sets it from a policy. `memo` is filled and emptied by the router; reading it is the
-    fast path of publishing. Where `routes_by_key` is false the destinations depend on more than
-    the routing keys, so that no walk across the exchange may be remembered.
+    `alternate` is the name of the effective alternate exchange, from the argument or from a policy.
+    The router maintains `route_cache`, and the publish fast path reads it. If `routes_by_key` is
+    false, the destinations depend on more than the routing keys, so no route through this exchange
+    may be cached.
     """
 
     __slots__ = (
@@ -105,28 +108,29 @@ class Exchange(ABC):
         self.memo: dict[str, tuple[BaseQueue, ...]] = {}
         self.routes_by_key = True
         self.takes_turns = False
-        """Whether it has to be told of each message that goes its way, by `next_turn`."""
+        """Whether `advance_round_robin` must be called for each routed message."""
         self.place: HeldPlace | None = None
-        """Where it keeps what it holds, if that has to outlive the process."""
+        """The store that persists held messages, if they must survive a restart."""
         self._bindings: dict[Identity, Binding] = {}
         self._by_destination: dict[Destination, dict[Identity, Binding]] = {}
         self._late: Iterable[Binding] = ()
-        """What `bind_later` got, until somebody looks at the bindings."""
+        """Bindings passed to `bind_lazily` that have not been added yet."""
         self._next_place = 0
         self.published = 0
-        """Messages that came in."""
+        """The number of messages published to the exchange."""
         self.spread = 0
-        """How many more of them went out: below 0 where many had no way."""
+        """Messages routed out minus messages published. Negative if many were unroutable."""
 
     @property
     def lasting(self) -> bool:
-        """Whether it outlives the broker."""
+        """Whether the exchange survives a restart."""
         return self.durable
 
     def bind(self, binding: Binding) -> bool:
-        """Add a binding; False if there is the same already. O(1).
+        """Add a binding. Returns False if it already exists. O(1).
 
-        Raises `PreconditionFailed`, before anything changes, for what this type cannot match.
+        Raises `PreconditionFailed`, without changing anything, if the binding is invalid for this
+        exchange type.
         """
         identity = binding.identity
         if identity in self._bound:
@@ -139,9 +143,9 @@ class Exchange(ABC):
         return True
 
     def bind_later(self, bindings: Iterable[Binding]) -> None:
-        """Add these bindings only when they are first needed; for an exchange that has none.
+        """Register bindings to be added on first use. The exchange must have no bindings yet.
 
-        A broker that a test forks has many exchanges, and its test uses few.
+        A broker forked for a test has many exchanges, and the test uses few of them.
         """
         self._late = bindings
 
@@ -152,29 +156,29 @@ class Exchange(ABC):
         return self._bindings
 
     def _bind_late(self) -> None:
-        """Whatever looks at the bindings calls this first, if there are any in `_late`."""
+        """Add the lazy bindings. Any code that reads the bindings must call this first."""
         late, self._late = self._late, ()
         for binding in late:
             self.bind(binding)
 
     def find(self, destination: Destination, routing_key: str, arguments: Table) -> Binding | None:
-        """The binding like this that there is. O(1)."""
+        """Return the binding with this destination, key and arguments, or None. O(1)."""
         return self._bound.get(_identity(destination, routing_key, arguments))
 
     def leads_to(self, destination: Destination) -> bool:
-        """Whether there is any binding to a destination. O(1)."""
+        """Return whether the exchange has any binding to a destination. O(1)."""
         if self._late:
             self._bind_late()
         return destination in self._by_destination
 
     def bindings_to(self, destination: Destination) -> list[Binding]:
-        """All bindings to a destination. O(those)."""
+        """Return all bindings to a destination, in time proportional to their number."""
         if self._late:
             self._bind_late()
         return list(self._by_destination.get(destination, {}).values())
 
     def unbind(self, destination: Destination, routing_key: str, arguments: Table) -> bool:
-        """Remove a binding; False if there is none like it. O(1)."""
+        """Remove a binding. Returns False if it does not exist. O(1)."""
         binding = self._bound.pop(_identity(destination, routing_key, arguments), None)
         if binding is None:
             return False
@@ -186,7 +190,7 @@ class Exchange(ABC):
         return True
 
     def unbind_all(self, destination: Destination) -> int:
-        """Remove all bindings to a destination, and say how many. O(those removed)."""
+        """Remove all bindings to a destination and return their number. O(removed bindings)."""
         if self._late:
             self._bind_late()
         removed = self._by_destination.pop(destination, {})
@@ -197,47 +201,47 @@ class Exchange(ABC):
 
     @property
     def bindings(self) -> Collection[Binding]:
-        """All bindings in the order in which they were added. A view: not to be kept."""
+        """A live view of all bindings in the order they were added. Do not keep a reference."""
         return self._bound.values()
 
     @property
     def is_bound(self) -> bool:
-        """Whether there is any binding from this exchange."""
+        """Whether the exchange is the source of any binding."""
         return bool(self._bound)
 
     @abstractmethod
     def match(self, message: Message, keys: tuple[str, ...]) -> Sequence[Destination]:
-        """The destinations of a message with these routing keys, the message's own first.
+        """Return the destinations that match a message, without side effects.
 
-        In the order of the bindings for each key; a destination may come more than once. Asking
-        changes nothing.
+        `keys` has the message's own routing key first. The result is in binding order for each key,
+        and may contain duplicates.
         """
 
-    def next_turn(self) -> None:  # noqa: B027 -- most types take no turns
-        """A message has gone where `match` said."""
+    def next_turn(self) -> None:  # noqa: B027 -- most types are not round-robin
+        """Advance to the next destination after a message was routed to the result of `match`."""
 
     def holds(self, message: Message) -> bool:
-        """Whether `hold` would keep the message; nothing is kept by asking."""
+        """Return whether `hold` would hold the message, without side effects."""
         return False
 
     def hold(self, message: Message) -> bool:
-        """Keep the message for later if this type does that; False: route it now."""
+        """Hold the message for later, if this type does that. Returns False to route it now."""
         return False
 
     def delete(self) -> None:  # noqa: B027 -- most types hold nothing
-        """Give up what the exchange holds, as it was deleted."""
+        """Discard any held messages, because the exchange is being deleted."""
 
-    def validate(self, binding: Binding) -> None:  # noqa: B027 -- most types take any binding
-        """Raise `PreconditionFailed` for a binding that this type cannot match."""
+    def validate(self, binding: Binding) -> None:  # noqa: B027 -- most types accept any binding
+        """Raise `PreconditionFailed` if a binding is invalid for this exchange type."""
 
-    def _add(self, binding: Binding) -> None:  # noqa: B027 -- some types match `bindings`
-        """Take a new binding into what `match` looks at, which calls `_bind_late` first."""
+    def _add(self, binding: Binding) -> None:  # noqa: B027 -- some types need no index
+        """Add a binding to the index that `match` reads after `_load_lazy_bindings`."""
 
-    def _remove(self, binding: Binding) -> None:  # noqa: B027 -- some types match `bindings`
-        """Take a binding out of what `match` looks at."""
+    def _remove(self, binding: Binding) -> None:  # noqa: B027 -- some types need no index
+        """Remove a binding from the index that `match` reads."""
 
     def _check(self) -> None:
-        """Assert the invariants; for tests."""
+        """Assert the invariants. Used by tests."""
         self._bind_late()
         grouped = 0
         for destination, group in self._by_destination.items():
@@ -254,9 +258,9 @@ class Exchange(ABC):
 
 
 def alternate_in(arguments: Table, name: str, vhost: str) -> str | None:
-    """The alternate exchange that an exchange is declared with, None without one.
+    """Return the `alternate-exchange` argument, or None if it is absent.
 
-    Raises PreconditionFailed if it is not a string.
+    Raises `PreconditionFailed` if it is not a string.
     """
     if "alternate-exchange" not in arguments:
         return None
@@ -270,10 +274,10 @@ def alternate_in(arguments: Table, name: str, vhost: str) -> str | None:
 
 
 def canonical(value: FieldValue) -> Hashable:
-    """A hashable form of a field value, equal for equal values of one AMQP type only.
+    """Return a hashable form of a field value that also distinguishes its AMQP type.
 
-    Python takes 1, 1.0, True and Decimal(1) for equal; AMQP does not. Raises TypeError for what
-    no field can hold.
+    Python considers 1, 1.0, True and Decimal(1) equal, but AMQP does not. Raises `TypeError` for a
+    value that is not an AMQP field value.
     """
     kind = type_name(value)
     if isinstance(value, Mapping):
@@ -288,5 +292,5 @@ def canonical(value: FieldValue) -> Hashable:
 
 
 def _identity(destination: Destination, routing_key: str, arguments: Table) -> Identity:
-    # Nearly all bindings have no arguments, and the empty tuple is not what any table becomes.
+    # Almost all bindings have no arguments, and `canonical` never returns the empty tuple.
     return destination, routing_key, canonical(arguments) if arguments else ()

@@ -13,12 +13,12 @@ from .exchange import Destination, Exchange
 
 
 class FanoutExchange(Exchange):
-    """A message goes to every destination; keys do not count."""
+    """An exchange that routes to all bound destinations and ignores routing keys."""
 
     __slots__ = ()
 
     type: ClassVar[str] = "fanout"
 
     def match(self, message: Message, keys: tuple[str, ...]) -> Sequence[Destination]:
-        """Every destination that is bound."""
+        """Return all bound destinations."""
         return [binding.destination for binding in self.bindings]

@@ -2,9 +2,9 @@
 
 Source: AMQP 0-9-1 section 3.1.3.4; RabbitMQ's `rabbit_exchange_type_headers`; semantics.md 49.
 
-Values are compared as RabbitMQ has them after reading a table, without the type that they had on
-the wire: text and bytes are both bytes, times are numbers, a decimal is its scale and its digits.
-Within an array or a table each value carries the type along, and fields stay in their order.
+Values are compared in the form that RabbitMQ has after decoding a table, without their wire type.
+Strings and byte arrays are both bytes, timestamps are numbers, and a decimal is its scale and
+digits. Inside an array or table, each value keeps its type and field order matters.
 """
 
 from __future__ import annotations
@@ -28,18 +28,18 @@ if TYPE_CHECKING:
 X_MATCH = "x-match"
 SCALARS = frozenset({str, int, bool, bytes})
 PLAIN = frozenset({int, float, bytes, FarTimestamp, *LETTERED.values()})
-"""Types whose values are their own content."""
+"""Types whose values can be compared without conversion."""
 TIMES = frozenset({datetime, FarTimestamp})
 MODES = ("all", "any", "all-with-x", "any-with-x")
 
 
 WantedHeader: TypeAlias = "tuple[str, FieldValue, object]"
-"""A header that a binding asks for: its name, its value, and that as `_content` has it."""
+"""A header that a binding requires: its name, its value, and the value's `_comparable` form."""
 
 
 @dataclass(slots=True, eq=False)
 class Pattern:
-    """What a binding asks of the headers of a message: all of it, or any of it."""
+    """The header conditions of one binding, of which all or any must hold."""
 
     destination: Destination
     wants_all: bool
@@ -48,7 +48,7 @@ class Pattern:
     """See `Profile.exact_header_numbers`."""
 
     def matches(self, headers: Table) -> bool:
-        """Whether these headers satisfy the binding."""
+        """Return whether a message's headers satisfy the binding."""
         wants_all = self.wants_all
         for name, value, content in self.wanted:
             is_there = name in headers and (
@@ -59,7 +59,7 @@ class Pattern:
         return wants_all
 
     def _is(self, there: FieldValue, wanted: FieldValue, content: object) -> bool:
-        # Nearly all headers are of these types, and their content takes four times as long.
+        # Almost all headers have these types, and converting them takes four times as long.
         kind = type(there)
         if kind is type(wanted) and kind in SCALARS:
             return there == wanted
@@ -72,10 +72,11 @@ class Pattern:
 
 
 class HeadersExchange(Exchange):
-    """A message goes where its headers satisfy the arguments of the binding; keys do not count.
+    """An exchange that matches message headers against binding arguments and ignores keys.
 
-    A binding value of None (void) asks for the header alone. Binding arguments that start with
-    `x-` count only for `all-with-x` and `any-with-x`. Matching is O(binding arguments).
+    A binding value of None (void) only requires the header to be present. Binding arguments that
+    start with `x-` are matched only with `all-with-x` and `any-with-x`. Matching is O(binding
+    arguments).
     """
 
     __slots__ = ("_patterns", "exact")
@@ -89,14 +90,14 @@ class HeadersExchange(Exchange):
         self._patterns: dict[Identity, Pattern] = {}
 
     def match(self, message: Message, keys: tuple[str, ...]) -> Sequence[Destination]:
-        """The destinations whose binding arguments the headers satisfy."""
+        """Return the destinations whose binding arguments match the message's headers."""
         if self._late:
             self._bind_late()
         headers = message.headers
         return [p.destination for p in self._patterns.values() if p.matches(headers)]
 
     def validate(self, binding: Binding) -> None:
-        """Refuse an unknown `x-match`. Raises PreconditionFailed."""
+        """Raise `PreconditionFailed` if the binding's `x-match` is invalid."""
         mode = binding.arguments.get(X_MATCH, "all")
         if not isinstance(mode, str):
             raise PreconditionFailed(
@@ -124,7 +125,7 @@ class HeadersExchange(Exchange):
 
 
 def wanted_by(arguments: Table) -> tuple[WantedHeader, ...]:
-    """The headers that a binding with these arguments asks for."""
+    """Return the headers that a binding with these arguments matches on."""
     with_x = str(arguments.get(X_MATCH)).endswith("-with-x")
     return tuple(
         (name, value, _content(value))
@@ -134,9 +135,10 @@ def wanted_by(arguments: Table) -> tuple[WantedHeader, ...]:
 
 
 def _content(value: object) -> object:
-    """A value as something that is equal where the Erlang terms of two fields are.
+    """Convert a field value so that two results are equal exactly when the Erlang terms are.
 
-    A str stands for an atom. Raises TypeError for what no field can hold.
+    A `str` in the result represents an atom. Raises `TypeError` for a value that is not an AMQP
+    field value.
     """
     if isinstance(value, str):
         return value.encode()

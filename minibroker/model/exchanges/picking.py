@@ -1,4 +1,4 @@
-"""Exchanges that pick one of their destinations.
+"""The `x-local-random` and `x-modulus-hash` exchanges, which pick one destination per message.
 
 Source: RabbitMQ's `rabbit_exchange_type_local_random` and `rabbit_exchange_type_modulus_hash`.
 """
@@ -19,16 +19,16 @@ if TYPE_CHECKING:
 
 
 class PickingExchange(Exchange):
-    """A message goes to one destination, whatever the binding keys."""
+    """The base class of exchanges that route to one destination and ignore binding keys."""
 
     __slots__ = ()
 
     @abstractmethod
     def pick(self, keys: tuple[str, ...]) -> Destination | None:
-        """Who gets the next message with these keys; asking changes nothing."""
+        """Return the destination for the next message with these keys, without side effects."""
 
     def match(self, message: Message, keys: tuple[str, ...]) -> Sequence[Destination]:
-        """The one that is picked; none without bindings."""
+        """Return the picked destination, or none if there are no bindings."""
         picked = self.pick(keys)
         return () if picked is None else (picked,)
 
@@ -37,7 +37,7 @@ class PickingExchange(Exchange):
 
 
 class LocalRandomExchange(PickingExchange):
-    """Picks its queues in turn. RabbitMQ picks at random; turns can be repeated in a test."""
+    """An exchange that picks queues round-robin, for repeatable tests. RabbitMQ picks randomly."""
 
     __slots__ = ("_turn",)
 
@@ -49,16 +49,16 @@ class LocalRandomExchange(PickingExchange):
         self._turn = 0
 
     def pick(self, keys: tuple[str, ...]) -> Destination | None:
-        """The destination whose turn it is."""
+        """Return the next destination in round-robin order."""
         destinations = self._destinations()
         return destinations[self._turn % len(destinations)] if destinations else None
 
     def next_turn(self) -> None:
-        """Go on to the next destination."""
+        """Advance to the next destination."""
         self._turn += 1
 
     def validate(self, binding: Binding) -> None:
-        """Refuse all but classic queues without a key. Raises PreconditionFailed."""
+        """Raise `PreconditionFailed` unless the binding is to a classic queue and has no key."""
         if binding.routing_key:
             raise PreconditionFailed(f"Non empty binding '{binding.routing_key}' key not permitted")
         if isinstance(binding.destination, Exchange):
@@ -71,14 +71,14 @@ class LocalRandomExchange(PickingExchange):
 
 
 class ModulusHashExchange(PickingExchange):
-    """Picks by a hash of the routing keys, which is another hash than RabbitMQ's."""
+    """An exchange that picks by a hash of the routing keys. The hash differs from RabbitMQ's."""
 
     __slots__ = ()
 
     type: ClassVar[str] = "x-modulus-hash"
 
     def pick(self, keys: tuple[str, ...]) -> Destination | None:
-        """The same destination for the same keys, as long as the bindings are the same."""
+        """Return the destination for these keys, which is stable until the bindings change."""
         destinations = sorted(self._destinations(), key=lambda each: each.name)
         if not destinations:
             return None

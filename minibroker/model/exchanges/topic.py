@@ -1,4 +1,4 @@
-"""The topic exchange: a trie of the words of its binding keys.
+"""The topic exchange, implemented as a trie of binding key words.
 
 Source: AMQP 0-9-1 section 3.1.3.3; semantics.md 45 and 48.
 """
@@ -26,21 +26,21 @@ _place = attrgetter("place")
 
 @dataclass(slots=True, eq=False)
 class Node:
-    """Where one sequence of words of binding keys ends in the trie."""
+    """A trie node, which represents one prefix of binding key words."""
 
     loops: bool = False
-    """True at a `#`, which takes further words without going on."""
+    """True for a `#` node, which can consume further words without advancing."""
     children: dict[str, Node] = field(default_factory=dict)
-    """By the next word of a binding key, which may be `*` or `#`."""
+    """Child nodes by the next binding key word, which may be `*` or `#`."""
     bindings: dict[Identity, Binding] = field(default_factory=dict)
 
 
 class TopicExchange(Exchange):
-    """A message goes where the pattern of the binding key matches its routing key.
+    """An exchange that matches routing keys against binding key patterns.
 
-    Words are what `.` separates, empty ones included; the empty key has no word at all. `*`
-    stands for one word, `#` for any number of them. Matching takes O(words x nodes of the trie
-    that are alive at one time), whatever the number of `#`.
+    Keys are split into words at `.`. Words may be empty, but the empty key has no words. `*`
+    matches one word and `#` matches any number of words. Matching is O(words x active trie nodes),
+    regardless of the number of `#` wildcards.
     """
 
     __slots__ = ("_max_hashes", "_root")
@@ -53,7 +53,7 @@ class TopicExchange(Exchange):
         self._root = Node()
 
     def match(self, message: Message, keys: tuple[str, ...]) -> Sequence[Destination]:
-        """The destinations with a binding key that matches one of the keys."""
+        """Return the destinations whose binding key matches one of the keys."""
         if self._late:
             self._bind_late()
         found: list[Destination] = []
@@ -66,8 +66,8 @@ class TopicExchange(Exchange):
         return found
 
     def _ends(self, words: list[str]) -> Iterable[Node]:
-        # All ways through the trie advance together, one word at a time: a node is visited once
-        # per word however many ways lead to it, and a deep key needs no recursion.
+        # All paths through the trie advance together, one word at a time. A node is visited once
+        # per word however many paths reach it, and a long key needs no recursion.
         alive = _with_empty(self._root, {})
         for word in words:
             following: dict[Node, None] = {}
@@ -83,7 +83,7 @@ class TopicExchange(Exchange):
         return alive
 
     def validate(self, binding: Binding) -> None:
-        """Refuse a binding key with more `#` than the profile allows. Raises PreconditionFailed."""
+        """Raise `PreconditionFailed` if the binding key has more `#` than the profile allows."""
         limit = self._max_hashes
         key = binding.routing_key
         if limit is not None and ANY_WORDS in key and words_of(key).count(ANY_WORDS) > limit:
@@ -116,7 +116,7 @@ class TopicExchange(Exchange):
         super()._check()
         found: list[Binding] = []
         nodes: list[tuple[Node, list[str]]] = [(self._root, [])]
-        for node, words in nodes:  # which grows meanwhile
+        for node, words in nodes:  # the list grows during iteration
             nodes += [(child, [*words, word]) for word, child in node.children.items()]
             assert node.bindings or node.children or node is self._root
             assert node.loops == (words[-1:] == [ANY_WORDS])
@@ -126,12 +126,12 @@ class TopicExchange(Exchange):
 
 
 def words_of(key: str) -> list[str]:
-    """The words of a key. The empty key has no word, not one that is empty (semantics.md 48)."""
+    """Split a key into words. The empty key has none, not one empty word (semantics.md 48)."""
     return key.split(".") if key else []
 
 
 def _with_empty(node: Node | None, nodes: dict[Node, None]) -> dict[Node, None]:
-    """Add a node, and those that `#` for no word at all leads on to."""
+    """Add a node to `nodes`, along with all nodes reachable by matching `#` to zero words."""
     while node is not None and node not in nodes:
         nodes[node] = None
         node = node.children.get(ANY_WORDS)

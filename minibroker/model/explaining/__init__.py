@@ -1,6 +1,6 @@
-"""Where a message would go, and why: every binding on the way, matched or not.
+"""Routing explanations: where a message would go, and why each binding matches or not.
 
-`explain` asks a virtual host, and changes nothing in it.
+`explain` reads a virtual host without changing it.
 """
 
 from .records import Alternate, BindingReport, Explanation, HoldReport, Hop, QueueReport

@@ -1,4 +1,4 @@
-"""What was probably meant by a name that is not there."""
+"""Suggestions for misspelled names ("did you mean")."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Collection
 
 
 def nearest(name: str, names: Collection[str]) -> str | None:
-    """The name that looks most like this one, if any does."""
+    """Return the name in `names` that is most similar to `name`, or None if none is close."""
     for other in names:
         if other != name and _bare(other) == _bare(name):
             return other
@@ -15,7 +15,7 @@ def nearest(name: str, names: Collection[str]) -> str | None:
 
 
 def suggestion(name: str, names: Collection[str]) -> str:
-    """The end of a sentence that misses a name: "; did you mean 'jobs'?", or nothing."""
+    """Return a suffix such as "; did you mean 'jobs'?" for an unknown name, or an empty string."""
     near = nearest(name, names)
     if near is None:
         return ""
@@ -24,7 +24,7 @@ def suggestion(name: str, names: Collection[str]) -> str:
 
 
 def only_in(one: str, other: str) -> str:
-    """The end of a sentence about two different texts that look the same, or nothing."""
+    """Return a suffix noting that two strings differ only in case or whitespace, if they do."""
     what = _difference(one, other)
     return f"; they differ only in {what}" if what else ""
 

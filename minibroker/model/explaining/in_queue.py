@@ -1,6 +1,6 @@
-"""What would become of a message in a queue, at once.
+"""Predicts how a queue would handle a message on arrival.
 
-Source: semantics.md, time to live and length limits; see `Queue.push`, which this reads along with.
+The logic mirrors `Queue.push`. Source: the TTL and length limit rules in semantics.md.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from .records import QueueReport
 
 
 def report(queue: BaseQueue, message: Message) -> QueueReport:
-    """What a queue would do with a message. Changes nothing."""
+    """Report how a queue would handle a message, without side effects."""
     made = QueueReport(queue.name, queue.kind, takes=True, notes=[])
     if not isinstance(queue, Queue):
         return made
@@ -27,7 +27,7 @@ def report(queue: BaseQueue, message: Message) -> QueueReport:
 
 
 def _without_consumer(queue: Queue, message: Message, full: str, made: QueueReport) -> None:
-    """No consumer can take it now: it is kept as far as limit and time to live let it."""
+    """Fill in the report for a message that no consumer can receive immediately."""
     gone = _given_up(queue)
     if queue.settings.max_length == 0:
         made.takes = False
@@ -43,13 +43,13 @@ def _without_consumer(queue: Queue, message: Message, full: str, made: QueueRepo
 
 
 def _full(queue: Queue, message: Message) -> str:
-    """The limit that there is no room below, with what is there; empty while there is room."""
+    """Describe the length limit that the message would exceed, or return an empty string."""
     settings = queue.settings
     count, most = queue.message_count, settings.max_length
     if most is not None and count + 1 > most:
         return f"max-length {most}, {count} ready"
     size = settings.max_length_bytes
-    # A body is not known here: at the limit there is room only for an empty one.
+    # The body is unknown here, so assume at least one byte.
     if size is not None and queue.ready_bytes + max(len(message.body), 1) > size:
         return f"max-length-bytes {size}, {queue.ready_bytes} bytes ready"
     return ""
@@ -73,6 +73,6 @@ def _given_up(queue: Queue) -> str:
 
 
 def _ttl(queue: Queue, message: Message) -> int | None:
-    """Milliseconds: the earlier of the queue's and the message's own."""
+    """Return the lower of the queue's and the message's TTL, in milliseconds."""
     there = [ttl for ttl in (queue.settings.message_ttl, message.ttl) if ttl is not None]
     return min(there, default=None)

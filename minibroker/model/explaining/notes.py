@@ -1,4 +1,4 @@
-"""Hints about an exchange that a message came to, for whoever expected another outcome."""
+"""Notes on likely mistakes, for a message that is not routed as expected."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from .rules import BindingMatch, Question
 def notes_on(
     exchange: Exchange, vhost: VHost, question: Question, matches: list[BindingMatch]
 ) -> list[str]:
-    """The notes on an exchange whose bindings said `matches` to the message."""
+    """Return the notes for an exchange, given the match results of its bindings."""
     if isinstance(exchange, DefaultExchange):
         return _on_default(vhost, question, {each.binding.routing_key for each in matches})
     notes: list[str] = []
@@ -63,7 +63,7 @@ def _on_delay(exchange: DelayedExchange, question: Question) -> str:
 
 
 def on_unknown(vhost: VHost, exchange: str, routing_key: str) -> list[str]:
-    """The notes on an exchange that there is not."""
+    """Return the notes for an exchange that does not exist."""
     near = suggestion(exchange, named_exchanges(vhost))
     notes = [f"there is no exchange {exchange!r}{near}"]
     if exchange in vhost.queues:
@@ -75,5 +75,5 @@ def on_unknown(vhost: VHost, exchange: str, routing_key: str) -> list[str]:
 
 
 def named_exchanges(vhost: VHost) -> list[str]:
-    """The names of all exchanges but the default one."""
+    """Return the names of all exchanges except the default exchange."""
     return [name for name in vhost.exchanges if name]

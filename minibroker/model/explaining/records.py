@@ -1,6 +1,6 @@
-"""What an explanation is made of, and how it reads.
+"""The records that make up a routing explanation, and their text rendering.
 
-The hops are in the order of the router, breadth first; the text is the same as a tree.
+Hops are listed in the router's order, breadth first. The text shows them as a tree.
 """
 
 from __future__ import annotations
@@ -11,22 +11,22 @@ from typing import Any
 from ..naming import exchange_name, queue_names
 
 MOST = 50
-"""How many bindings that did not match are shown of one exchange; `as_dict` has them all."""
+"""Maximum number of non-matching bindings printed per exchange. `as_dict` includes all."""
 
 
 class Record:
-    """A part of an explanation."""
+    """The base class of the parts of an explanation."""
 
     __slots__ = ()
 
     def as_dict(self) -> dict[str, object]:
-        """Its fields, but for where the walk goes on."""
+        """Return the fields as a dict, omitting the `hop` link."""
         return _fields(self)
 
 
 @dataclass(slots=True)
 class BindingReport(Record):
-    """One binding, and what it says to the message."""
+    """One binding, whether it matches the message, and why."""
 
     destination: str
     kind: str
@@ -37,7 +37,7 @@ class BindingReport(Record):
     matched: bool
     because: str
     hop: Hop | None = field(default=None, repr=False)
-    """Where the walk goes on, if it came to that exchange by this binding first."""
+    """The destination exchange's hop, if the message first reached it through this binding."""
 
     def __str__(self) -> str:
         sign = "+" if self.matched else "-"
@@ -49,13 +49,13 @@ class BindingReport(Record):
 
 @dataclass(slots=True)
 class Alternate(Record):
-    """The alternate exchange of an exchange, taken or not."""
+    """An exchange's alternate exchange, whether it is used, and why."""
 
     exchange: str
     taken: bool
     because: str
     hop: Hop | None = field(default=None, repr=False)
-    """Where the walk goes on, if it came to that exchange by this way first."""
+    """The alternate exchange's hop, if the message first reached it this way."""
 
     def __str__(self) -> str:
         sign, what = ("+", "is taken") if self.taken else ("-", "is not taken")
@@ -64,20 +64,20 @@ class Alternate(Record):
 
 @dataclass(slots=True)
 class Hop(Record):
-    """One exchange that the message comes to."""
+    """One exchange that the message reaches."""
 
     exchange: str
     type: str
     came: str
-    """By what it came here, in words."""
+    """A description of how the message reached the exchange."""
     bindings: list[BindingReport] = field(default_factory=list)
-    """In the order in which they were bound. Of the default exchange only those that matched."""
+    """The bindings in creation order. For the default exchange, only the matching ones."""
     alternate: Alternate | None = None
     notes: list[str] = field(default_factory=list)
     held_for: int | None = None
-    """Milliseconds that the exchange holds the message; then `later` has the bindings."""
+    """How long the exchange holds the message, in milliseconds. `later` then has the bindings."""
     later: list[Hop] = field(default_factory=list)
-    """The walk that begins here when the time is over, as things are now."""
+    """The hops after the delay has elapsed, assuming the current topology."""
 
     def __str__(self) -> str:
         return f"{exchange_name(self.exchange)} ({self.type}), {self.came}"
@@ -85,7 +85,7 @@ class Hop(Record):
 
 @dataclass(slots=True)
 class HoldReport(Record):
-    """An exchange that would hold the message, and for how many milliseconds."""
+    """An exchange that would delay the message, and the delay in milliseconds."""
 
     exchange: str
     milliseconds: int
@@ -93,53 +93,53 @@ class HoldReport(Record):
 
 @dataclass(slots=True)
 class QueueReport(Record):
-    """A queue that the message would come to."""
+    """A queue that the message would reach."""
 
     name: str
     kind: str
     """`classic`, `quorum` or `stream`."""
     takes: bool
-    """Whether the message would stay there, or go to a consumer, rather than be lost at once."""
+    """Whether the queue would store or deliver the message, rather than drop or reject it."""
     notes: list[str]
-    """What would happen to it there, or to others; empty when it just waits for a consumer."""
+    """Effects on this or other messages. Empty if the message simply waits for a consumer."""
 
 
 @dataclass(slots=True)
 class Explanation(Record):
-    """Where a message would go, and why. `str` of it is for reading, `as_dict` for JSON."""
+    """Where a message would be routed, and why. Use `str()` for text and `as_dict` for JSON."""
 
     exchange: str
     routing_key: str
     headers: dict[str, object]
     keys: list[str]
-    """The routing key and those of the headers CC and BCC, each with what it is."""
+    """The routing key and the CC and BCC keys, each labeled with its kind."""
     refused: str | None = None
-    """Why the publish would be refused, with the reply code; the channel would be closed."""
+    """The reply code and text if the publish would be rejected, which closes the channel."""
     notes: list[str] = field(default_factory=list)
-    """What was probably meant."""
+    """Hints about likely mistakes."""
     hops: list[Hop] = field(default_factory=list)
-    """The exchanges in the order of the router, each once."""
+    """The exchanges reached, in routing order and without duplicates."""
     reports: list[QueueReport] = field(default_factory=list)
-    """The queues in the order of the router, each once."""
+    """The queues reached, in routing order and without duplicates."""
     replies: tuple[str, ...] = ()
-    """Direct reply-to addresses that get it at once, and do not count as queues."""
+    """Direct reply-to addresses that receive the message immediately and do not count as queues."""
     held: list[HoldReport] = field(default_factory=list)
-    """The exchanges that would hold it for later."""
+    """The exchanges that would delay the message."""
     later: tuple[str, ...] = ()
-    """The queues it would come to when those let it go, as things are now, each once."""
+    """The queues reached after the delay, without duplicates, assuming the current topology."""
 
     @property
     def queues(self) -> tuple[str, ...]:
-        """The names of the queues it would come to now, in the order of the router, each once."""
+        """The names of the queues reached immediately, in routing order and without duplicates."""
         return tuple(report.name for report in self.reports)
 
     @property
     def unroutable(self) -> bool:
-        """Whether it would come back if it were mandatory: no queue, and nobody holds it."""
+        """Whether a mandatory message would be returned: it reaches no queue and is not delayed."""
         return self.refused is None and not self.reports and not self.held
 
     def as_dict(self) -> dict[str, object]:
-        """All of it, in values that JSON has where those of headers and arguments are such."""
+        """Return the explanation as a dict, JSON-serializable if its headers and arguments are."""
         found = _fields(self)
         found["queues"] = found.pop("reports")
         return {**found, "unroutable": self.unroutable}
@@ -175,7 +175,7 @@ class Explanation(Record):
 
 
 def _fields(record: Any) -> dict[str, Any]:
-    """The fields of a record, but for where the walk goes on."""
+    """Convert a record to a dict, omitting the `hop` link."""
     return {
         each.name: _plain(getattr(record, each.name))
         for each in fields(record)
@@ -190,7 +190,7 @@ def _plain(value: object) -> object:
 
 
 def _tree(root: Hop, depth: int) -> list[str]:
-    # On a stack of its own: a chain of a thousand exchanges is no chain of calls.
+    # Use an explicit stack, so that a chain of a thousand exchanges needs no recursion.
     lines: list[str] = []
     waiting: list[tuple[int, str | Hop]] = [(depth, root)]
     while waiting:
@@ -203,7 +203,7 @@ def _tree(root: Hop, depth: int) -> list[str]:
 
 
 def _inside(hop: Hop, level: int) -> list[tuple[int, str | Hop]]:
-    """The lines of a hop, and the hops that belong between them."""
+    """Return a hop's lines and nested hops in output order, each with its indentation level."""
     inside: list[tuple[int, str | Hop]] = [(level, str(hop))]
     misses = 0
     for binding in hop.bindings:

@@ -1,7 +1,6 @@
-"""Why each binding of an exchange takes a message or not, for every exchange type.
+"""Explains why each binding matches a message or not, for every exchange type.
 
-Nothing of the exchange that is asked is changed, not even what it remembers to be faster. Source:
-semantics.md 47 to 49, 51 and 54.
+The exchange is never modified, not even its caches. Source: semantics.md 47 to 49, 51 and 54.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ from .topic_patterns import mismatch, wildcards, wildcards_text
 
 @dataclass(slots=True)
 class Key:
-    """One key that the message is routed by."""
+    """One of the keys that the message is routed by."""
 
     text: str
     what: str
@@ -42,7 +41,7 @@ class Key:
 
 @dataclass(slots=True)
 class Question:
-    """The message that is asked about, with all its keys, its own first."""
+    """The message to explain and all its keys, with its own routing key first."""
 
     message: Message
     keys: list[Key]
@@ -50,18 +49,18 @@ class Question:
 
 @dataclass(slots=True)
 class BindingMatch:
-    """What one binding says to the message."""
+    """The result of matching one binding against the message."""
 
     binding: Binding
     because: str
     by: list[int]
-    """By which keys it matched, as places in `Question.keys`; [0] where keys do not count."""
+    """Indexes into `RoutingQuery.keys` of the keys that matched; [0] for a keyless match."""
 
 
 def matches_of(exchange: Exchange, question: Question) -> list[BindingMatch]:
-    """What each binding says to the message, in the order of the bindings. O(bindings).
+    """Match the message against each binding of an exchange, in binding order. O(bindings).
 
-    Not for the default exchange, whose bindings are implicit.
+    Does not support the default exchange, whose bindings are implicit.
     """
     bindings = exchange.bindings
     match exchange:
@@ -122,7 +121,7 @@ def _by_headers(binding: Binding, headers: Table, exact: bool) -> BindingMatch:
     hits: list[str] = []
     misses: list[str] = []
     for name, wanted in counted.items():
-        # The exchange's own pattern, of one header: what is equal is for it to say.
+        # Use the exchange's own `Pattern` on a single header, so that equality is defined once.
         is_there = Pattern(binding.destination, True, (wanted,), exact).matches(headers)
         (hits if is_there else misses).append(_header(name, arguments[name], headers, is_there))
     if mode.startswith("all"):

@@ -1,4 +1,4 @@
-"""Why a routing key matches a topic pattern, or where it does not.
+"""Explains how a routing key matches a topic pattern, or where it differs.
 
 Source: AMQP 0-9-1 section 3.1.3.3; semantics.md 48.
 """
@@ -9,13 +9,13 @@ from ..exchanges.topic import words_of
 from .hints import only_in
 
 Wildcards = list[tuple[str, list[str]]]
-"""Each `*` and `#` of a pattern, in order, with the words that it stands for."""
+"""Each `*` and `#` of a pattern, in order, with the words that it matched."""
 
 
 def wildcards(pattern: str, key: str) -> Wildcards | None:
-    """What the wildcards of a pattern stand for in a key; None where it does not match.
+    """Return the words that each wildcard of a pattern matches, or None if the key does not match.
 
-    O(words of the pattern x words of the key). A `#` takes as few words as it can.
+    A `#` matches as few words as possible. O(pattern words x key words).
     """
     wanted, words = words_of(pattern), words_of(key)
     ends = _table(wanted, words)
@@ -34,7 +34,7 @@ def wildcards(pattern: str, key: str) -> Wildcards | None:
 
 
 def wildcards_text(found: Wildcards) -> str:
-    """What the wildcards stand for, in words: "'*' takes 'a', '#' takes nothing"."""
+    """Describe wildcard matches, as in "'*' matches 'a', '#' matches nothing"."""
     return ", ".join(
         f"{word!r} takes {'.'.join(words)!r}" if words else f"{word!r} takes nothing"
         for word, words in found
@@ -42,7 +42,7 @@ def wildcards_text(found: Wildcards) -> str:
 
 
 def mismatch(pattern: str, key: str) -> str:
-    """Where a key that does not match leaves the pattern: "word 2 'x' is not 'y'"."""
+    """Describe where a non-matching key differs from the pattern: "word 2 'x' is not 'y'"."""
     wanted, words = words_of(pattern), words_of(key)
     first = wanted.index("#") if "#" in wanted else len(wanted)
     before = wanted[:first]
@@ -71,7 +71,9 @@ def _count(words: int) -> str:
 
 
 def _table(wanted: list[str], words: list[str]) -> list[list[bool]]:
-    """Whether the pattern from its n-th word on matches the key from its m-th on, for all n, m."""
+    """Return a table whose cell [n][m] is whether the pattern from word n matches the
+    key from m.
+    """
     table = [[False] * (len(words) + 1) for _ in range(len(wanted) + 1)]
     table[-1][-1] = True
     for row in reversed(range(len(wanted))):

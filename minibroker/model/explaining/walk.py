@@ -1,7 +1,7 @@
-"""The walk of a message from exchange to exchange, as the router does it, with reasons.
+"""Traces a message through the exchanges as the router would, recording the reasons.
 
-Nothing is published, remembered or held. Not thread-safe: the broker's lock is held by whoever
-calls. Source: `minibroker/model/routing.py`, which decides; tests compare the two.
+Nothing is published, cached or held. Not thread-safe: callers must hold the broker lock.
+`minibroker/model/routing.py` is authoritative, and tests compare the two.
 """
 
 from __future__ import annotations
@@ -35,19 +35,21 @@ def explain(
     headers: Table | None = None,
     properties: Properties = PLAIN,
 ) -> Explanation:
-    """Where a message would go that is published now, and why: each binding on its way.
+    """Explain where a message published now would be routed, binding by binding.
 
-    Nothing in the virtual host is changed. Permissions are not looked at.
+    The virtual host is not modified, and permissions are not checked. A publish that the broker
+    would reject does not raise; see `Explanation.refused`.
 
     Args:
-        vhost: where it would be published; the broker's lock is held.
-        exchange: its name; empty for the default exchange.
-        routing_key: of the message.
-        headers: of the message, as a consumer would see them, and CC and BCC.
-        properties: all others that matter: `expiration`, and what an exchange hashes.
+        vhost: The virtual host. The caller must hold the broker lock.
+        exchange: The exchange name. Empty means the default exchange.
+        routing_key: The message's routing key.
+        headers: The message's headers, including any CC and BCC.
+        properties: Other properties that affect the result: `expiration`, and any property that an
+            exchange hashes.
 
-    Raises TypeError for a name or key that is no str. What a broker would refuse is no error: see
-    `Explanation.refused`.
+    Raises:
+        TypeError: The exchange name or routing key is not a string.
     """
     if headers is not None:
         properties = properties.replace(headers=headers)
@@ -70,7 +72,7 @@ def explain(
 def _published(
     vhost: VHost, exchange: str, routing_key: str, properties: Properties
 ) -> tuple[Message, list[Key]]:
-    """The message and its keys, checked in the order in which a channel does it."""
+    """Validate the publish in the same order as a channel, and return the message and its keys."""
     check_name("exchange", exchange)
     check_name("routing key", routing_key)
     vhost.declarations.check_publishable(exchange)
@@ -82,7 +84,7 @@ def _published(
 
 
 def _fill(made: Explanation, walk: Walk, message: Message) -> None:
-    """Take over what a walk found; also what would come of what is held."""
+    """Copy a walk's results into the explanation, and trace delayed messages after release."""
     queues = list(walk.queues)
     if walk.vhost.profile.replies_leave_at_once:
         made.replies = tuple(queue.name for queue in queues if not queue.keeps)
@@ -97,13 +99,13 @@ def _fill(made: Explanation, walk: Walk, message: Message) -> None:
         then = Walk(walk.vhost, released(message), walk.keys)
         then.run(exchange, f"after {hop.held_for} ms")
         hop.later = list(then.hops.values())
-        del hop.later[0].notes[0]  # that the delay is over
+        del hop.later[0].notes[0]  # the note that the delay has elapsed
         later.update(dict.fromkeys(queue.name for queue in then.queues))
     made.later = tuple(later)
 
 
 class Walk:
-    """One walk through the exchanges of a virtual host, breadth first, each of them once."""
+    """A breadth-first traversal of a virtual host's exchanges that visits each one once."""
 
     def __init__(self, vhost: VHost, message: Message, keys: list[Key]) -> None:
         self.vhost = vhost
@@ -114,14 +116,14 @@ class Walk:
         self.hops: dict[Exchange, Hop] = {}
 
     def run(self, start: Exchange, came: str) -> None:
-        """Walk from an exchange on, to which the message came so."""
+        """Traverse from `start`; `via` describes how the message got there."""
         waiting = [start]
         self._enter(start, came)
-        for exchange in waiting:  # which grows meanwhile, as the router's does
+        for exchange in waiting:  # the list grows during iteration, as in the router
             waiting += self._visit(exchange, self.hops[exchange])
 
     def _visit(self, exchange: Exchange, hop: Hop) -> list[Exchange]:
-        """Fill the hop of an exchange; the exchanges that the walk goes on to."""
+        """Fill in an exchange's hop, and return the exchanges to visit next."""
         if exchange.holds(self.question.message):
             self.holders.append(exchange)
             hop.held_for = milliseconds_in(self.question.message.headers[X_DELAY])
@@ -139,7 +141,7 @@ class Walk:
         return following
 
     def _by_name(self, default: DefaultExchange) -> list[BindingMatch]:
-        """The implicit bindings of the default exchange, those that match alone."""
+        """Return the default exchange's implicit bindings that match."""
         found: dict[str, BindingMatch] = {}
         for place, key in enumerate(self.keys):
             if key.text in found:
@@ -156,9 +158,9 @@ class Walk:
         return list(found.values())
 
     def _follow(self, hop: Hop, matches: list[BindingMatch]) -> list[Exchange]:
-        """Take the queues that matched; the exchanges among them that are new to this walk."""
+        """Collect the matched queues, and return the matched exchanges not yet visited."""
         following: list[Exchange] = []
-        for place in range(len(self.keys)):  # as the router: all bindings for each key in turn
+        for place in range(len(self.keys)):  # key by key, as in the router
             for each, said in zip(matches, hop.bindings, strict=True):
                 if place not in each.by:
                     continue
@@ -177,7 +179,7 @@ class Walk:
         return hop
 
     def _alternate(self, name: str, hop: Hop, matched: bool) -> list[Exchange]:
-        """Say what becomes of the alternate exchange; it, if the walk goes on there."""
+        """Report on the alternate exchange, and return it in a list if it is to be visited next."""
         said = hop.alternate = Alternate(name, False, "no binding matched")
         exchange = self.vhost.exchanges.get(name)
         if matched:

@@ -1,4 +1,4 @@
-"""The kinds of queues, by the value of `x-queue-type`."""
+"""The queue types, and their lookup table by `x-queue-type`."""
 
 from __future__ import annotations
 

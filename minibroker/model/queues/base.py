@@ -1,4 +1,4 @@
-"""What every kind of queue is: a name, its consumers, and the hand-over of an entry."""
+"""The base class of all queue types: name, consumers, counters and delivery."""
 
 from __future__ import annotations
 
@@ -20,68 +20,69 @@ if TYPE_CHECKING:
     from ..vhost import VHost
 
 DELIVERY_BYTES = 200
-"""What a delivery counts besides its body where the outbox of a connection is bounded."""
+"""Bytes charged to a connection's send budget per delivery, in addition to the body."""
 
 
 @dataclass(slots=True, eq=False, repr=False)
 class BaseQueue(ABC):
-    """A queue of any kind; by itself it keeps nothing.
+    """The abstract base class of queues. It stores no messages itself.
 
-    Not thread-safe: the broker's lock is held around every call.
+    Not thread-safe: callers must hold the broker lock.
     """
 
     kind: ClassVar[QueueKind]
-    """The value of `x-queue-type` that makes one."""
+    """The `x-queue-type` value of this queue type."""
     keeps: ClassVar[bool] = True
-    """Whether an entry that no consumer can take stays where it is."""
+    """Whether the queue stores a message that no consumer can receive immediately."""
     keeps_places: ClassVar[bool] = False
-    """Whether a consumer that has credit again in time keeps its place in the turn."""
+    """Whether a consumer that regains credit before its turn keeps its round-robin position."""
 
     declaration: QueueDeclaration
     settings: QueueSettings
-    """The settings in force: those of the arguments, merged with the policies that apply."""
+    """The effective settings: the arguments merged with the matching policies."""
     vhost: VHost
     owner: Connection | None = None
-    """The connection that an exclusive queue belongs to."""
+    """The connection that owns the queue, if it is exclusive."""
     place: QueuePlace[Any] | None = None
-    """Where the queue keeps what has to outlive the process."""
+    """The store that persists the queue's entries, if the queue is on disk."""
 
     name: str = field(init=False)
     lasting: bool = field(init=False)
-    """Whether it outlives the broker."""
+    """Whether the queue survives a restart."""
     declared: QueueSettings = field(init=False)
-    """The settings of the arguments alone."""
+    """The settings from the arguments alone, without policies."""
     ledger: Ledger | None = field(init=False)
-    consumers: Consumers = NOBODY  # of many queues for good
+    consumers: Consumers = NOBODY  # shared until the first consumer subscribes
     waiting: deque[Consumer] = field(init=False)
-    """The consumers that can take an entry now, next one first."""
+    """The consumers that can receive a delivery now, in round-robin order."""
     deleted: bool = False
     expiry: Timer | None = None
-    """When the unused queue goes, by `x-expires`."""
+    """The timer that deletes the queue after it has been unused for `x-expires`."""
     expiring: bool = False
-    """Whether an entry with an expiry entered since the queue was last empty."""
+    """Whether an entry with an expiry time was added since the queue was last empty."""
 
     seq: int = 0
-    """The number of the last entry."""
+    """The sequence number of the most recent entry."""
     before: int = 0
-    """The number of the last entry when the queue was made."""
+    """The value of `seq` when the queue was created or restored."""
     emptied: int = 0
-    """How many entries there had been when nobody was left who could take one."""
-    # Counts that only grow, as few as there can be: the others follow from them.
+    """The value of `seq` when the last waiting consumer ran out of credit, or `BACKLOG_SEEN`."""
+    # A minimal set of monotonic counters. All other statistics are derived from them.
     handed: int = 0
-    """Deliveries that had to be settled."""
+    """The number of deliveries that required an ack."""
     acked: int = 0
     came_back: int = 0
-    """Those that were not acked, but requeued, rejected or lost."""
+    """The number of deliveries that were requeued, rejected or lost instead of acked."""
     requeued: int = 0
-    """Those of them that went back to their places."""
+    """The number of deliveries that were requeued, a subset of `settled_without_ack`."""
     gets: int = 0
-    """Deliveries that `get` took, and those of them that needed no ack."""
+    """The number of `get` deliveries. `get_no_ack` counts the auto-ack ones among them."""
     gets_unacked: int = 0
     gets_in_vain: int = 0
     discarded: int = 0
-    """Entries that left without a delivery, or were rejected; less those that the queue had when
-    it was made."""
+    """The number of entries that were rejected or removed without a delivery, minus the number that
+    the queue was restored with.
+    """
 
     def __post_init__(self) -> None:
         self.name = self.declaration.name
@@ -97,119 +98,124 @@ class BaseQueue(ABC):
 
     @property
     def unacked(self) -> int:
-        """How many entries consumers hold."""
+        """The number of entries that are delivered but not yet settled."""
         return self.handed - self.acked - self.came_back
 
     @property
     def count_returned(self) -> int:
-        """How many ready entries had been handed out before."""
+        """The number of ready entries that were delivered before."""
         return 0
 
     @property
     def entered(self) -> int:
-        """How many entries came in."""
+        """The number of entries added since the queue was created or restored."""
         return self.seq - self.before
 
     @property
     def passed(self) -> int:
-        """How many deliveries were settled at once: what is neither here nor left another way."""
+        """The number of auto-ack deliveries, derived from the entries not otherwise
+        accounted for.
+        """
         return self.entered - self.message_count - self.unacked - self.acked - self.discarded
 
-    # -- what each kind does its own way
+    # -- Operations that each queue type implements
 
     @abstractmethod
     def push(self, message: Message) -> bool:
-        """Take a message in. False: refused, the publisher gets a nack."""
+        """Add a message. Returns False if the queue rejects it, so the publisher gets a nack."""
 
     def refuses(self, message: Message) -> bool:
-        """Whether `push` would refuse a message just now."""
+        """Return whether `push` would reject the message right now."""
         return False
 
-    def pump(self, resumed: Consumer | None = None) -> None:  # noqa: B027 -- nothing is ready
-        """Deal ready entries, in order, to waiting consumers, in turn.
+    def pump(self, resumed: Consumer | None = None) -> None:  # noqa: B027 -- the base class stores nothing
+        """Deliver ready entries in order to the waiting consumers, round-robin.
 
-        `resumed` is a consumer of the queue that was paused and has credit again.
+        `resumed` is a paused consumer of this queue that has regained credit.
         """
 
     def go_on(self) -> bool:
-        """Do some of what was left to do, to serve others first; whether there is more."""
+        """Run one batch of deferred work. Returns whether more remains."""
         return False
 
     @property
     def is_late(self) -> bool:
-        """Whether the head may have expired."""
+        """Whether the entry at the head may have expired."""
         return False
 
     def expire_head(self) -> bool:
-        """Drop what is due at the head, without waiting for its deadline to be noticed.
+        """Drop a batch of expired entries from the head without waiting for the timer.
 
-        Whether there may be more of it.
+        Returns whether more may remain.
         """
         return False
 
     def get(self) -> Entry | None:
-        """Take the head for `basic.get`, None when nothing is ready."""
+        """Remove and return the head for `basic.get`, or return None if no entry is ready."""
         return None
 
-    def requeue(self, entries: list[Entry], cause: str) -> None:  # noqa: B027 -- as above
-        """Return entries that were handed out to their original places.
+    def requeue(self, entries: list[Entry], cause: str) -> None:  # noqa: B027 -- optional
+        """Requeue delivered entries at their original positions.
 
-        `cause` is `nack`, `reject`, `recover`, `lost` (the channel ended) or `unseen` (it lay in
-        this process, and no application had it).
+        `cause` is `nack`, `reject`, `recover`, `lost` (the channel closed) or `unseen` (the
+        delivery was prefetched in this process but never reached the application).
         """
 
     def purge(self) -> int:
-        """Remove what is ready, without dead-lettering it; how many entries that was."""
+        """Remove all ready entries without dead-lettering them, and return their number."""
         return 0
 
     def withdraw(self, entry: Entry) -> Entry | None:
-        """Take out an entry that never left, wherever it is; None if it is not there any more.
+        """Remove an undelivered entry from any position and return it, or None if it is gone.
 
-        Whoever takes it settles what is returned: its page may have been loaded since it was seen.
+        The caller must settle the returned object, which can differ from `entry` if its page was
+        loaded in the meantime.
         """
         return None
 
     def page_out(self, written: int) -> bool:
-        """Hold only the head of the backlog; all before the position `written` can be read.
+        """Page out part of the backlog to free memory. Returns whether more remains to be done.
 
-        Whether there is more of it to do, which others need not wait for.
+        Only messages before the log position `written` can be read back, and so be paged out.
         """
         return False
 
     @property
     def timed(self) -> bool:
-        """Whether an entry expires, is due, or has an age."""
+        """Whether any entry has an expiry time, a due time or an age."""
         return False
 
-    def bring_forward(  # noqa: B027 -- most queues keep nothing over a restart
+    def bring_forward(  # noqa: B027 -- most queues do not survive a restart
         self, position: int, milliseconds: int
     ) -> None:
-        """What the log had before a position is due so much earlier than was thought."""
+        """Move the times of entries stored before a log position `milliseconds` earlier."""
 
     @property
     def message_count(self) -> int:
-        """How many entries are ready."""
+        """The number of ready entries."""
         return 0
 
     def count_behind(self, entry: Entry) -> int:
-        """How many are ready, now that `get` has brought this one."""
+        """Return the message count to report in `basic.get-ok` for this entry."""
         return self.message_count
 
-    def limit_changed(self) -> None:  # noqa: B027 -- only classic queues ask for that
-        """A channel that consumes has another limit for all its consumers, or none any more."""
+    def limit_changed(self) -> None:  # noqa: B027 -- classic queues only
+        """Handle a change to the global prefetch limit of a consuming channel."""
 
-    def reconfigure(self, settings: QueueSettings) -> None:  # noqa: B027 -- as above
-        """A policy changed what applies to the queue."""
+    def reconfigure(self, settings: QueueSettings) -> None:  # noqa: B027 -- optional
+        """Apply new effective settings after a policy change."""
 
-    # -- settling
+    # -- Settling
 
     def settle(self, entry: Entry) -> None:
-        """An entry that was handed out is done with."""
+        """Notify the listener that the queue is finished with an entry."""
         if self.ledger is not None:
             self.ledger.left(entry)
 
     def drop(self, entry: Entry, reason: str) -> None:
-        """Dead-letter an entry that has left its place, if there is a dead-letter exchange."""
+        """Dead-letter an entry that was already removed, or drop it if there is no exchange for
+        that.
+        """
         self.discarded += 1
         if self.vhost.watcher is not None:
             self.vhost.watcher.given_up(entry, reason)
@@ -220,13 +226,13 @@ class BaseQueue(ABC):
             self.vhost.deaths[self.kind, reason, None] += 1
 
     def original(self, entry: Entry) -> Message:
-        """The message of an entry as it was published, without what delivering it added."""
+        """Return an entry's message as published, without the headers added for delivery."""
         return entry.message
 
-    # -- consumers
+    # -- Consumers
 
     def deal(self, entry: Entry) -> None:
-        """Hand an entry to the consumer whose turn it is."""
+        """Deliver an entry to the next waiting consumer."""
         waiting = self.waiting
         consumer = waiting[0]
         channel = consumer.channel
@@ -259,7 +265,7 @@ class BaseQueue(ABC):
             connection.wake()
 
     def subscribe(self, consumer: Consumer) -> None:
-        """A new consumer, checked and ready to be served."""
+        """Add a validated consumer and start delivering to it."""
         if self.consumers is NOBODY:
             one_at_a_time = self.settings.single_active_consumer
             self.consumers = Consumers(one_at_a_time, self.keeps_places)
@@ -271,13 +277,16 @@ class BaseQueue(ABC):
         self.pump()
 
     def unsubscribe(self, consumer: Consumer) -> None:
-        """A consumer leaves; what it holds unacked stays so."""
+        """Remove a consumer and dispatch to the remaining ones. Its deliveries stay unacked."""
         self.lose(consumer)
         if not self.deleted:
             self.pump()
 
     def lose(self, consumer: Consumer) -> None:
-        """A consumer leaves. Nothing is dealt yet: what it holds may come back first."""
+        """Remove a consumer without dispatching, so that its deliveries can be requeued first.
+
+        An auto-delete queue is deleted with its last consumer.
+        """
         before = len(self.consumers)
         self.consumers.remove(consumer)
         if before and not self.consumers.all and self.declaration.auto_delete:
@@ -285,13 +294,13 @@ class BaseQueue(ABC):
             return
         self.touch()
 
-    # -- life and death
+    # -- Expiry and deletion
 
     def touch(self) -> None:
-        """The queue was used: its `x-expires` begins anew.
+        """Mark the queue as used, restarting its `x-expires` timer.
 
-        It runs while there is no consumer; declaring and `basic.get` count as use, publishing
-        does not (RabbitMQ documentation, "Queue TTL").
+        The timer runs only while the queue has no consumers. Declaring and `basic.get` count as
+        use, but publishing does not (RabbitMQ documentation, "Queue TTL").
         """
         if self.settings.expires is None or self.consumers.all or self.deleted:
             if self.expiry is not None:
@@ -302,7 +311,7 @@ class BaseQueue(ABC):
         self.expiry.set(self.vhost.now() + self.settings.expires)
 
     def delete(self) -> list[Consumer]:
-        """The queue is gone, with all that it holds; returns the consumers it had."""
+        """Mark the queue as deleted, purge it, and return its former consumers."""
         self.deleted = True
         self.touch()
         self.purge()

@@ -1,7 +1,7 @@
-"""What a queue holds, to look at from any mark on: nothing is taken, and little is loaded.
+"""Browsing a queue's entries from a cursor, without consuming them or loading many from disk.
 
-Called under the broker's lock. An entry that is still there keeps its mark, so whoever looks on
-later goes on behind the last one seen, whatever came or left meanwhile.
+Callers must hold the broker lock. An entry keeps its cursor while it is in the queue, so browsing
+can resume after the last entry seen, regardless of changes in between.
 """
 
 from __future__ import annotations
@@ -22,37 +22,37 @@ from .stream import Stream
 _number = attrgetter("seq")
 
 AT_ONCE = 16
-"""Entries that are loaded together: nobody may ask for more, and each has a body."""
+"""Entries loaded from disk at a time. Kept small because the caller may stop early."""
 State: TypeAlias = Literal["ready", "unacked", "delayed"]
 
 
 class Mark(NamedTuple):
-    """Where an entry stands among those of its queue."""
+    """An entry's position in its queue's delivery order."""
 
     rank: int
-    """What has a lower one goes out first; see `Run`."""
+    """The group of the entry. Lower ranks are delivered first; see `Run`."""
     number: int
-    """The entry's; in a stream its offset."""
+    """The entry's sequence number, or its offset in a stream."""
 
     @property
     def behind(self) -> Mark:
-        """Where it goes on."""
+        """The cursor immediately after this one."""
         return Mark(self.rank, self.number + 1)
 
 
 class SeenEntry(NamedTuple):
-    """An entry as somebody saw it."""
+    """An entry with its cursor and state at the time it was browsed."""
 
     mark: Mark
     entry: Entry
     state: State
     due: int | None = None
-    """When it goes out again that waits for its retry, in milliseconds since the epoch."""
+    """When a delayed retry is due, in milliseconds since the epoch."""
 
 
 UNACKED = -10_000
 READY = 1
-"""The rank of what never went out, in a queue without priorities, and of a stream's entries."""
+"""The rank of stream entries, and of never-delivered entries in a queue without priorities."""
 DELAYED = 10_000
 BEGINNING = Mark(2 * UNACKED, 0)
 
@@ -60,11 +60,11 @@ BEGINNING = Mark(2 * UNACKED, 0)
 def look(
     queue: BaseQueue, since: Mark, most: int, handed_out: Iterable[Entry] | None = None
 ) -> Iterator[SeenEntry]:
-    """Entries from a mark on, in the order in which they go out, until enough were seen.
+    """Lazily yield a queue's entries in delivery order, starting at a cursor.
 
-    `handed_out` is what is unacked anywhere in the virtual host, for who wants to see that, too,
-    and what waits for its retry; up to `most` of each. Raises InternalError when the log cannot be
-    read.
+    Pass the virtual host's unacked entries as `unacked` to also get up to `limit` unacked entries
+    and up to `limit` entries that await a delayed retry. Raises `InternalError` if the log cannot
+    be read.
     """
     if handed_out is not None and since.rank <= UNACKED:
         held = (each for each in handed_out if each.queue is queue and each.seq >= since.number)
@@ -86,7 +86,10 @@ def look(
 
 
 def find(queue: BaseQueue, number: int) -> SeenEntry | None:
-    """The entry of a number, if a consumer can get it now, or after its retry. Raises as `look`."""
+    """Return the ready or delayed entry with a sequence number, or None.
+
+    Raises `InternalError` if the log cannot be read.
+    """
     if isinstance(queue, Stream):
         there = queue.offsets.first <= number < queue.offsets.next
         return SeenEntry(Mark(READY, number), queue.offsets.at(number), "ready") if there else None
@@ -103,7 +106,10 @@ def find(queue: BaseQueue, number: int) -> SeenEntry | None:
 
 
 def behind(queue: BaseQueue, number: int) -> Mark:
-    """Where it goes on behind the entry of a number; if that has left, with what never did."""
+    """Return the cursor after the entry with a sequence number.
+
+    If that entry is gone, the cursor points into the never-delivered entries.
+    """
     seen = find(queue, number)
     if seen is not None:
         return seen.mark.behind
@@ -119,7 +125,7 @@ def _ready(queue: Queue, run: Run, number: int, at_once: int = AT_ONCE) -> Itera
 
 
 def _loaded(queue: Queue, page: Page, number: int, at_once: int) -> Iterator[Entry]:
-    """The entries of a page from a number on, which stay where they are."""
+    """Load a page's entries from a sequence number on, leaving the page in the queue."""
     assert queue.place is not None
     for start in range(page.index(number), len(page), at_once):
         yield from queue.place.load(page.part(start, start + at_once))

@@ -1,8 +1,9 @@
-"""The classic queue: ready entries meet waiting consumers, and limits and deadlines apply.
+"""The classic queue: dispatch to consumers, length limits, TTLs and priorities.
 
-Between two calls either no consumer is waiting or no entry is ready; a queue speaks to its
-virtual host only in that state. Source: RabbitMQ documentation, "Time-To-Live", "Queue Length
-Limit", "Priority Queue Support".
+Invariant: between calls, either no consumer is waiting or no entry is ready, unless work is
+deferred or a global prefetch limit is reached. A queue calls into its virtual host only in that
+state. Source: RabbitMQ documentation, "Time-To-Live", "Queue Length Limit" and "Priority Queue
+Support".
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
     from ..vhost import VHost
 
 AT_ONCE = 1024
-"""Entries that expire in one go when their deadline comes: a backlog is not held as a whole."""
+"""Maximum entries expired per batch, so that a paged backlog is never loaded all at once."""
 
 
 class Queue(BaseQueue):
@@ -38,11 +39,12 @@ class Queue(BaseQueue):
     kind: ClassVar[QueueKind] = "classic"
     keeps_places: ClassVar[bool] = True
     drops_before_dealing: ClassVar[bool] = True
-    """Of a requeue into a full queue: whether the limits come before the waiting consumers."""
+    """Whether a requeue into a full queue applies length limits before serving consumers."""
 
     looks_behind: ClassVar[bool] = False
-    """Whether an entry behind others may expire as it comes in, because its priority has put it
-    before them; RabbitMQ's classic queues do not look (`rabbit_amqqueue_process`)."""
+    """Whether expiry is checked on every arrival and delivery, because a priority may have moved an
+    entry to the head. RabbitMQ's classic queues do not check (`rabbit_amqqueue_process`).
+    """
 
     def __init__(
         self,
@@ -53,30 +55,32 @@ class Queue(BaseQueue):
         place: QueuePlace[Any] | None = None,
         ready: Ready | None = None,
     ) -> None:
-        """`ready` holds entries already; without it the queue makes an empty one."""
+        """Create a queue, empty unless `ready` supplies existing entries."""
         self.deadline: Timer | None = None
-        """When the head is looked at, which may expire."""
+        """The timer that checks the head for expiry."""
         self.ready_bytes = 0
-        """Bytes of ready bodies, kept while a limit on them applies."""
+        """The total size of the ready bodies, maintained only while a byte limit applies."""
         self.weighs = False
-        """Whether `ready_bytes` is kept."""
+        """Whether `ready_bytes` is maintained."""
         self.plain = False
-        """Whether no rule but order applies to new messages: that is the path with a budget."""
+        """Whether `push` may use the fast path, because no limit, TTL or deferred work applies."""
         self.shared = False
-        """Whether a consumer may have to wait for others of its channel: it is asked for that."""
+        """Whether any consumer is under a global prefetch limit, to be checked before delivery."""
         self.later: DeferredWork | None = None
-        """What is left to do at the head: until then a consumer may wait while entries do."""
+        """Deferred work at the head. While it is pending, consumers may wait despite
+        ready entries.
+        """
         super().__init__(declaration, settings, vhost, owner, place)
         self.ready: Ready = self._make_ready() if ready is None else ready
         self._choose_path()
 
     @property
     def count_returned(self) -> int:
-        """How many ready entries had been handed out before."""
+        """The number of ready entries that were delivered before."""
         return self.ready.count_returned
 
     def _choose_path(self) -> None:
-        """Settings apply from now on: which rules there are to look at for each message."""
+        """Recompute which per-message checks the current settings require."""
         settings = self.settings
         weighs = settings.max_length_bytes is not None
         limited = settings.max_length is not None or weighs
@@ -92,7 +96,7 @@ class Queue(BaseQueue):
         self.weighs = weighs
 
     def _weight(self) -> int:
-        """Bytes of ready bodies, counted. Raises as `Place.load`."""
+        """Sum the sizes of the ready bodies. Raises `InternalError` if a page cannot be loaded."""
         weight = 0
         for _, _, piece in self.ready.pieces():
             if not isinstance(piece, Page):
@@ -112,13 +116,13 @@ class Queue(BaseQueue):
 
     @property
     def message_count(self) -> int:
-        """How many entries are ready."""
+        """The number of ready entries."""
         return len(self.ready)
 
-    # -- in
+    # -- Enqueueing
 
     def push(self, message: Message) -> bool:
-        """Take a message in. False: refused, the publisher gets a nack."""
+        """Add a message. Returns False if the queue rejects it, so the publisher gets a nack."""
         if not self.plain or message.ttl is not None:
             return self._push_by_rules(message)
         self.seq = seq = self.seq + 1
@@ -135,7 +139,7 @@ class Queue(BaseQueue):
         return True
 
     def _push_by_rules(self, message: Message) -> bool:
-        # Most queues drop their head: they are not asked by a call for each message.
+        # Most queues use drop-head; checking that first saves a call per message.
         if self.settings.overflow != "drop-head" and self.refuses(message):
             if self.vhost.watcher is not None:
                 self.vhost.watcher.refused(self, message)
@@ -160,11 +164,13 @@ class Queue(BaseQueue):
         return True
 
     def refuses(self, message: Message) -> bool:
-        """Whether the queue is full, and does not drop its head."""
+        """Return whether the message would exceed a limit and the overflow mode
+        rejects publishes.
+        """
         return self.settings.overflow != "drop-head" and self._overflows(1, len(message.body))
 
     def _enter(self, message: Message) -> Entry:
-        """A new entry, with its expiry: the earlier of queue TTL and message expiration."""
+        """Create an entry that expires after the lower of the queue's and the message's TTL."""
         self.seq = seq = self.seq + 1
         ttl = self.settings.message_ttl
         if message.ttl is not None:
@@ -175,7 +181,7 @@ class Queue(BaseQueue):
         return MarkedEntry(self, message, seq, self.vhost.now() + ttl)
 
     def requeue(self, entries: list[Entry], cause: str) -> None:
-        """Return entries that were handed out to their original places."""
+        """Requeue delivered entries at their original positions, marked as redelivered."""
         self._put_back(
             [
                 MarkedEntry(self, entry.message, entry.seq, entry.expires, redelivered=True)
@@ -199,15 +205,15 @@ class Queue(BaseQueue):
             self.drop(given_up, "maxlen")
         self._apply_limits()
 
-    # -- out
+    # -- Delivery
 
     def pump(self, resumed: Consumer | None = None) -> None:
-        """Deal ready entries, in order, to waiting consumers, in turn."""
+        """Deliver ready entries in order to the waiting consumers, round-robin."""
         waiting, ready = self.waiting, self.ready
         if resumed is not None:
             if self.consumers.several:
                 self.consumers.admit((resumed,))
-            else:  # `admit` without the call: this is on the path of every ack at prefetch 1
+            else:  # `Consumers.resume`, inlined: with prefetch 1 this runs for every ack
                 resumed.paused = False
                 waiting.append(resumed)
         if (
@@ -230,9 +236,9 @@ class Queue(BaseQueue):
             self.postpone(error)
 
     def deal_some(self) -> None:
-        """Deal as `pump` does, where entries may be due, or many: then the rest comes later.
+        """Dispatch one batch with expiry and global prefetch checks, and defer the remainder.
 
-        What is due goes last of all.
+        Expired entries are dead-lettered after the deliveries.
         """
         now = self.vhost.now()
         looks = self._looks_at_head(now)
@@ -259,29 +265,31 @@ class Queue(BaseQueue):
             self._expire(now, self.vhost.most)
 
     def _has_to_wait(self) -> bool:
-        """Whether the consumer whose turn it is cannot take what is there; see `SharedLimit`."""
+        """Return whether the next consumer is blocked by its channel's `GlobalPrefetch` limit."""
         if not self.shared:
             return False
         consumer = self.waiting[0]
         return consumer.channel.shared.has_to_wait(consumer)
 
     def limit_changed(self) -> None:
-        """Find out anew whether any consumer is under a limit that its channel shares."""
+        """Recompute whether any consumer is under a global prefetch limit."""
         consumers = self.consumers.all
         self.shared = any(each.channel.shared.most is not None for each in consumers)
         self._choose_path()
 
     def _looks_at_head(self, now: int) -> bool:
-        """Whether the head is to be looked at before it goes out; see `looks_behind`."""
+        """Return whether to check the head for expiry before delivery; see
+        `checks_expiry_eagerly`.
+        """
         if self.looks_behind or self.later is not None:
             return True
         due = None if self.deadline is None else self.deadline.when
         return due is not None and due <= now
 
     def get(self) -> Entry | None:
-        """Take the head for `basic.get`, None when nothing is ready.
+        """Remove and return the head for `basic.get`, or return None if no entry is ready.
 
-        Raises InternalError when the log cannot be read; everything is in its place then.
+        Raises `InternalError` if the log cannot be read. No entry is lost in that case.
         """
         now = self.vhost.now() if self.expiring else 0
         if self.expiring and self._looks_at_head(now):
@@ -294,23 +302,23 @@ class Queue(BaseQueue):
 
     @property
     def is_late(self) -> bool:
-        """Whether the head may have expired."""
+        """Whether the entry at the head may have expired."""
         return self.expiring and self._looks_at_head(self.vhost.now())
 
     def expire_head(self) -> bool:
-        """Drop what is due at the head; whether there may be more."""
+        """Drop a batch of expired entries from the head. Returns whether more may remain."""
         return self.expiring and self._expire(self.vhost.now(), self.vhost.most)
 
     def _take(self) -> Entry | None:
         entry = self.ready.take()
         if entry is not None:
-            self.emptied = ASKED  # in vain, or it would not have been here
+            self.emptied = ASKED  # the entry was ready, so no consumer could receive it
             if self.weighs:
                 self.ready_bytes -= len(entry.message.body)
         return entry
 
     def withdraw(self, entry: Entry) -> Entry | None:
-        """Take out a ready entry; None if it is not there any more."""
+        """Remove and return a ready entry, or return None if it is gone."""
         found = self.ready.remove(entry)
         if found is None:
             return None
@@ -322,7 +330,7 @@ class Queue(BaseQueue):
         return found
 
     def purge(self) -> int:
-        """Remove what is ready, without dead-lettering it; how many entries that was."""
+        """Remove all ready entries without dead-lettering them, and return their number."""
         count = len(self.ready)
         self.discarded += count
         if count:
@@ -336,13 +344,13 @@ class Queue(BaseQueue):
         self._clear_postponed()
         return count
 
-    # -- what comes later
+    # -- Deferred work
 
     def postpone(self, error: InternalError | None = None) -> None:
-        """Something is left to do at the head: others are served first, or it cannot be read.
+        """Schedule the remaining work at the head, after a full batch or a read `error`.
 
-        Until then a consumer may wait although entries are ready, and what comes in goes behind
-        those.
+        Until it runs, consumers may wait although entries are ready, and new messages are queued
+        behind those entries.
         """
         if self.later is None:
             self.later = DeferredWork(self.vhost, self._go_on)
@@ -350,7 +358,7 @@ class Queue(BaseQueue):
         self.later.set(error)
 
     def go_on(self) -> bool:
-        """Do some of what was postponed; whether there is more."""
+        """Run one batch of deferred work. Returns whether more remains."""
         later = self.later
         if later is None:
             return False
@@ -364,7 +372,7 @@ class Queue(BaseQueue):
         return False
 
     def _go_on(self, _: int) -> None:
-        """Do what was left. Raises InternalError, once, while the log cannot be read."""
+        """Run deferred work. Raises `InternalError` the first time the log cannot be read."""
         self.go_on()
         if self.later is not None:
             self.later.tell()
@@ -375,17 +383,17 @@ class Queue(BaseQueue):
             self.later = None
             self._choose_path()
 
-    # -- limits and deadlines
+    # -- Length limits and expiry
 
     def _apply_limits(self) -> None:
-        """After entries came in: those over the limits leave, and those that are due expire."""
+        """Drop entries that exceed the length limits, then entries that have expired."""
         for entry in self._over_limits():
             self.drop(entry, "maxlen")
         if self.expiring:
             self._expire(self.vhost.now(), self.vhost.most)
 
     def _over_limits(self) -> list[Entry]:
-        """The entries at the head that there is no room for, which have left their places."""
+        """Remove and return a batch of entries from the head that exceed the length limits."""
         taken: list[Entry] = []
         if self.settings.overflow != "drop-head":
             return taken
@@ -402,7 +410,10 @@ class Queue(BaseQueue):
         return taken
 
     def _overflows(self, entries: int, size: int) -> bool:
-        """Whether this much more is over a limit. Bodies and ready entries count, no others."""
+        """Return whether adding `entries` messages of `size` total bytes would exceed a limit.
+
+        Only ready entries and their bodies count.
+        """
         settings = self.settings
         if settings.max_length is not None and len(self.ready) + entries > settings.max_length:
             return True
@@ -410,7 +421,9 @@ class Queue(BaseQueue):
         return limit is not None and self.weighs and self.ready_bytes + size > limit
 
     def _arm(self) -> None:
-        """Set the deadline of the head: classic queues expire only there."""
+        """Set the timer to the head's expiry time. Classic queues expire entries only
+        at the head.
+        """
         if not self.expiring:
             return
         try:
@@ -430,13 +443,13 @@ class Queue(BaseQueue):
             self.deadline.set(head.expires)
 
     def _expire_some(self, now: int) -> None:
-        """The deadline is there. What is left after so many is due at once, and comes next."""
+        """Expire one batch. If more entries have expired, the timer is due again immediately."""
         self._expire(now, min(AT_ONCE, self.vhost.most))
         if self.later is not None:
             self.later.tell()
 
     def _expire(self, now: int, most: int) -> bool:
-        """Drop what is due at the head, so many at the most; whether there may be more."""
+        """Drop up to `limit` expired entries from the head. Returns whether more may remain."""
         expired: list[Entry] = []
         try:
             while len(expired) < most and (head := self.ready.head()) is not None:
@@ -452,7 +465,7 @@ class Queue(BaseQueue):
         return len(expired) == most
 
     def reconfigure(self, settings: QueueSettings) -> None:
-        """A policy changed what applies: limits at once, a TTL to what is published from now on."""
+        """Apply changed settings: length limits immediately, and a TTL to new messages only."""
         if settings == self.settings:
             return
         before, self.settings = self.settings, settings
@@ -461,26 +474,29 @@ class Queue(BaseQueue):
             self.touch()
         self._apply_limits()
 
-    # -- what is held, and what was there before a restart
+    # -- Paging and recovery
 
     def page_out(self, written: int) -> bool:
-        """Hold only the head of the backlog; whether there is more of that to do."""
+        """Page out part of the backlog behind the head. Returns whether more remains to be done."""
         return self.ready.page_out(written)
 
     @property
     def timed(self) -> bool:
-        """Whether an entry may expire."""
+        """Whether any entry may have an expiry time."""
         return self.expiring
 
     def bring_forward(self, position: int, milliseconds: int) -> None:
-        """Make the held entries before a position expire earlier; others are loaded that way."""
+        """Move the expiry of in-memory entries stored before a log position earlier.
+
+        Paged entries are adjusted when they are loaded.
+        """
         for _, _, piece in self.ready.pieces():
             if isinstance(piece, MarkedEntry):
                 piece.bring_forward(position, milliseconds)
         self._arm()
 
     def revive(self, message: Message, seq: int, expires: int | None) -> Entry:
-        """An entry that was not held as an object for a while, or comes from before a restart."""
+        """Rebuild an entry that was paged out or stored before a restart."""
         if expires is None:
             return Entry(self, message, seq)
         return MarkedEntry(self, message, seq, expires)
@@ -488,18 +504,19 @@ class Queue(BaseQueue):
     def restore(
         self, levels: dict[int, list[Piece]], came_back: list[Entry], seq: int, expiring: bool
     ) -> None:
-        """As `refill` after a restart: what is due next is found out anew."""
+        """Restore the entries after a restart (see `refill`), and schedule the next expiry."""
         self.refill(levels, came_back, seq)
-        # What was unacked when the queue was written down did not count as expiring there.
+        # `expiring` does not cover entries that were unacked when the queue was checkpointed.
         self.expiring = expiring or any(entry.expires is not None for entry in came_back)
         self._arm()
 
     def refill(self, levels: dict[int, list[Piece]], came_back: list[Entry], seq: int) -> None:
-        """Take over what was there before, for an empty queue that nobody knows yet.
+        """Fill a new, empty queue with existing entries, without scheduling their expiry.
 
-        `levels` are what never went out, by the priority of `Ready.level_of`; `came_back` is what
-        did, and goes out first. `seq` was the last sequence number. Nobody watches yet what
-        expires.
+        Args:
+            levels: The never-delivered entries, keyed by the result of `ReadyEntries.level_of`.
+            requeued: The previously delivered entries, which are delivered first.
+            seq: The last sequence number assigned.
         """
         self.seq = seq
         for priority, pieces in levels.items():
@@ -512,10 +529,11 @@ class Queue(BaseQueue):
             self.ready_bytes = self._weight()
 
     def look_at(self, when: int) -> None:
-        """Look at the head at a time (milliseconds since the epoch), whenever it is due.
+        """Schedule the expiry check for an explicit time, in milliseconds since the epoch.
 
-        A copy of a queue does it when the queue would have: the deadline need not be the head's,
-        where a higher priority has pushed in before the entry that it was set for.
+        A copy of a queue uses this to check at the same time as the original. That time can differ
+        from the head's expiry if a higher-priority entry has since overtaken the entry that the
+        timer was set for.
         """
         if self.deadline is None:
             self.deadline = self.vhost.timers.new(self._expire_some)
@@ -533,7 +551,7 @@ class Queue(BaseQueue):
             assert all(entry.expires is None for entry in self.ready), "an expiry nobody watches"
         head = self.ready.head()
         due = None if head is None else head.expires
-        # An entry of a higher priority may have pushed in before the one that the deadline is for.
+        # With priorities, another entry may have overtaken the one that the timer was set for.
         if due is not None and isinstance(self.ready, Fifo) and self.later is None:
             assert self.deadline is not None, "no deadline"
             assert self.deadline.when == due, "deadline off"

@@ -1,6 +1,6 @@
-"""Who consumes from one queue, and whose turn it is.
+"""The consumers of a queue and their round-robin order.
 
-Source: RabbitMQ documentation, "Consumer Prefetch", "Consumer Priorities", "Single Active
+Source: RabbitMQ documentation, "Consumer Prefetch", "Consumer Priorities" and "Single Active
 Consumer".
 """
 
@@ -21,11 +21,13 @@ if TYPE_CHECKING:
     from .base import BaseQueue
 
 UNLIMITED = (1 << 30) - 1
-"""The credit of a consumer without a prefetch limit: more than fits into memory, so that delivering
-counts down without asking whether there is a limit. Python counts faster up to here."""
+"""The credit of a consumer without a prefetch limit. It exceeds what fits in memory, so delivery
+can decrement it without checking for a limit. Python's integer arithmetic is faster up to this
+value.
+"""
 
 ASKED = -1
-"""In `queue.emptied`, instead of how many entries there were: one was there for nobody to take."""
+"""A sentinel for `queue.saturated_at_seq`: an entry was ready while no consumer had credit."""
 
 _turn = attrgetter("turn")
 _priority = attrgetter("priority")
@@ -35,8 +37,9 @@ _priority = attrgetter("priority")
 class Consumer:
     """A consumer of one queue on one channel.
 
-    It is `paused` while only its credit keeps it from taking turns; a consumer that was cancelled
-    or stands by for the single active one is not.
+    A consumer is `paused` while it is active but cannot receive deliveries, typically for lack of
+    credit. A cancelled consumer is not paused, and neither is a standby for the single active
+    consumer.
     """
 
     channel: Channel
@@ -46,25 +49,25 @@ class Consumer:
     no_ack: bool = False
     exclusive: bool = False
     prefetch: int = 0
-    """As asked for: 0 means no limit."""
+    """The requested prefetch count. 0 means unlimited."""
     callback: Callable[[Entry], None] | None = None
     credited: bool = False
-    """Whether it gets what it is granted, and nothing for an ack: see `model.credit`."""
+    """Whether the consumer gets credit only from grants, not from acks; see `model.credit`."""
     arguments: Table = field(default_factory=dict)
-    """What it was started with."""
+    """The arguments of `basic.consume`."""
     priority: int = field(init=False)
     credit: int = field(init=False)
-    """How many more deliveries it may hold unacked."""
+    """The number of further deliveries that the consumer may receive."""
     full: int = field(init=False)
-    """What `credit` is and the deliveries that it holds, together."""
+    """`credit` plus the number of the consumer's unacked deliveries."""
     shares: bool = field(init=False)
-    """Whether the limit of its channel is also its own: only classic queues ask for that."""
+    """Whether the channel's global prefetch limit applies. True only for classic queues."""
     active: bool = False
     paused: bool = False
     turn: int = 0
-    """Its place among those of its priority: the lowest is next."""
+    """The round-robin position among the queue's consumers of equal priority. Lowest is next."""
     place: int = 0
-    """Its place among those of its channel at a shared limit: the lowest is next."""
+    """The position among the channel's consumers under a global prefetch limit. Lowest is next."""
 
     def __post_init__(self) -> None:
         self.priority = self.settings.priority
@@ -76,7 +79,7 @@ class Consumer:
 
     @property
     def stops_with_all(self) -> bool:
-        """Whether the limit of its channel is the only one that it has."""
+        """Whether the channel's global prefetch is the only limit that can stop the consumer."""
         return self.shares and (self.no_ack or not self.prefetch) and not self.credited
 
     def __repr__(self) -> str:
@@ -85,15 +88,16 @@ class Consumer:
 
 @dataclass(slots=True, eq=False, repr=False)
 class Consumers:
-    """The consumers of one queue in the order in which they came, and the turn.
+    """The consumers of one queue, in subscription order and in round-robin order.
 
-    `waiting` holds those that can take an entry now, next one first; it is what a queue reads on
-    every publish. Whoever cannot (no credit) is in `all` only.
+    `waiting` holds the consumers that can receive a delivery now, next one first. The queue reads
+    it on every publish. A consumer without credit is only in `all`.
 
-    RabbitMQ's classic queues find out that a consumer has no credit when its turn comes: who has
-    some again before that has kept its place, and only who was asked in vain goes behind the
-    others (`keeps_places`; `rabbit_queue_consumers`). Here nobody is asked in vain, so it is
-    worked out who would have been: `_asked` has, by priority, the last turn that has passed.
+    A classic queue in RabbitMQ notices that a consumer has no credit only when its turn comes
+    (`rabbit_queue_consumers`). A consumer that regains credit before then keeps its position, and a
+    consumer that was skipped moves to the back. Here, consumers without credit are never visited,
+    so with `preserves_turns` the same order is computed instead: `_passed_turn` stores the last
+    turn that has passed for each priority.
     """
 
     single_active: bool = False
@@ -101,16 +105,18 @@ class Consumers:
     all: list[Consumer] = field(default_factory=list)
     waiting: deque[Consumer] = field(default_factory=deque)
     stopped: deque[Consumer] = field(default_factory=deque)
-    """Those whom their shared limit stopped together when an entry was there, in order."""
+    """Consumers that the global prefetch limit stopped as a group while an entry was ready."""
     by_priority: bool = True
-    """Whether the next single active consumer is one of the highest priority."""
+    """Whether the next single active consumer is chosen by priority."""
     yielding: Consumer | None = None
-    """The single active consumer, paused until it holds nothing: then the next one takes over."""
+    """The outgoing single active consumer, paused until it has settled all its deliveries."""
     prioritised: bool = False
     mixed: bool = False
-    """Whether a limit that consumers share may stop some of them, and not the others."""
+    """Whether a global prefetch limit could stop some of the consumers but not the rest."""
     several: bool = False
-    """Whether there is anybody to take turns with, or to yield to."""
+    """Whether delivery must call `rotate`: there are several consumers, or a handover
+    is pending.
+    """
     _turn: int = 0
     _asked: dict[int, int] = field(default_factory=dict)
 
@@ -119,11 +125,11 @@ class Consumers:
 
     @property
     def exclusive(self) -> bool:
-        """Whether one has a classic queue to itself: then it is the only one."""
+        """Whether the queue has an exclusive consumer, which is then its only consumer."""
         return bool(self.all) and self.all[0].exclusive
 
     def add(self, consumer: Consumer) -> None:
-        """A new consumer: it takes turns at once, unless another one is the single active one."""
+        """Add a consumer and activate it, unless another one is the single active consumer."""
         if not self.single_active and self.all:
             if not self.mixed and not _stop_together(self.all[0], consumer):
                 self._mix()
@@ -142,7 +148,11 @@ class Consumers:
             self.stop()
 
     def _mix(self) -> None:
-        """Those who stopped together get other company: a shared limit pauses each from now on."""
+        """Switch from stopping the consumers as a group to pausing them individually.
+
+        This is required when a consumer joins that the same global prefetch limit alone would not
+        stop.
+        """
         self.mixed = True
         if not self.all[0].shares:
             return
@@ -157,7 +167,7 @@ class Consumers:
                 self.all[0].queue.emptied = ASKED
 
     def stop(self) -> Consumer:
-        """All that wait have met the limit that they share; returns who is the first to go on."""
+        """Stop all waiting consumers at their global prefetch limit; return the first to resume."""
         if self.stopped:
             self.stopped.extend(self.waiting)
             self.waiting.clear()
@@ -166,7 +176,7 @@ class Consumers:
         return self.stopped[0]
 
     def go_on(self) -> None:
-        """There is room for those that were stopped, behind whoever went on before."""
+        """Resume the stopped consumers, behind any consumers that are already waiting."""
         if self.stopped:
             first = self.stopped[0].turn
             for consumer in reversed(self.waiting):
@@ -181,7 +191,7 @@ class Consumers:
         self.all[0].queue.waiting = self.waiting
 
     def _take_out(self, consumer: Consumer) -> None:
-        """One of those that were stopped leaves them."""
+        """Remove one consumer from the stopped group."""
         first = self.stopped[0]
         self.stopped.remove(consumer)
         starved = consumer.channel.shared.starved
@@ -191,7 +201,7 @@ class Consumers:
                 starved[self.stopped[0].place] = self.stopped[0]
 
     def remove(self, consumer: Consumer) -> None:
-        """A consumer leaves. With a single active consumer the next in line takes over."""
+        """Remove a consumer. If it was the single active consumer, activate the next one."""
         if consumer not in self.all:
             return
         self.all.remove(consumer)
@@ -217,7 +227,7 @@ class Consumers:
             self._activate(first)
 
     def make_way(self, newcomer: Consumer) -> None:
-        """The single active consumer gets nothing more, if its priority is lower than that."""
+        """Start a handover if `newcomer` has a higher priority than the single active consumer."""
         active = next(each for each in self.all if each.active)
         if active.priority < newcomer.priority:
             self.yielding, self.several = active, True
@@ -240,7 +250,9 @@ class Consumers:
             consumer.paused = True
 
     def admit(self, consumers: Iterable[Consumer]) -> None:
-        """Paused ones can take an entry again: in their places, or behind the others."""
+        """Resume paused consumers, at their old position or at the back if their turn
+        has passed.
+        """
         if self.yielding is not None:
             self._hand_over(self.yielding)
             return
@@ -255,12 +267,14 @@ class Consumers:
             self._insert(consumer)
 
     def has_kept_place(self, consumer: Consumer) -> bool:
-        """Whether a paused one was not asked in vain, so that `admit` puts it where it was."""
+        """Return whether a paused consumer's turn has not passed, so `resume` keeps
+        its position.
+        """
         self._catch_up()
         return self.keeps_places and consumer.turn > self._asked[consumer.priority]
 
     def _catch_up(self) -> None:
-        """If there was an entry that nobody could take, then all have been asked in vain."""
+        """Mark all turns as passed if an entry was ready while no consumer could receive it."""
         if self.all and not self.waiting:
             queue = self.all[0].queue
             if queue.message_count or queue.emptied != queue.seq:
@@ -277,7 +291,7 @@ class Consumers:
         waiting.insert(place, consumer)
 
     def pause(self, consumer: Consumer) -> None:
-        """One of them has no credit left."""
+        """Pause a consumer that cannot receive further deliveries."""
         self._stop_waiting(consumer)
         consumer.paused = consumer.active
 
@@ -291,7 +305,7 @@ class Consumers:
             consumer.queue.emptied = ASKED
 
     def served(self, consumer: Consumer) -> None:
-        """The first in turn took an entry: the next one's turn. It may have no credit left."""
+        """Move the first consumer to the back after a delivery, or pause it if it has no credit."""
         asked = self._asked
         asked[consumer.priority] = consumer.turn
         self._turn = turn = self._turn + 1
@@ -311,7 +325,7 @@ class Consumers:
             self.waiting.append(consumer)
 
     def clear(self) -> list[Consumer]:
-        """Remove and return all: the queue is gone."""
+        """Remove and return all consumers, because the queue was deleted."""
         gone, self.all = self.all, []
         for consumer in gone:
             consumer.channel.shared.crowd.pop(consumer, None)
@@ -328,7 +342,7 @@ class Consumers:
         assert not {*self.waiting} & {*self.stopped}, "one waits and is stopped"
         assert len(set(self.waiting)) == len(self.waiting), "one waits twice"
         turns = [(-consumer.priority, consumer.turn) for consumer in self.waiting]
-        if not self.keeps_places:  # a stream serves them in another order
+        if not self.keeps_places:  # streams do not serve consumers round-robin
             turns = [(priority, 0) for priority, _ in turns]
         assert turns == sorted(turns), "out of turn"
         if self.single_active and self.all:
@@ -344,7 +358,7 @@ class Consumers:
 
 
 def _stop_together(one: Consumer, other: Consumer) -> bool:
-    """Whether only the limit of one channel can stop them, which leaves them in their order."""
+    """Return whether two consumers always stop together, and so keep their relative order."""
     return (
         one.channel is other.channel
         and one.priority == other.priority
@@ -354,4 +368,4 @@ def _stop_together(one: Consumer, other: Consumer) -> bool:
 
 
 NOBODY = Consumers()
-"""The consumers of every queue that never had any: nobody is ever added."""
+"""The empty set shared by all queues that never had a consumer. Must not be modified."""

@@ -1,6 +1,6 @@
-"""Work that a queue could not finish at once, and goes on with by a timer.
+"""Queue work that is deferred to a timer.
 
-Either others were to be served first, or the log could not be read, which may pass.
+A queue defers work to let other clients be served first, or to retry after a read error.
 """
 
 from __future__ import annotations
@@ -14,38 +14,38 @@ if TYPE_CHECKING:
     from ..vhost import VHost
 
 RETRY = 200
-"""Milliseconds before the log is read again."""
+"""Milliseconds to wait before retrying after a read error."""
 
 
 class DeferredWork:
-    """The rest of one queue's work, as long as there is any."""
+    """The timer and error state of one queue's deferred work."""
 
     __slots__ = ("_now", "_timer", "_told", "error")
 
     def __init__(self, vhost: VHost, go_on: Callable[[int], None]) -> None:
-        """`go_on` is called when it is time, with that time."""
+        """Create the timer. `callback` is called with the current time when the work is due."""
         self._now = vhost.now
         self._timer = vhost.timers.new(go_on)
         self._told = False
         self.error: InternalError | None = None
-        """Why the log could not be read the last time."""
+        """The error from the last attempt to read the log, if it failed."""
 
     def set(self, error: InternalError | None = None) -> None:
-        """Go on soon."""
+        """Schedule the work to run immediately, or after `RETRY_DELAY` if there was an `error`."""
         self.error = error
         self._timer.set(self._now() + (0 if error is None else RETRY))
 
     def clear(self) -> None:
-        """Nothing is left."""
+        """Cancel the scheduled work."""
         self._timer.clear()
 
     @property
     def is_set(self) -> bool:
-        """Whether something is left."""
+        """Whether work is scheduled."""
         return self._timer.when is not None
 
     def tell(self) -> None:
-        """Raise, once, why the log cannot be read. For timers, where no client gets the error."""
+        """Raise the read error, but only once. Used in timer callbacks, where no client sees it."""
         if self.error is not None and not self._told:
             self._told = True
             raise self.error

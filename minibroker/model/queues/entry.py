@@ -1,4 +1,4 @@
-"""A message's place in one queue."""
+"""Queue entries. An entry is a message's position in one queue."""
 
 from __future__ import annotations
 
@@ -11,17 +11,23 @@ if TYPE_CHECKING:
     from .consumers import Consumer
 
 new = object.__new__
-"""Makes what every message needs, where its fields are set then: up to Python 3.12 a call of
-`__init__` for each would take 8 % of publish, deliver and ack."""
+"""Allocates an object without calling `__init__`; the hot path then sets the fields directly. Up to
+Python 3.12, the `__init__` calls would take 8 % of the time for publish, deliver and ack.
+"""
 
 
 class Entry:
-    """A message's place in one queue, and once it is handed out, a delivery.
+    """A message's position in one queue and, once delivered, the delivery itself.
 
-    The message is shared between queues; the place is not. An entry that was handed out does not
-    change any more: requeueing makes a new one at the same place, so a delivery that its consumer
-    has not looked at yet stays what it was. `consumer` (None for `get`) and `tag` are set when it
-    is handed out.
+    Queues share a message, but each has its own entry. On delivery the broker sets `tag` (the
+    delivery tag) and `consumer` (`None` for `get`). A delivered entry never changes: requeueing
+    creates a new entry at the same position, so a delivery that the consumer has not read yet is
+    unaffected.
+
+    Args:
+        queue: The queue that the entry belongs to.
+        message: The message.
+        seq: The entry's sequence number in the queue.
     """
 
     __slots__ = ("consumer", "message", "queue", "seq", "tag")
@@ -30,11 +36,11 @@ class Entry:
     tag: int
 
     redelivered: bool = False
-    """Whether it had been handed out before."""
+    """Whether the message was delivered before (AMQP's `redelivered` flag)."""
     expires: int | None = None
-    """Milliseconds since the epoch at which it expires when it is ready then."""
+    """When the entry expires if it is ready then, in milliseconds since the epoch."""
     deliveries: int = 0
-    """How often it came back after it was handed out (counted by quorum queues)."""
+    """The number of requeues that count towards the delivery limit. Quorum queues only."""
 
     def __init__(self, queue: BaseQueue, message: Message, seq: int) -> None:
         self.queue = queue
@@ -46,7 +52,7 @@ class Entry:
 
 
 class MarkedEntry(Entry):
-    """An entry that expires, or was handed out before: what most entries never need to say."""
+    """An entry with an expiry time or redelivery state. Plain entries omit these fields."""
 
     __slots__ = ("deliveries", "expires", "redelivered")
 
@@ -65,6 +71,6 @@ class MarkedEntry(Entry):
         self.deliveries = deliveries
 
     def bring_forward(self, position: int, milliseconds: int) -> None:
-        """Expire so much earlier, if the log had the message before a position."""
+        """Move the expiry `milliseconds` earlier if the message is stored before a log position."""
         if self.expires is not None and 0 < self.queue.original(self).position < position:
             self.expires -= milliseconds

@@ -1,4 +1,4 @@
-"""Who is told of what a queue holds: those who count it, keep it, or watch it."""
+"""Interfaces through which queues notify the memory alarm, storage and the test kit."""
 
 from __future__ import annotations
 
@@ -15,46 +15,47 @@ if TYPE_CHECKING:
 
 
 class Ledger(Protocol):
-    """Where a queue reports what it holds, for those who count or keep it."""
+    """A listener that tracks a queue's entries, for example to count or persist them."""
 
     def entered(self, entry: Entry) -> None:
-        """The queue took responsibility for an entry."""
+        """Handle an entry that was added to the queue."""
 
     def handed(self, entry: Entry) -> None:
-        """A consumer has the entry, and has to settle it."""
+        """Handle an entry that was delivered and now awaits settlement."""
 
     def left(self, entry: Entry) -> None:
-        """The entry is settled, or dropped: the queue is done with it."""
+        """Handle an entry that left the queue permanently, because it was settled or dropped."""
 
 
 class Watcher(Ledger, Protocol):
-    """Is told what becomes of every message. Only the test kit has one."""
+    """A listener that is notified of every step of every message. Only the test kit has one."""
 
     def given_up(self, entry: Entry, reason: str) -> None:
-        """A queue is about to be done with an entry, for one of the reasons of `x-death`."""
+        """Handle an entry that is about to be dropped or dead-lettered for an `x-death` reason."""
 
     def refused(self, queue: BaseQueue, message: Message) -> None:
-        """A full queue did not take a message."""
+        """Handle a message that a full queue rejected."""
 
     def dead_lettered(
         self, queue: BaseQueue, message: Message, letter: Message, to: Sequence[BaseQueue]
     ) -> None:
-        """What a queue gave up travels on as another message, to these queues.
+        """Handle a message that is being routed to the queues `to` as the dead letter `letter`.
 
-        Those that it may not enter again (`dead_letter.is_cycle`) are among them.
+        `to` includes queues that will be skipped to break a cycle (`dead_letter.is_cycle`).
         """
 
     def undeliverable(self, queue: BaseQueue, message: Message, exchange: str) -> None:
-        """What a queue gave up is dropped: there is no such dead-letter exchange."""
+        """Handle a message that is dropped because its dead-letter exchange does not exist."""
 
     def moved(self, entry: Entry, message: Message, to: Sequence[BaseQueue], stays: bool) -> None:
-        """An administrator sends on what is in a queue, as another message, to these queues.
+        """Handle an entry that an administrator moves or copies to the queues `to` as `message`.
 
-        `stays`: a copy of it. Else the entry is about to leave; to no queue if it is deleted.
+        `stays` is true for a copy. Otherwise the entry is about to be removed, and an empty `to`
+        means that it is being deleted.
         """
 
     def annotated(self, entry: Entry, message: Message) -> None:
-        """A consumer that gives an entry back has added to its message, which is this one now."""
+        """Handle a consumer's annotation of an entry; `message` is the annotated replacement."""
 
     def released(
         self,
@@ -64,11 +65,13 @@ class Watcher(Ledger, Protocol):
         message: Message,
         to: Sequence[BaseQueue],
     ) -> None:
-        """What an exchange held until now travels on as another message, to these queues."""
+        """Handle the delayed message `held`, which is now routed to the queues `to`
+        as `message`.
+        """
 
 
 def both(first: Ledger | None, second: Ledger | None) -> Ledger | None:
-    """The ledger that tells both, or the only one of them that there is."""
+    """Return a listener that notifies both arguments, either of which may be None."""
     if first is None or second is None:
         return first or second
     return _TwoLedgers(first, second)
@@ -80,7 +83,8 @@ class _TwoLedgers:
     second: Ledger
 
     def entered(self, entry: Entry) -> None:
-        self.second.entered(entry)  # the journal, which may put another message into the entry
+        # The store goes first, because it may replace the entry's message.
+        self.second.entered(entry)
         self.first.entered(entry)
 
     def handed(self, entry: Entry) -> None:

@@ -1,6 +1,6 @@
-"""The entries of a stream by offset, of which only the newest need to be held as objects.
+"""A stream's entries, indexed by offset. Only the newest need to be in memory.
 
-What is not held is pages: a `Place` loads the one that somebody reads.
+Older entries are represented by pages, which the `QueueStore` loads when a consumer reads them.
 """
 
 from __future__ import annotations
@@ -20,57 +20,58 @@ if TYPE_CHECKING:
 
 
 class StreamEntry(Entry):
-    """A message at its offset in a stream (`seq` is the offset)."""
+    """A message at an offset in a stream. `seq` is the offset."""
 
     __slots__ = ("time",)
 
     def __init__(self, queue: BaseQueue, message: Message, seq: int, time: int) -> None:
         super().__init__(queue, message, seq)
         self.time = time
-        """Milliseconds since the epoch at which it was published."""
+        """The publish time, in milliseconds since the epoch."""
 
     @property
-    def expires(self) -> int:  # type: ignore[override]  # a stream's entries expire by their age
-        """The time as the log keeps it, in the place of an expiry."""
+    def expires(self) -> int:  # type: ignore[override]  # stream entries expire by age
+        """The publish time, which the log stores in the expiry field."""
         return self.time
 
 
 COMPACT = 1024
-"""Places of entries that are gone are reclaimed when there are so many, and as many as there are
-entries left: amortised O(1), where a deque would make reading by offset O(n)."""
+"""Vacant list slots are compacted once there are this many, and at least as many as live entries.
+Removal is then amortized O(1); a deque would make reading by offset O(n).
+"""
 LOADED = 16
-"""Pages that stay loaded, besides those in which readers stand."""
+"""The number of recently read pages to cache, besides pages that consumers are positioned in."""
 
 
 class Offsets:
-    """Entries from offset `first` up to `next`, without a gap."""
+    """The contiguous entries of a stream, from offset `first` up to but excluding `next`."""
 
     __slots__ = ("_gone", "_held", "_loaded", "_pages", "_place", "_readers", "first", "next")
 
     def __init__(self, place: QueuePlace[Any] | None, readers: Iterable[int] = ()) -> None:
-        """`readers` is a view of the offsets that are read next."""
+        """Create an empty sequence. `readers` is a live view of the consumers' next offsets."""
         self._place = place
         self._readers = readers
         self.first = 0
         self.next = 0
-        """The offset of the entry that comes next."""
+        """The offset that the next appended entry gets."""
         self._pages: list[Page] = []
         self._held: list[StreamEntry | None] = []
-        """The newest ones; the first `_gone` places are empty."""
+        """The newest entries. The first `_vacant` slots are unused."""
         self._gone = 0
         self._loaded: OrderedDict[int, list[StreamEntry]] = OrderedDict()
-        """Pages that somebody read, by their first offset."""
+        """Loaded pages by their first offset, least recently read first."""
 
     def __len__(self) -> int:
         return self.next - self.first
 
     def append(self, entry: StreamEntry) -> None:
-        """Add the entry of offset `next`."""
+        """Append the entry at offset `next`."""
         self._held.append(entry)
         self.next += 1
 
     def at(self, offset: int) -> StreamEntry:
-        """The entry at an offset that is there. Raises as `Place.load`."""
+        """Return the entry at an existing offset. Raises `InternalError` if it cannot be loaded."""
         place = offset - self.next
         if place >= self._gone - len(self._held):
             entry = self._held[place]
@@ -92,7 +93,7 @@ class Offsets:
         return loaded
 
     def unload(self) -> None:
-        """Forget the pages that were read longest ago, unless a reader stands in them."""
+        """Evict the least recently read pages, except those that a consumer is positioned in."""
         readers = sorted(self._readers)
         for first, entries in list(self._loaded.items())[:-LOADED]:
             if bisect_left(readers, first) == bisect_left(readers, first + len(entries)):
@@ -100,11 +101,11 @@ class Offsets:
 
     @property
     def oldest_is_held(self) -> bool:
-        """Whether the oldest entry is held as an object, and not only read from the log."""
+        """Whether the oldest entry is in memory rather than paged out."""
         return not self._pages
 
     def let_go(self) -> StreamEntry:
-        """Remove and return the oldest entry. Raises as `Place.load`."""
+        """Remove and return the oldest entry. Raises `InternalError` if it cannot be loaded."""
         entry = self.at(self.first)
         self.first += 1
         if self._pages:
@@ -121,18 +122,18 @@ class Offsets:
         return entry
 
     def bring_forward(self, position: int, milliseconds: int) -> None:
-        """What the log had before a position was published so much earlier."""
+        """Move the publish times of entries stored before a log position `milliseconds` earlier."""
         self._loaded.clear()
         for entry in self._held:
             if entry is not None and 0 < entry.message.position < position:
                 entry.time -= milliseconds
 
-    # -- what is held
+    # -- Paging
 
     def page_out(self, written: int) -> bool:
-        """Turn the oldest of what is held into pages, where the log has it before `written`.
+        """Page out the oldest in-memory entries that are stored before the log position `written`.
 
-        Whether there may be more of it to do.
+        Returns whether more may remain to be done.
         """
         place, left = self._place, AT_ONCE
         if place is None:
@@ -172,21 +173,21 @@ class Offsets:
         return entries
 
     def adopt(self, pages: list[Page], next_offset: int, held: Sequence[StreamEntry] = ()) -> None:
-        """Take over what was there before, pages and then entries, for an empty stream."""
+        """Fill an empty stream with existing pages, followed by in-memory entries."""
         self._pages = pages
         self._held = list(held)
         self.next = next_offset
         self.first = first_number(pages[0]) if pages else next_offset - len(held)
 
     def pieces(self) -> Iterator[Page | Entry]:
-        """Everything in order, as objects or pages; of the first page some may be gone."""
+        """Yield all pages and in-memory entries in order. The first page may be partly removed."""
         yield from self._pages
         for entry in self._held[self._gone :]:
             assert entry is not None
             yield entry
 
     def clear(self) -> list[StreamEntry]:
-        """Remove all; returns those that were held, the place is told of the others."""
+        """Remove all entries and return the in-memory ones. The store is notified of the rest."""
         if self._pages and self.first > first_number(self._pages[0]):
             assert self._place is not None
             for _ in range(self._pages[0].seqs[-1] - self.first + 1):

@@ -1,7 +1,7 @@
-"""Ready entries first in, first out, of which only the head is held as objects.
+"""A FIFO of ready entries that keeps only its head and tail in memory.
 
-What lies behind it is pages: the numbers of its entries and where their messages are in the log. A
-`Place` loads a page when its turn comes.
+The entries in between are represented by pages, which hold their sequence numbers and the log
+positions of their messages. The `QueueStore` loads a page when it reaches the head.
 """
 
 from __future__ import annotations
@@ -24,54 +24,54 @@ if TYPE_CHECKING:
 
 
 PAGE = 128
-"""Entries in a page, at the most: 16 bytes each, where an entry as an object takes 350."""
+"""Maximum entries per page. A paged entry takes 16 bytes, and an entry object 350."""
 PAGE_BYTES = 256 << 10
-"""Bytes of a page's messages after which it takes no more."""
+"""A page accepts no further entries once its messages total this many bytes."""
 AT_ONCE = 64
-"""Pages that are made in one go."""
+"""Maximum number of pages created per call of `page_out`."""
 PLAIN = {Entry}
-"""The types of entries of which the log knows everything."""
+"""Entry types that can be rebuilt from the log alone."""
 WHOLE = {Message, MarkedMessage}
-"""The types of messages that outlive the process, if they are in the log."""
+"""Message types that survive a restart if they are in the log."""
 HELD = 512
-"""Entries at the head, and as many at the tail, that are held as objects."""
+"""The number of entries kept in memory at the head, and again at the tail."""
 HELD_BYTES = 512 << 10
-"""Bytes of bodies that are held there, about."""
+"""The approximate size of the bodies kept in memory at each end, in bytes."""
 
 
 @dataclass(slots=True, eq=False, repr=False)
 class Page:
-    """Neighbouring entries of one queue, all in one segment of the log. Unchanging."""
+    """Consecutive entries of one queue whose messages are in one log segment. Never modified."""
 
     seqs: Sequence[int]
-    """In ascending order; a range where there are no gaps, which takes no room."""
+    """Sequence numbers in ascending order, stored as a `range` if there are no gaps."""
     positions: array[int]
-    """Where the messages are in the log, in ascending order."""
+    """The log positions of the messages, in ascending order."""
     weight: int
-    """Bytes that the entries take in the log."""
+    """The size of the entries in the log, in bytes."""
     spilled: bool = False
-    """Whether the messages are in the log only to be out of memory."""
+    """Whether the messages are transient, and on disk only to save memory."""
     size: int | None = None
-    """Bytes of the bodies; None: nobody counted them since the last start."""
+    """The total size of the bodies, or None if it has not been computed since the restart."""
 
     @classmethod
     def of(cls, entries: list[Entry]) -> Page:
-        """The page of entries whose messages are in the log."""
+        """Build a page from entries whose messages are already in the log."""
         positions = array("Q", [entry.message.position for entry in entries])
         weight = sum(entry.message.share for entry in entries)
         size = sum([len(entry.message.body) for entry in entries])
         return cls(_numbers(entries), positions, weight, entries[0].message.spilled, size)
 
     def index(self, number: int) -> int:
-        """Where a number is among its own, or would be."""
+        """Return the index that a sequence number has, or would have, in the page."""
         return bisect_left(self.seqs, number)
 
     def part(self, start: int, end: int) -> Page:
-        """Some of its entries, to be loaded alone; it does not know what they take."""
+        """Return a slice of the page for loading. The slice has no size information."""
         return Page(self.seqs[start:end], self.positions[start:end], 0, self.spilled)
 
     def without(self, entry: Entry) -> Page | None:
-        """The page that is left without an entry of its own; None: there was no other."""
+        """Return a copy of the page without one of its entries, or None if it was the only one."""
         if len(self) == 1:
             return None
         at = self.index(entry.seq)
@@ -94,11 +94,11 @@ class Page:
 
 
 Piece: TypeAlias = Page | Entry
-"""What lies behind the head: a page, or an entry of which the log does not know everything."""
+"""An element between head and tail: a page, or an entry that the log alone cannot rebuild."""
 
 
 class PagedFifo(Fifo):
-    """First in, first out: `fresh` is the head, then come the pieces `behind` it, then `tail`."""
+    """A FIFO in three parts: the head (`fresh`), the mostly paged `middle`, and the `tail`."""
 
     __slots__ = ("behind", "paged", "place", "tail")
 
@@ -107,13 +107,13 @@ class PagedFifo(Fifo):
         self.place = place
         self.behind: deque[Piece] = deque()
         self.paged = 0
-        """How many entries those are."""
+        """The number of entries in `middle`."""
         self.tail: deque[Entry] = deque()
 
-    # -- out
+    # -- Dequeueing
 
     def take(self) -> Entry | None:
-        """Remove and return the head, None when there is none. Raises as `Place.load`."""
+        """Remove and return the head, or None. Raises `InternalError` if it cannot be loaded."""
         if self.returned:
             return self.returned.pop(heappop(self.numbers))
         if not self.fresh:
@@ -121,7 +121,7 @@ class PagedFifo(Fifo):
         return self.fresh.popleft() if self.fresh else None
 
     def head(self) -> Entry | None:
-        """The entry that goes out next. Raises as `Place.load`."""
+        """Return the next entry, or None. Raises `InternalError` if it cannot be loaded."""
         if self.returned:
             return self.returned[self.numbers[0]]
         if not self.fresh:
@@ -131,7 +131,7 @@ class PagedFifo(Fifo):
     def _refill(self) -> None:
         if self.behind:
             piece = self.behind[0]
-            # Loaded before anything changes: it may fail, and be tried again.
+            # Load before changing any state, so that a failure can be retried.
             entries = self.place.load(piece) if isinstance(piece, Page) else [piece]
             if isinstance(piece, Page):
                 self.place.unparked(entries)
@@ -142,10 +142,13 @@ class PagedFifo(Fifo):
             self.fresh, self.tail = self.tail, self.fresh
             self.append = self.fresh.append
 
-    # -- what is held
+    # -- Paging
 
     def page_out(self, written: int) -> bool:
-        """Turn what lies behind the head into pages, where the log has it before `written`."""
+        """Page out entries behind the head that are stored before the log position `written`.
+
+        Returns whether more may remain to be done.
+        """
         source = self.fresh if self.append == self.fresh.append else self.tail
         if not _is_too_much(source):
             return False
@@ -162,7 +165,7 @@ class PagedFifo(Fifo):
         return True
 
     def _split(self) -> None:
-        """Keep the head, and let the rest be the tail, which new entries join."""
+        """Keep one page's worth of entries as the head and make the rest the tail."""
         kept: deque[Entry] = deque()
         size = 0
         while self.fresh and len(kept) < PAGE and size < PAGE_BYTES:
@@ -173,7 +176,7 @@ class PagedFifo(Fifo):
         self.append = self.tail.append
 
     def _next_piece(self, written: int) -> Piece | None:
-        """The next piece off the tail; None if what comes there is not in the log yet."""
+        """Remove the next page or entry from the tail, or return None if it is not written yet."""
         tail, place = self.tail, self.place
         page = self._whole_page(written)
         if page is not None:
@@ -184,10 +187,10 @@ class PagedFifo(Fifo):
             entry = tail[0]
             position = entry.message.position
             if position < 0 or position >= written:
-                break  # it will be there with a later commit
+                break  # a later commit will write it
             if not place.can_park(entry):
                 if entries or place.spill(tail):
-                    break  # what was spilled will be there with a later commit
+                    break  # a later commit will write the spilled messages
                 return tail.popleft()
             if not entries:
                 end = place.page_end(position)
@@ -202,7 +205,10 @@ class PagedFifo(Fifo):
         return page
 
     def _whole_page(self, written: int) -> Page | None:
-        """A page of plain entries, as nearly all are: without a look at each."""
+        """Remove a full page of plain entries from the tail, or return None.
+
+        This is the fast path for the common case: it checks the entries in bulk.
+        """
         tail = self.tail
         if len(tail) < PAGE:
             return None
@@ -226,14 +232,14 @@ class PagedFifo(Fifo):
         return page
 
     def adopt(self, priority: int, pieces: list[Piece]) -> None:
-        """Take over what was there before a restart, oldest first; for an empty one."""
+        """Fill an empty FIFO with pages and entries from before a restart, oldest first."""
         self.behind.extend(pieces)
         self.paged = sum(len(piece) if isinstance(piece, Page) else 1 for piece in pieces)
         if pieces:
             self.append = self.tail.append
 
     def pieces(self) -> Iterator[tuple[int, bool, Piece]]:
-        """All there is, loading nothing: its priority, whether it came back, object or page."""
+        """Yield (priority, was requeued, page or entry) for all contents, without loading pages."""
         yield from super().pieces()
         for piece in chain(self.behind, self.tail):
             yield 0, False, piece
@@ -245,11 +251,14 @@ class PagedFifo(Fifo):
         yield from entries_from(self.tail, number)
 
     def _piece_with(self, number: int) -> int:
-        """Which piece has a number, if any has; the one behind it otherwise."""
+        """Return the index of the first element of `middle` that ends at or after a number."""
         return bisect_left(self.behind, number, key=_last_number)
 
     def remove(self, entry: Entry) -> Entry | None:
-        """As `Fifo.remove`. One of a page counts as held in memory from now on."""
+        """Remove and return an entry from any position, or return None if it is gone.
+
+        An entry removed from a page counts as being in memory from then on.
+        """
         found = super().remove(entry)
         if found is not None:
             return found
@@ -273,7 +282,7 @@ class PagedFifo(Fifo):
         return entry if isinstance(piece, Page) else piece
 
     def clear(self) -> list[Entry]:
-        """Remove all. Returns those that were held; the place is told of the pages."""
+        """Remove all entries and return the in-memory ones. The store is notified of the pages."""
         held: list[Entry] = []
         for _, _, piece in self.pieces():
             if isinstance(piece, Page):
@@ -313,12 +322,12 @@ def _last_number(piece: Piece) -> int:
 
 
 def first_number(piece: Piece) -> int:
-    """The lowest number of an entry in it."""
+    """Return the lowest sequence number of a page or entry."""
     return piece.seqs[0] if isinstance(piece, Page) else piece.seq
 
 
 def _numbers(entries: list[Entry]) -> Sequence[int]:
-    """The numbers of entries that follow one another."""
+    """Return the sequence numbers of adjacent entries, as a `range` if there are no gaps."""
     numbers = range(entries[0].seq, entries[-1].seq + 1)
     if len(numbers) == len(entries):
         return numbers
@@ -326,7 +335,7 @@ def _numbers(entries: list[Entry]) -> Sequence[int]:
 
 
 def _is_too_much(entries: deque[Entry]) -> bool:
-    """Whether this is more than is held as objects; its bytes are told by both ends."""
+    """Return whether the entries exceed the in-memory limits, estimating size from both ends."""
     held = len(entries)
     if held < 2:
         return False

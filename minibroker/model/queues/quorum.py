@@ -1,6 +1,6 @@
-"""The quorum queue: it counts how often an entry came back, and gives up on it at a limit.
+"""The quorum queue: delivery counts, the delivery limit, priorities and delayed retry.
 
-There is no cluster here, so nothing is replicated: this is what a client of a quorum queue sees.
+Only the behaviour visible to clients is emulated. There is no cluster, so nothing is replicated.
 Source: RabbitMQ documentation, "Quorum Queues" (poison messages, priorities, delayed retry).
 """
 
@@ -22,25 +22,25 @@ from .entry import Entry, MarkedEntry
 from .ready import TURNS, Levels, Ready, TwoLevels
 
 DEFAULT_PREFETCH = 2000
-"""What no limit means here."""
+"""The prefetch count used for a consumer that requests no limit."""
 DEFAULT_PRIORITY = 4
 TOP_PRIORITY = 31
 
 
 class QuorumEntry(MarkedEntry):
-    """An entry of a quorum queue, which knows its message without the headers of its delivery."""
+    """A quorum queue entry. `published` is its message without the delivery count headers."""
 
     __slots__ = ("acquired", "published", "released")
 
     published: Message
     acquired: int
     released: int
-    """Those of its `deliveries` that were given back as not failed. Not in the log."""
+    """How many of `deliveries` were returned without counting as failed. Not persisted."""
 
     @property
     def failed(self) -> int:
-        """How many of its deliveries failed, as AMQP 1.0 counts them."""
-        return self.deliveries - getattr(self, "released", 0)  # only who came back has it
+        """The number of failed deliveries, as AMQP 1.0 counts them."""
+        return self.deliveries - getattr(self, "released", 0)  # only set on requeued entries
 
 
 class QuorumQueue(Queue):
@@ -55,11 +55,11 @@ class QuorumQueue(Queue):
 
     def _make_ready(self) -> Ready:
         self.delayed: dict[QuorumEntry, Timer] = {}
-        """Returned entries that wait for their retry."""
+        """Requeued entries that await a delayed retry, with their timers."""
         self.annotated = 0
-        """Entries that got a new number because a consumer had added to their messages."""
+        """The number of entries that got a new sequence number because they were annotated."""
         self._shown: tuple[Properties, dict[str, Long], Properties] | None = None
-        """The properties and counts of the last delivery that showed some, and how it did."""
+        """The input properties, counts and result of the last call of `_with_counts`."""
         priorities = self.vhost.profile.quorum_priorities
         if priorities == "strict":
             return Levels(TOP_PRIORITY, DEFAULT_PRIORITY, self._new_fifo, back_first=True)
@@ -67,12 +67,12 @@ class QuorumQueue(Queue):
 
     @property
     def entered(self) -> int:
-        """How many entries came in; one that comes back has a new number, and does not count."""
+        """The number of entries added, excluding those renumbered by a requeue or annotation."""
         return super().entered - self.requeued - self.annotated
 
     @property
     def passed(self) -> int:
-        """How many deliveries were settled at once; what waits for its retry is still here."""
+        """The number of auto-ack deliveries. Entries that await a retry are not among them."""
         return super().passed - len(self.delayed)
 
     def _choose_path(self) -> None:
@@ -81,7 +81,7 @@ class QuorumQueue(Queue):
 
     def _enter(self, message: Message) -> QuorumEntry:
         plain, ready = super()._enter(message), self.ready
-        if self.waiting and type(ready) is TwoLevels and not ready.size:  # it goes out at once
+        if self.waiting and type(ready) is TwoLevels and not ready.size:  # delivered immediately
             ready.turn = (ready.turn + 1) % TURNS
         return self.revive(message, plain.seq, plain.expires)
 
@@ -93,20 +93,20 @@ class QuorumQueue(Queue):
         deliveries: int = 0,
         acquired: int = 0,
     ) -> QuorumEntry:
-        """An entry with its counts: a new one, or one that is loaded from the log."""
+        """Build an entry with its delivery counts, for a new message or one loaded from the log."""
         entry = QuorumEntry(self, message, seq, expires, acquired > 0, deliveries)
         entry.published = message
         entry.acquired = acquired
         return entry
 
     def original(self, entry: Entry) -> Message:
-        """The message without its delivery count, which does not travel on with it."""
+        """Return an entry's message as published, without the delivery count headers."""
         return entry.published if isinstance(entry, QuorumEntry) else entry.message
 
-    # -- out
+    # -- Delivery
 
     def subscribe(self, consumer: Consumer) -> None:
-        """A new consumer; one without a prefetch limit gets one."""
+        """Add a consumer, applying the default prefetch count and priority-based takeover."""
         if not consumer.no_ack and not consumer.prefetch and not consumer.credited:
             consumer.credit = consumer.full = DEFAULT_PREFETCH
         super().subscribe(consumer)
@@ -117,12 +117,12 @@ class QuorumQueue(Queue):
             self.pump()
 
     def deal(self, entry: Entry) -> None:
-        """Hand an entry to the next consumer, with its delivery count once it came back."""
+        """Deliver an entry to the next consumer, adding count headers to a redelivery."""
         self._count_in_headers(entry, show_none=False)
         super().deal(entry)
 
     def get(self) -> Entry | None:
-        """Take the head for `basic.get`, with its delivery count."""
+        """Remove and return the head for `basic.get`, with its delivery count headers."""
         entry = super().get()
         if entry is not None:
             self._count_in_headers(entry, show_none=self.vhost.profile.get_shows_count_0)
@@ -138,14 +138,16 @@ class QuorumQueue(Queue):
             if not deliveries and not show_none:
                 return
         counts = {"x-delivery-count": Long(deliveries)}
-        if not profile.nack_counts_delivery:  # then the two numbers differ
+        if not profile.nack_counts_delivery:  # the two counts can then differ
             counts["x-acquired-count"] = Long(entry.acquired)
         shown = {name: count for name, count in counts.items() if count or show_none}
         if shown:
             entry.message = self._with_counts(entry.published, shown)
 
     def _rejections(self, letter: Message) -> int:
-        """How often quorum queues have rejected a message. No delivery limit looks at that."""
+        """Count how often a dead letter was rejected in quorum queues. Delivery limits
+        ignore this.
+        """
         queues = self.vhost.queues
         return sum(
             death.count
@@ -154,7 +156,7 @@ class QuorumQueue(Queue):
         )
 
     def _with_counts(self, message: Message, counts: dict[str, Long]) -> Message:
-        """The message with these headers. Of many that are alike the properties are made once."""
+        """Return the message with count headers, reusing the properties for similar messages."""
         last, properties = self._shown, message.properties
         if last is not None and last[0] is properties and last[1] == counts:
             return Message(message.exchange, message.routing_key, last[2], message.body)
@@ -162,14 +164,14 @@ class QuorumQueue(Queue):
         self._shown = properties, counts, with_counts.properties
         return with_counts
 
-    # -- back
+    # -- Requeueing
 
     def requeue(self, entries: list[Entry], cause: str) -> None:
-        """Return entries, one delivery older; those over the delivery limit are given up.
+        """Requeue entries with updated counts, and dead-letter those over the delivery limit.
 
-        With a delivery limit they go out before all that did not come back; without one, only if
-        the consumer was lost, and behind all others otherwise (RabbitMQ 3.10, observed). What no
-        application has seen is as old as before.
+        With a delivery limit, requeued entries go ahead of all never-delivered ones. Without one,
+        they do so only if the consumer was lost, and go to the tail otherwise (observed on RabbitMQ
+        3.10). Entries that never reached the application go to the front and keep their counts.
         """
         seen = cause != "unseen"
         counts = seen and (cause != "nack" or self.vhost.profile.nack_counts_delivery)
@@ -179,7 +181,7 @@ class QuorumQueue(Queue):
         given_up: list[Entry] = []
         for entry in entries:
             assert isinstance(entry, QuorumEntry)
-            self.seq += 1  # they stand in the order in which they came back
+            self.seq += 1  # entries are redelivered in the order they were requeued
             older = self.revive(
                 entry.published,
                 self.seq,
@@ -203,9 +205,9 @@ class QuorumQueue(Queue):
             self.drop(entry, "delivery_limit")
 
     def annotate(self, entry: Entry, message: Message) -> Entry:
-        """The entry in place of one that a consumer is about to give back with another message.
+        """Replace an unacked entry with one that carries an annotated message, and return it.
 
-        For the log it is a new one, as what is written there does not change.
+        The replacement is stored as a new entry, because log records are immutable.
         """
         assert isinstance(entry, QuorumEntry)
         watcher, alarm, place = self.vhost.watcher, self.vhost.broker.alarm, self.place
@@ -226,7 +228,7 @@ class QuorumQueue(Queue):
         return new
 
     def _delay_of(self, entry: Entry, cause: str) -> int:
-        """Milliseconds that a returned entry waits (delayed retry, RabbitMQ 4.3)."""
+        """Return a requeued entry's retry delay in milliseconds (delayed retry, RabbitMQ 4.3)."""
         settings = self.settings
         shortest, longest = settings.delayed_retry_min, settings.delayed_retry_max
         waits = settings.delayed_retry_type in {"all", "returned" if cause == "nack" else "failed"}
@@ -236,7 +238,7 @@ class QuorumQueue(Queue):
         return min(delay, shortest if longest is None else longest, MAX_EXPIRY)
 
     def hold(self, entry: QuorumEntry, due: int) -> None:
-        """Let a returned entry wait for its retry until a time (milliseconds since the epoch)."""
+        """Hold a requeued entry back until `due`, in milliseconds since the epoch."""
 
         def release(_now: int) -> None:
             del self.delayed[entry]
@@ -247,11 +249,11 @@ class QuorumQueue(Queue):
 
     @property
     def timed(self) -> bool:
-        """Whether an entry may expire, or waits for its retry."""
+        """Whether any entry may expire or awaits a delayed retry."""
         return self.expiring or bool(self.delayed)
 
     def bring_forward(self, position: int, milliseconds: int) -> None:
-        """Make what the log had before a position expire earlier, and its retries, too."""
+        """Move the expiry and retry times of entries stored before a log position earlier."""
         super().bring_forward(position, milliseconds)
         for entry, timer in self.delayed.items():
             entry.bring_forward(position, milliseconds)
@@ -259,7 +261,7 @@ class QuorumQueue(Queue):
                 timer.set(timer.when - milliseconds)
 
     def withdraw(self, entry: Entry) -> Entry | None:
-        """Take out an entry that is ready or waits for its retry; None if it is neither."""
+        """Remove and return a ready or delayed entry, or return None if it is neither."""
         timer = self.delayed.pop(entry, None) if isinstance(entry, QuorumEntry) else None
         if timer is None:
             return super().withdraw(entry)
@@ -268,7 +270,7 @@ class QuorumQueue(Queue):
         return entry
 
     def purge(self) -> int:
-        """Remove what is ready or waits for its retry."""
+        """Remove all ready and delayed entries, and return their number."""
         held = len(self.delayed)
         for entry, timer in self.delayed.items():
             timer.clear()
@@ -279,15 +281,16 @@ class QuorumQueue(Queue):
 
 
 def count_consumers(queue: BaseQueue, handed_out: Iterable[Entry]) -> int:
-    """How many hold or may get something, as RabbitMQ's quorum queues count (observed).
+    """Return a quorum queue's consumer count as RabbitMQ reports it (observed).
 
-    `handed_out` is what is unacked anywhere in the virtual host. Cancelled consumers count while
-    they hold something, and so does each `basic.get`; those that stand by for the single active
-    consumer do not.
+    A cancelled consumer counts while it has unacked deliveries, and so does each unacked
+    `basic.get`. Standbys for the single active consumer do not count. `unacked` is the unacked
+    entries of the whole virtual host.
     """
     active = [consumer for consumer in queue.consumers.all if consumer.active]
     holders: set[object] = {(consumer.channel, consumer.tag) for consumer in active}
-    if queue.unacked != sum(each.full - each.credit for each in active):  # others hold some
+    # Some deliveries belong to `get` or to consumers that are no longer active.
+    if queue.unacked != sum(each.full - each.credit for each in active):
         for entry in handed_out:
             if entry.queue is queue:
                 consumer = entry.consumer

@@ -1,8 +1,8 @@
-"""The ready entries of one queue, in the order in which they go out.
+"""Containers for a queue's ready entries, in delivery order.
 
-`Fifo` for most queues, `Levels` for those with priorities, `TwoLevels` for quorum queues. Adding
-and taking are O(1) for `Fifo` and O(log levels) for `Levels`, putting one back is O(log of those
-that came back).
+Most queues use `Fifo`, priority queues use `PriorityLevels`, and quorum queues with two priorities
+use `TwoPriorityLevels`. Appending and taking are O(1) for `Fifo` and O(log levels) for
+`PriorityLevels`. Requeueing is O(log requeued entries).
 """
 
 from __future__ import annotations
@@ -24,26 +24,28 @@ if TYPE_CHECKING:
 NewFifo: TypeAlias = "Callable[[], Fifo]"
 
 RETURNED_FIRST = -1000
-"""The rank of what came back and goes out before every priority."""
+"""The rank of requeued entries that are delivered ahead of all priorities."""
 _number = attrgetter("seq")
 
 
 class Run(NamedTuple):
-    """Ready entries that go out in the order of their numbers."""
+    """A group of ready entries that are delivered in sequence number order."""
 
     rank: int
-    """The lower goes out first, whatever the numbers. That of what never left is odd."""
+    """Runs with lower ranks are delivered first. Runs of never-delivered entries have odd ranks."""
     pieces_from: Callable[[int], Iterator[Piece]]
-    """What there is from a number on, loading nothing; of the first page some may be before it."""
+    """Yields the pages and entries from a sequence number on, without loading pages. The first page
+    may also contain lower numbers.
+    """
 
 
 class Fifo:
-    """First in, first out.
+    """A first-in, first-out container of ready entries.
 
-    Entries leave only at the head, so every entry that comes back belongs before all that never
-    left: those are in `returned`, by sequence number, and a heap has the numbers: Python's garbage
-    collector looks at neither numbers nor places in a dict, as it would at pairs in a heap.
-    `append` is the deque's own method, which saves a Python call on the way in.
+    Entries are delivered only from the head, so a requeued entry always belongs ahead of all
+    never-delivered ones. Requeued entries are kept in a dict by sequence number, with a heap of the
+    numbers. A heap of pairs would add objects for Python's garbage collector to scan. `append` is
+    the deque's bound method, which saves a Python call per publish.
     """
 
     __slots__ = ("append", "fresh", "numbers", "returned")
@@ -57,33 +59,33 @@ class Fifo:
         self.append = self.fresh.append
 
     def take(self) -> Entry | None:
-        """Remove and return the head, None when there is none."""
+        """Remove and return the head, or return None if there is none."""
         if self.returned:
             return self.returned.pop(heappop(self.numbers))
         return self.fresh.popleft() if self.fresh else None
 
     def head(self) -> Entry | None:
-        """The entry that goes out next."""
+        """Return the next entry without removing it, or None if there is none."""
         if self.returned:
             return self.returned[self.numbers[0]]
         return self.fresh[0] if self.fresh else None
 
     def put_back(self, entry: Entry) -> None:
-        """Return an entry that had been taken to its original place."""
+        """Put a delivered entry back at its original position."""
         self.returned[entry.seq] = entry
         heappush(self.numbers, entry.seq)
 
     @property
     def count_returned(self) -> int:
-        """How many of the entries had been taken before."""
+        """The number of requeued entries."""
         return len(self.returned)
 
     def came_back(self) -> list[Entry]:
-        """The entries that were put back, in order."""
+        """Return the requeued entries, in order."""
         return [self.returned[number] for number in sorted(self.numbers)]
 
     def clear(self) -> list[Entry]:
-        """Remove and return all, in order."""
+        """Remove and return all entries, in order."""
         entries = list(self)
         self.fresh.clear()
         self.returned.clear()
@@ -91,25 +93,22 @@ class Fifo:
         return entries
 
     def page_out(self, written: int) -> bool:
-        """Hold only the head, where something else can keep the rest: here nothing can.
-
-        Whether there is more of it to do.
-        """
+        """Return False: an in-memory FIFO has nothing to page out to."""
         return False
 
     def level_of(self, priority: int | None) -> int:
-        """The priority that stands for all that go out together with one of this priority."""
+        """Return the level for a message priority. A FIFO has only level 0."""
         return 0
 
     def pieces(self) -> Iterator[tuple[int, bool, Piece]]:
-        """All there is, loading nothing: its priority, whether it came back, object or page."""
+        """Yield (priority, was requeued, page or entry) for all contents, without loading pages."""
         for entry in self.came_back():
             yield 0, True, entry
         for entry in self.fresh:
             yield 0, False, entry
 
     def runs(self) -> Iterator[Run]:
-        """What there is, to be looked at from any number on."""
+        """Yield the requeued run and the never-delivered run, for browsing."""
         yield Run(0, self._came_back_from)
         yield Run(1, self._new_from)
 
@@ -119,7 +118,7 @@ class Fifo:
             for each in _in_order(numbers):
                 yield self.returned[each]
             return
-        numbers.sort()  # which is a heap, too; nothing to do if nothing went out since
+        numbers.sort()  # a sorted list is a valid heap, and cheap to sort again
         for at in range(bisect_left(numbers, number), len(numbers)):
             yield self.returned[numbers[at]]
 
@@ -127,7 +126,7 @@ class Fifo:
         yield from entries_from(self.fresh, number)
 
     def remove(self, entry: Entry) -> Entry | None:
-        """Take out and return what has the number of an entry, wherever it is; None: nothing."""
+        """Remove and return the entry with the same sequence number, or None if it is gone."""
         number, numbers = entry.seq, self.numbers
         found = self.returned.pop(number, None)
         if found is None:
@@ -140,9 +139,9 @@ class Fifo:
         return found
 
     def adopt(self, priority: int, pieces: list[Piece]) -> None:
-        """Take over what was there before, oldest first, of one such priority; for an empty one.
+        """Fill an empty FIFO with existing entries, oldest first.
 
-        Only a `PagedFifo` takes pages.
+        Only `PagedFifo` accepts pages.
         """
         self.fresh.extend(cast("list[Entry]", pieces))
 
@@ -163,11 +162,11 @@ class Fifo:
 
 
 class Levels:
-    """By priority, highest first, and first in, first out within one priority.
+    """Ready entries ordered by priority, highest first, and FIFO within a priority.
 
-    A missing priority counts as `default`, one above `top` as `top` (RabbitMQ documentation,
-    "Priority Queue Support"). With `back_first` whatever came back goes out before all that did
-    not, as of quorum queues since RabbitMQ 4.0.
+    A missing priority counts as `default`, and a priority above `max_priority` as `max_priority`
+    (RabbitMQ documentation, "Priority Queue Support"). With `requeued_first`, requeued entries go
+    ahead of all levels, as in quorum queues since RabbitMQ 4.0.
     """
 
     __slots__ = ("default", "levels", "new_fifo", "returned", "size", "top")
@@ -183,7 +182,7 @@ class Levels:
         self.returned = Fifo() if back_first else None
 
     def level_of(self, priority: int | None) -> int:
-        """The level of a priority."""
+        """Return the level for a message priority."""
         return self.default if priority is None else min(priority, self.top)
 
     def _level(self, entry: Entry) -> Fifo:
@@ -196,17 +195,17 @@ class Levels:
         return level
 
     def _next(self) -> int:
-        """The key of the level that is next, if nothing has come back."""
+        """Return the key of the level to serve next, ignoring the separate requeued entries."""
         key: int = self.levels.peekitem(0)[0]
         return key
 
     def append(self, entry: Entry) -> None:
-        """Add a new entry behind those of its priority."""
+        """Append a new entry to its priority level."""
         self._level(entry).append(entry)
         self.size += 1
 
     def take(self) -> Entry | None:
-        """Remove and return the head, None when there is none."""
+        """Remove and return the head, or return None if there is none."""
         if not self.size:
             return None
         if self.returned:
@@ -220,46 +219,48 @@ class Levels:
         return entry
 
     def head(self) -> Entry | None:
-        """The entry that goes out next."""
+        """Return the next entry without removing it, or None if there is none."""
         if not self.size:
             return None
         level: Fifo = self.returned or self.levels[self._next()]
         return level.head()
 
     def put_back(self, entry: Entry) -> None:
-        """Return an entry that had been taken to its original place in its priority, or first."""
+        """Put a delivered entry back at its original position, or ahead of all levels."""
         (self._level(entry) if self.returned is None else self.returned).put_back(entry)
         self.size += 1
 
     def _all(self) -> list[tuple[int, Fifo]]:
-        """All levels with their priorities, what came back first."""
+        """Return (priority, FIFO) pairs in delivery order, with any separate requeued
+        FIFO first.
+        """
         levels = [(-key, level) for key, level in self.levels.items()]
         return [(0, self.returned), *levels] if self.returned else levels
 
     @property
     def count_returned(self) -> int:
-        """How many of the entries had been taken before."""
+        """The number of requeued entries."""
         return sum(level.count_returned for _, level in self._all())
 
     def clear(self) -> list[Entry]:
-        """Remove and return all, in order."""
+        """Remove and return all entries, in order."""
         entries = [entry for _, level in self._all() for entry in level.clear()]
         self.levels.clear()
         self.size = 0
         return entries
 
     def page_out(self, written: int) -> bool:
-        """As each level does."""
-        return any([level.page_out(written) for level in self.levels.values()])  # noqa: C419 -- each
+        """Page out part of each level. Returns whether more remains to be done."""
+        return any([level.page_out(written) for level in self.levels.values()])  # noqa: C419 -- all run
 
     def pieces(self) -> Iterator[tuple[int, bool, Piece]]:
-        """All there is, loading nothing: its priority, whether it came back, object or page."""
+        """Yield (priority, was requeued, page or entry) for all contents, without loading pages."""
         for priority, level in self._all():
             for _, came_back, piece in level.pieces():
                 yield priority, came_back, piece
 
     def runs(self) -> Iterator[Run]:
-        """The runs of all levels, in the order in which they go out."""
+        """Yield the runs of all levels, in delivery order."""
         if self.returned is not None:
             yield Run(RETURNED_FIRST, next(self.returned.runs()).pieces_from)
         for key, level in self.levels.items():
@@ -267,7 +268,11 @@ class Levels:
                 yield Run(2 * key + rank, pieces_from)
 
     def remove(self, entry: Entry) -> Entry | None:
-        """As `Fifo.remove`. A log of another profile may have put it into any level."""
+        """Remove and return the entry with the same sequence number, or None if it is gone.
+
+        All levels are searched, because a log written under another profile may have put the entry
+        in any of them.
+        """
         for priority, level in self._all():
             found = level.remove(entry)
             if found is not None:
@@ -278,7 +283,7 @@ class Levels:
         return None
 
     def adopt(self, priority: int, pieces: list[Piece]) -> None:
-        """Take over what was there before a restart on one level."""
+        """Fill one level with pages and entries from before a restart."""
         level = self._at(priority)
         before = len(level)
         level.adopt(priority, pieces)
@@ -299,16 +304,16 @@ class Levels:
 
 
 HIGH = 5
-"""From this priority on a message of a quorum queue is a high one (RabbitMQ 4.0 to 4.2)."""
+"""The lowest priority that counts as high in a quorum queue (RabbitMQ 4.0 to 4.2)."""
 TURNS = 3
-"""Two high ones, then a normal one."""
+"""The length of the delivery cycle: two high-priority entries, then one normal entry."""
 
 
 class TwoLevels(Levels):
-    """High and normal entries; whatever came back goes out before both.
+    """Ready entries with a high and a normal priority. Requeued entries go ahead of both.
 
-    Each third turn is for the older of the two heads, the others are for the high one (RabbitMQ's
-    `rabbit_fifo_q`). Turns pass also while only one level has entries.
+    Every third delivery takes the older of the two heads, and the other two take the high-priority
+    head (RabbitMQ's `rabbit_fifo_q`). The cycle also advances while only one level has entries.
     """
 
     __slots__ = ("turn",)
@@ -318,7 +323,7 @@ class TwoLevels(Levels):
         self.turn = 0
 
     def level_of(self, priority: int | None) -> int:
-        """`HIGH`, or 0 for a normal one."""
+        """Return `HIGH_PRIORITY` for a high priority, and 0 otherwise."""
         return HIGH if (priority or 0) >= HIGH else 0
 
     def _next(self) -> int:
@@ -328,37 +333,41 @@ class TwoLevels(Levels):
         return -HIGH if high and normal and high.seq < normal.seq else 0
 
     def take(self) -> Entry | None:
-        """Remove and return the head, None when there is none."""
+        """Remove and return the head, or return None if there is none."""
         came_back = bool(self.returned)
-        entry = super().take()  # first, for it may fail
+        entry = super().take()  # may raise, so advance the cycle only afterwards
         if entry is not None and not came_back:
             self.turn = (self.turn + 1) % TURNS
         return entry
 
     def clear(self) -> list[Entry]:
-        """Remove and return all."""
+        """Remove and return all entries, and reset the cycle."""
         self.turn = 0
         return super().clear()
 
 
 Ready: TypeAlias = Fifo | Levels
-"""What a queue keeps its ready entries in."""
+"""The container type for a queue's ready entries."""
 
 
 def entries_from(entries: deque[Entry], number: int) -> Iterator[Entry]:
-    """Those from a number on. A deque finds the half a million behind 8,000 blocks quickly."""
+    """Yield the entries from a sequence number on.
+
+    Indexing a deque is fast enough: reaching entry 500,000 skips only 8,000 blocks.
+    """
     for at in range(_place_of(entries, number), len(entries)):
         yield entries[at]
 
 
 def _place_of(entries: deque[Entry], number: int) -> int:
-    """Where a number is, or would be: looked for near where it is if none is missing before it.
+    """Return the index that a sequence number has, or would have, in a deque.
 
-    A look at the middle of a long deque costs 0.1 ms, so there should be few.
+    The search starts at the index that the number would have without gaps. Each access to the
+    middle of a long deque costs 0.1 ms, so there should be few.
     """
     if not entries or number <= entries[0].seq:
         return 0
-    high = low = min(len(entries), number - entries[0].seq)  # no two have the same number
+    high = low = min(len(entries), number - entries[0].seq)  # sequence numbers are unique
     step = 1
     while low and entries[low - 1].seq >= number:
         high, low, step = low - 1, max(low - 1 - step, 0), 2 * step
@@ -366,7 +375,7 @@ def _place_of(entries: deque[Entry], number: int) -> int:
 
 
 def _in_order(heap: list[int]) -> Iterator[int]:
-    """The numbers of a heap, lowest first: O(log of how many were asked for) each."""
+    """Yield a heap's numbers in ascending order, at O(log k) for the k-th."""
     next_ones = [(heap[0], 0)]
     while next_ones:
         number, at = heappop(next_ones)
@@ -376,7 +385,7 @@ def _in_order(heap: list[int]) -> Iterator[int]:
 
 
 def remove_from(entries: deque[Entry], number: int) -> Entry | None:
-    """Take out and return the entry of a number; None if there is none."""
+    """Remove and return the entry with a sequence number, or return None if there is none."""
     at = _place_of(entries, number)
     if at >= len(entries) or entries[at].seq != number:
         return None

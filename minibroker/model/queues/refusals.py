@@ -1,7 +1,7 @@
-"""What a kind of queue refuses: mostly what a classic queue does, and the others do not.
+"""Checks for operations that some queue types do not support.
 
-Source: RabbitMQ's `rabbit_quorum_queue` and `rabbit_stream_queue`; RabbitMQ documentation,
-"Quorum Queues" and "Streams and Super Streams".
+Source: RabbitMQ's `rabbit_quorum_queue` and `rabbit_stream_queue`; RabbitMQ documentation, "Quorum
+Queues" and "Streams and Super Streams".
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from .consumers import Consumer
 
 
 def check_consumer(consumer: Consumer) -> None:
-    """Refuse a consumer that its queue could not serve."""
+    """Raise an `AMQPError` if the queue cannot accept this consumer."""
     queue = consumer.queue
     if queue.kind == "classic" and (
         queue.consumers.exclusive
@@ -33,7 +33,7 @@ def check_consumer(consumer: Consumer) -> None:
 
 
 def check_get(queue: BaseQueue) -> None:
-    """Refuse `basic.get` where a queue has only consumers."""
+    """Reject `basic.get` on a stream, or on a quorum queue with a single active consumer."""
     if queue.kind == "stream":
         raise NotImplementedByBroker(
             f"basic.get not supported by stream queues {queue.declaration}"
@@ -47,7 +47,7 @@ def check_get(queue: BaseQueue) -> None:
 
 
 def check_purge(queue: BaseQueue) -> None:
-    """Refuse `queue.purge` where retention alone removes entries."""
+    """Reject `queue.purge` on a stream, where only retention removes entries."""
     if queue.kind == "stream":
         raise NotImplementedByBroker(
             f"queue.purge not supported by stream queues {queue.declaration}"
@@ -55,9 +55,9 @@ def check_purge(queue: BaseQueue) -> None:
 
 
 def check_reject(queue: BaseQueue) -> None:
-    """Refuse `basic.nack` and `basic.reject` of a stream's entry, up to RabbitMQ 3.10.
+    """Reject `basic.nack` and `basic.reject` on a stream, up to RabbitMQ 3.10.
 
-    Later versions take them for an ack, as nothing can go back to a stream.
+    Later versions treat them as an ack, because a stream cannot requeue.
     """
     if queue.kind == "stream" and not queue.vhost.profile.stream_rejects:
         error = NotImplementedByBroker(
@@ -67,9 +67,9 @@ def check_reject(queue: BaseQueue) -> None:
 
 
 def check_delete(queue: BaseQueue, if_unused: bool, if_empty: bool) -> None:
-    """Refuse the conditions of `queue.delete` that quorum queues do not know.
+    """Reject `if_unused` and `if_empty` when deleting a quorum queue.
 
-    Streams do not know them either, but pass them over.
+    Streams do not support the flags either, but ignore them.
     """
     if queue.kind != "quorum":
         return

@@ -1,7 +1,7 @@
-"""The stream: entries stay when they are read, and every consumer reads from its own offset.
+"""The stream queue type: entries remain after reading, and each consumer has its own offset.
 
-Source: RabbitMQ documentation, "Streams and Super Streams": reading needs a prefetch limit and
-acks, acks only return credit, retention works from the head.
+Consumers need a prefetch limit and manual acks, and an ack only returns credit. Retention removes
+the oldest entries. Source: RabbitMQ documentation, "Streams and Super Streams".
 """
 
 from __future__ import annotations
@@ -35,17 +35,14 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True, eq=False)
 class PublishBatch:
-    """A context around messages that are published together: a stream keeps them as one chunk.
-
-    It nests.
-    """
+    """A reentrant context manager that groups published messages into one stream chunk."""
 
     _count: int = 0
     _depth: int = 0
 
     @property
     def turn(self) -> int:
-        """The number of the current batch; 0 outside of any, where each message is by itself."""
+        """The number of the current batch, or 0 outside a batch, where each message is a chunk."""
         return self._count if self._depth else 0
 
     def __enter__(self) -> None:
@@ -58,7 +55,7 @@ class PublishBatch:
 
 
 class Stream(BaseQueue):
-    """A stream. Entries are counted from offset 0."""
+    """A stream queue. Offsets start at 0."""
 
     __slots__ = (
         "aging",
@@ -83,39 +80,39 @@ class Stream(BaseQueue):
         place: QueuePlace[Any] | None = None,
     ) -> None:
         self.size = 0
-        """Bytes of the bodies."""
+        """The total size of the retained bodies, in bytes."""
         self.chunk = self.turn = 0
-        """The first offset of what came together last, and in which turn that was."""
+        """The first offset of the last chunk, and the publish batch that created it."""
         self.positions: dict[Consumer, int] = {}
         """The offset that each consumer reads next."""
         self.offsets = Offsets(place, self.positions.values())
         self.shown: tuple[Message, Message] | None = None
-        """The message that was read last, and the same with its offset."""
+        """The last message delivered, and its copy with the offset header."""
         self.later: DeferredWork | None = None
-        """When the log is read again that could not be."""
+        """Deferred work, pending after a read error or a full batch."""
         self.aging: Timer | None = None
-        """When the oldest entry is over `x-max-age`, or has to go for another reason."""
+        """The timer that removes the oldest entry once it exceeds a retention limit."""
         super().__init__(declaration, settings, vhost, owner, place)
         self.retained: Ledger | None = self.ledger
-        self.ledger = None  # acks settle nothing here: retention alone tells the ledger
+        self.ledger = None  # acks remove nothing, so only retention notifies the listener
 
     @property
     def message_count(self) -> int:
-        """How many entries the stream holds."""
+        """The number of entries that the stream retains."""
         return len(self.offsets)
 
     @property
     def entered(self) -> int:
-        """How many entries were ever appended."""
+        """The number of entries ever appended."""
         return self.offsets.next
 
     @property
     def passed(self) -> int:
-        """Always 0: readers of a stream have to ack."""
+        """Always 0, because stream consumers cannot use auto-ack."""
         return 0
 
     def push(self, message: Message) -> bool:
-        """Append a message, and let go of the oldest ones over the retention limits."""
+        """Append a message, apply the retention limits and dispatch to the consumers."""
         entry = StreamEntry(self, message, self.offsets.next, self.vhost.now())
         if self.retained is not None:
             self.retained.entered(entry)
@@ -128,22 +125,22 @@ class Stream(BaseQueue):
         self.pump()
         return True
 
-    # -- reading
+    # -- Consuming
 
     def subscribe(self, consumer: Consumer) -> None:
-        """A new reader, which says where to begin."""
+        """Add a consumer at the offset given by its `x-stream-offset`."""
         self.positions[consumer] = self._offset(consumer)
         super().subscribe(consumer)
 
     def lose(self, consumer: Consumer) -> None:
-        """A reader leaves."""
+        """Remove a consumer and its offset."""
         self.positions.pop(consumer, None)
         if not self.positions:
             self.offsets.unload()
         super().lose(consumer)
 
     def _offset(self, consumer: Consumer) -> int:
-        """The offset that `x-stream-offset` means; without one a reader gets what comes next."""
+        """Resolve a consumer's `x-stream-offset` to an offset. The default is "next"."""
         spec = consumer.settings.stream_offset
         if spec is None or spec == "next":
             return self.offsets.next
@@ -165,7 +162,7 @@ class Stream(BaseQueue):
         )
 
     def pump(self, resumed: Consumer | None = None) -> None:
-        """Give every reader with credit what it has not read yet."""
+        """Deliver unread entries to every consumer that has credit."""
         if resumed is not None:
             self.consumers.admit((resumed,))
         left = self.vhost.most
@@ -189,13 +186,13 @@ class Stream(BaseQueue):
             self._postpone(error)
 
     def _postpone(self, error: InternalError | None = None) -> None:
-        """The log cannot be read, or others are served first: go on soon."""
+        """Schedule the remaining work, after a full batch or a read `error`."""
         if self.later is None:
             self.later = DeferredWork(self.vhost, self._go_on)
         self.later.set(error)
 
     def _go_on(self, now: int) -> None:
-        """Read again. Raises InternalError, once, while that fails."""
+        """Retry retention and dispatch. Raises `InternalError` the first time reading fails."""
         self._retain(now)
         self.pump()
         if self.later is not None and self.later.is_set:
@@ -204,37 +201,40 @@ class Stream(BaseQueue):
             self.later = None
 
     def _deal_to(self, consumer: Consumer, stored: Entry) -> None:
-        # `deal` serves the first in turn; reading has no turns, so this one goes first. Usually it
-        # is there, or was served just now and is the last.
+        # `deliver` serves the first waiting consumer, so move this one to the front. Usually it is
+        # already there, or is last because it was just served.
         waiting = self.waiting
         if waiting[-1] is consumer:
             waiting.rotate()
         elif waiting[0] is not consumer:
             waiting.remove(consumer)
             waiting.appendleft(consumer)
-        if self.shown is None or self.shown[0] is not stored.message:  # the same for all readers
+        if self.shown is None or self.shown[0] is not stored.message:  # shared by all consumers
             offset = Long(stored.seq)
             self.shown = stored.message, stored.message.with_headers({STREAM_OFFSET: offset})
         self.deal(Entry(self, self.shown[1], stored.seq))
 
     def requeue(self, entries: list[Entry], cause: str) -> None:
-        """Nothing left the stream, so nothing comes back; the credit is returned already."""
+        """Only dispatch: the entries never left the stream, and the credit is already returned."""
         self.pump()
 
     def drop(self, entry: Entry, reason: str) -> None:
-        """Rejecting an entry of a stream is acking it: it stays for the other readers."""
+        """Do nothing: rejecting a stream entry acks it, and it remains for other consumers."""
 
-    # -- retention
+    # -- Retention
 
     def _retain(self, now: int, most: int | None = None) -> None:
-        """Let go of what is over the limits, so many at the most: the rest is due at once."""
+        """Remove up to `max_entries` entries that exceed the limits, and schedule the remainder."""
         try:
             self._let_go_of_oldest(now, most or self.vhost.most)
         except InternalError as error:
             self._postpone(error)
 
     def _retain_some(self, now: int) -> None:
-        """As `_retain`, where a timer is sure to go on: a backlog is not held as a whole."""
+        """Apply retention to a bounded batch, so that a backlog is never loaded all at once.
+
+        Use this only where a timer is certain to process the remainder.
+        """
         self._retain(now, min(AT_ONCE, self.vhost.most))
 
     def _let_go_of_oldest(self, now: int, most: int) -> None:
@@ -255,7 +255,7 @@ class Stream(BaseQueue):
             self.aging.clear()
 
     def _let_go(self) -> None:
-        # Who counts what is in memory has heard that the others are not.
+        # Paged entries no longer count as memory, so only the store is notified of them.
         told = self.retained if self.offsets.oldest_is_held else self.place
         entry = self.offsets.let_go()
         self.size -= len(entry.message.body)
@@ -263,7 +263,7 @@ class Stream(BaseQueue):
             told.left(entry)
 
     def purge(self) -> int:
-        """Remove all entries; offsets go on from where they were."""
+        """Remove all entries and return their number. Offsets are not reset."""
         count = self.message_count
         held = self.offsets.clear()
         self.size = 0
@@ -276,33 +276,35 @@ class Stream(BaseQueue):
         self._retain(self.vhost.now())
         return count
 
-    # -- what is held, and what was there before a restart
+    # -- Paging and recovery
 
     def page_out(self, written: int) -> bool:
-        """Hold only the newest entries; all before the position `written` can be read."""
+        """Page out old entries stored before the log position `written`; return if more remain."""
         return self.offsets.page_out(written)
 
     @property
     def timed(self) -> bool:
-        """Whether there is an entry: each says when it was published."""
+        """Whether the stream has entries, all of which carry a publish time."""
         return self.message_count > 0
 
     def bring_forward(self, position: int, milliseconds: int) -> None:
-        """Make the entries before a position older, and apply the retention."""
+        """Make the entries stored before a log position `milliseconds` older, and
+        apply retention.
+        """
         self.offsets.bring_forward(position, milliseconds)
         self._retain(self.vhost.now())
 
     def revive(self, message: Message, seq: int, time: int | None) -> StreamEntry:
-        """An entry that was not held as an object for a while, or comes from before a restart."""
+        """Rebuild an entry that was paged out or stored before a restart."""
         return StreamEntry(self, message, seq, time or 0)
 
     def restore(
         self, pages: list[Page], next_offset: int, size: int, held: Sequence[StreamEntry] = ()
     ) -> None:
-        """Take over what was there before, for an empty stream.
+        """Fill an empty stream with existing entries.
 
-        `pages` are of before a restart, `held` is what follows them; `size` are the bytes of all
-        bodies.
+        `pages` come from before a restart, and `in_memory` follows them. `size` is the total size
+        of all bodies, in bytes.
         """
         self.offsets.adopt(pages, next_offset, held)
         self.chunk = self.offsets.next - 1
@@ -310,7 +312,7 @@ class Stream(BaseQueue):
         self._retain_some(self.vhost.now())
 
     def reconfigure(self, settings: QueueSettings) -> None:
-        """A policy changed the retention."""
+        """Apply new retention settings after a policy change."""
         self.settings = settings
         self._retain(self.vhost.now())
 
