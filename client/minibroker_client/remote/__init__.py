@@ -1,8 +1,9 @@
-"""Queues that lie in another system, behind the broker's own channels, exchanges and bindings.
+"""Queues stored in a backend such as Redis or SQS, with AMQP semantics on top.
 
-A `Driver` moves bytes to and from the system under leases; everything that AMQP means (routing,
-prefetch, dead-lettering, confirms, errors) is done here once, by the broker's model with remote
-queues in it. `docs/howto-transport.md` makes a driver.
+A `Driver` only stores messages in the backend and leases them to consumers. Routing, prefetch,
+dead-lettering, confirms and errors are implemented once for all backends, by running the broker's
+model in the client process with remote queues. `docs/howto-transport.md` shows how to write a
+driver.
 """
 
 from __future__ import annotations

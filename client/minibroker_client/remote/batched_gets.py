@@ -1,4 +1,4 @@
-"""Several `get`s that are asked for at once: the system gets one question for those of a queue."""
+"""Batching of concurrent `basic.get` calls into one backend request per queue."""
 
 from __future__ import annotations
 
@@ -16,9 +16,10 @@ if TYPE_CHECKING:
 
 
 class BatchedGets:
-    """The `get`s of one call, by their queues, with what is leased for the later ones.
+    """A batch of `get` calls, with the messages leased in advance for the later calls.
 
-    While it is entered, each `get` of the connection is the next one of them.
+    Used as a context manager. Inside the `with` block, each `get` on the connection is served from
+    this batch.
     """
 
     def __init__(self, connection: RemoteConnection, queues: Iterable[str]) -> None:
@@ -31,23 +32,24 @@ class BatchedGets:
         self._connection.getting = self
 
     def __exit__(self, *_: object) -> None:
-        """Give back what nobody took."""
+        """Requeue the leased messages that no `get` has taken."""
         connection = self._connection
         connection.getting = None
         left = [entry for entries in self._leased.values() for entry in entries]
-        if left:  # a channel was closed meanwhile
+        if left:  # a channel was closed during the batch
             connection.return_later(left)
-            with suppress(AMQPError):  # it is lost: they come back when their lease ends
+            # connection lost: they are redelivered when their leases expire
+            with suppress(AMQPError):
                 connection.flush()
 
     def take(self, queue: RemoteQueue) -> RemoteEntry | None:
-        """A leased message for one of them, None when there is none."""
+        """Return the next leased message of `queue`, or `None` if the queue is empty."""
         leased = self._leased.setdefault(queue, deque())
         if not leased and queue not in self._empty:
             leased += self._connection.take(queue, max(self._left[queue.name], 1))
             if not leased:
                 self._empty.add(queue)
-            else:  # one question to the system tells how many are behind each of them
+            else:  # one size request gives the remaining count for every leased message
                 behind = queue.count_behind(leased[-1])
                 for place, entry in enumerate(reversed(leased)):
                     entry.behind = behind + place

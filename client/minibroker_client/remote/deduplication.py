@@ -1,8 +1,9 @@
-"""The ids by which systems drop a message that its publisher sends twice.
+"""Deduplication IDs, for backends that drop a message that a publisher sends twice.
 
-They remember an id for some minutes, even if the message was consumed meanwhile. One that comes
-back to its queue, dead-lettered or published again by its consumer, would be lost. So only a
-message that has not been in a queue is sent by its `message_id`.
+These backends store an ID for several minutes, even after the message was consumed. A message that
+re-enters its queue (dead-lettered, or republished by its consumer) would therefore be lost. For
+that reason `message_id` is used as the deduplication ID only for a message that has not been in a
+queue before.
 """
 
 from __future__ import annotations
@@ -17,14 +18,14 @@ from minibroker.model.message import Message
 from .driver import Leased
 
 MOST = 100_000
-"""Message ids that are remembered: those that were leased last."""
-# One for all connections: a program may consume on one and publish on another.
+"""Maximum number of cached message IDs. The least recently leased IDs are evicted first."""
+# Shared by all connections: a program may consume on one and publish on another.
 _leased: OrderedDict[str, None] = OrderedDict()
 _lock = threading.RLock()
 
 
 def note_leased(leases: Iterable[Leased]) -> None:
-    """Remember the ids of leased messages: publishing one of them again is no duplicate."""
+    """Cache the IDs of leased messages, so that republishing one does not count as a duplicate."""
     names = [name for each in leases if (name := each.message.properties.message_id)]
     with _lock:
         for name in names:
@@ -35,7 +36,7 @@ def note_leased(leases: Iterable[Leased]) -> None:
 
 
 def name_of(message: Message) -> str:
-    """The id to send a message by: its own, or a new one if it has been in a queue."""
+    """Return the message's `message_id`, or a random ID if it has none or was in a queue before."""
     name = message.properties.message_id
     if not name or "x-death" in message.headers or name in _leased:
         return secrets.token_hex(16)

@@ -1,8 +1,8 @@
-"""What a system has to do so that queues can lie in it.
+"""The interface that a backend driver implements.
 
-A driver belongs to one connection. Its methods block; `renew`, `ack` and `nack` may come from
-another thread than the others, also while `lease` waits. Times are milliseconds where they are
-integers and seconds where they are floats; `expires` is milliseconds since the epoch.
+Each connection has its own driver. All methods block. `renew`, `ack` and `nack` may be called from
+a different thread than the other methods, even while `lease` is waiting. Integer times are
+milliseconds and float times are seconds; `expires` is in milliseconds since the epoch.
 """
 
 from __future__ import annotations
@@ -17,239 +17,381 @@ MIB = 1 << 20
 
 
 class DriverError(Exception):
-    """The system cannot be reached, or does not do what it must: the connection is lost.
+    """The backend is unreachable or has failed, so the connection counts as lost.
 
-    What a driver raises of its library's errors. The text is shown to the user.
+    Drivers convert their library's errors to this exception. Its message is shown to the user.
     """
 
 
 @dataclass(frozen=True, slots=True)
 class Features:
-    """What the system does by itself, or the driver honestly for it; what is False is refused."""
+    """The features and limits of a backend.
+
+    A feature counts as supported if the backend has it natively or the driver emulates it
+    faithfully. The client rejects a declaration that needs a feature it cannot provide.
+
+    Args:
+        priority: The backend delivers messages with a higher priority first (`x-max-priority`). If
+            false, the client uses one backend queue per priority level.
+        highest_priority: The highest `x-max-priority` that the backend accepts.
+        strict_order: A requeued message keeps its position in the queue.
+        delivery_count: The backend counts the deliveries of each message.
+        fenced: An `ack` for an expired lease is detected and cannot settle another consumer's
+            lease.
+        wake_up: `lease` blocks until a message arrives. If false, the client polls.
+        max_message_size: The largest message body, in bytes.
+        longest_wait: The longest `wait` to pass to `lease`, in seconds.
+        batch: The preferred number of messages per `put`, `ack` or `nack` call.
+        refresh: How long the client may cache the topology, in seconds. Use 0 if `put` reports the
+            topology version.
+    """
 
     priority: bool = False
-    """`x-max-priority`: higher first; without it there is a queue for each level (`levels`)."""
+    """Whether the backend supports priorities. If not, the client uses one queue per level."""
     highest_priority: int = 255
-    """The highest `x-max-priority`."""
+    """The highest supported `x-max-priority`."""
     strict_order: bool = False
-    """A message that is requeued comes again before all that are behind it."""
+    """Whether a requeued message is redelivered before all messages that were behind it."""
     delivery_count: bool = True
-    """It knows how often a message was handed out."""
+    """Whether the backend counts the deliveries of each message."""
     fenced: bool = True
-    """A late `ack` is told so, and does not settle another's lease."""
+    """Whether a late `ack` is detected, so that it cannot settle another consumer's lease."""
     wake_up: bool = False
-    """`lease` sleeps until something comes; without it, it looks again and again."""
+    """Whether `lease` blocks until a message arrives. If not, the client polls."""
     max_message_size: int = 128 * MIB
-    """Bytes of body that it takes."""
+    """The largest message body, in bytes."""
     longest_wait: float = 1.0
-    """Seconds that `lease` is asked to wait at most: after that others' declarations are read."""
+    """The longest `wait` passed to `lease`, in seconds. Topology is refreshed between calls."""
     batch: int = 100
-    """How many messages one call of `put`, `ack` or `nack` takes at best."""
+    """The preferred number of messages per `put`, `ack` or `nack` call."""
     refresh: float = 0.0
-    """Seconds for which what is declared is believed to be as it was read; 0: `put` tells."""
+    """How long the topology is cached, in seconds. 0 means that `put` reports changes."""
 
 
 class QueueInfo(NamedTuple):
-    """A queue as it was declared."""
+    """The name and arguments of a declared queue.
+
+    Args:
+        name: The queue name.
+        arguments: The queue arguments.
+    """
 
     name: str
     arguments: Mapping[str, Any]
-    """`x-max-priority` and so on, checked."""
+    """The validated queue arguments, such as `x-max-priority`."""
 
 
 class Outgoing(NamedTuple):
-    """A message on its way into one queue."""
+    """A message to be stored in one queue.
+
+    Args:
+        queue: The name of the target queue.
+        message: The message.
+        expires: The expiry time in milliseconds since the epoch, or `None` for no expiry.
+        delay: Milliseconds to wait before the message may be leased.
+    """
 
     queue: str
     message: Message
     expires: int | None = None
-    """When it expires."""
+    """The expiry time, in milliseconds since the epoch."""
     delay: int = 0
-    """For how many milliseconds nobody may lease it."""
+    """Milliseconds to wait before the message may be leased."""
 
 
 class Leased(NamedTuple):
-    """A message that this connection has until `ack`, `nack`, or the end of its lease."""
+    """A message that this connection holds until `ack`, `nack` or the expiry of the lease.
+
+    Args:
+        queue: The name of the queue that the message is in.
+        token: A driver-specific value that identifies this lease.
+        message: The message.
+        deliveries: The number of earlier deliveries.
+        expires: The `Outgoing.expires` value that the message was stored with.
+        due: The earliest delivery time, if the backend cannot delay the message itself.
+        left: The number of ready messages behind this one, if known.
+    """
 
     queue: str
     token: Any
-    """What the driver settles it by: a new one with each lease."""
+    """The value that the driver settles the message by. Each lease has a new token."""
     message: Message
     deliveries: int = 0
-    """How often it was handed out before."""
+    """The number of earlier deliveries."""
     expires: int | None = None
-    """When it expires, as it was put."""
+    """The expiry time that the message was stored with, in milliseconds since the epoch."""
     due: int | None = None
-    """Nobody may have it before, where the system itself does not see to that."""
+    """The earliest delivery time in milliseconds since the epoch, if the client must enforce it."""
     left: int | None = None
-    """How many could be leased after it, where the system says so without another question."""
+    """The number of ready messages behind this one, if the backend reports it at no extra cost."""
 
 
 class Refused(NamedTuple):
-    """A message of a batch that the system did not take."""
+    """A message in a `put` batch that the backend rejected.
+
+    Args:
+        place: The index of the message in the batch.
+        reason: The error message to show to the user.
+        full: The rejection is temporary, because the backend is out of space.
+    """
 
     place: int
-    """Its number in the batch, from 0."""
+    """The zero-based index of the message in the batch."""
     reason: str
     full: bool = False
-    """Whether there is only no room now: a message that is dead-lettered stays where it is then."""
+    """Whether the backend is temporarily full. A dead letter then stays in its source queue."""
 
 
 @dataclass(slots=True)
 class Put:
-    """The answer to `put`."""
+    """The result of `Driver.put`.
+
+    Args:
+        version: The current topology version, if the backend returned it with the write.
+        refused: The messages that the backend rejected.
+    """
 
     version: object = None
-    """That of what is declared, see `Facts.version`; None where that costs another call."""
+    """The current `TopologyStore.version`, or `None` if reading it would cost another call."""
     refused: list[Refused] = field(default_factory=list)
-    """The others are there for good."""
+    """The rejected messages. All other messages of the batch are stored."""
 
 
 class Facts(Protocol):
-    """What is declared, as texts by key that all clients of the system see."""
+    """Storage for exchanges, queues and bindings, shared by all clients of a backend.
+
+    Each declaration is one topology entry: a string key with a string value.
+    """
 
     def version(self) -> object:
-        """Another value after each change of the facts; None where that cannot be told."""
+        """Return a value that changes whenever an entry is added or removed.
+
+        Returns:
+            The version, or `None` if the backend has none. The client then reloads all entries on
+            each refresh.
+        """
         ...
 
     def load(self) -> dict[str, str]:
-        """All facts."""
+        """Read all topology entries.
+
+        Returns:
+            The values by key.
+        """
         ...
 
     def add(self, key: str, value: str) -> str:
-        """Add a fact unless there is one of that key; the value that is there then.
+        """Add a topology entry unless its key already exists.
 
-        Keys are up to a few hundred characters, values a little longer.
+        Args:
+            key: The key, up to a few hundred characters.
+            value: The value, which can be slightly longer than the key.
+
+        Returns:
+            The stored value: `value` for a new entry, otherwise the existing value.
         """
         ...
 
     def remove(self, keys: Sequence[str]) -> None:
-        """Remove facts; those that are not there are passed over."""
+        """Remove topology entries.
+
+        Args:
+            keys: The keys to remove. Unknown keys are ignored.
+        """
         ...
 
 
 @runtime_checkable
 class Counted(Facts, Protocol):
-    """Facts whose version goes up by one with each `remove` and new fact."""
+    """A topology store whose version advances by one step with each new entry or `remove` call."""
 
     def next_version(self, version: object) -> object:
-        """The version after the `remove` or new fact that came last, if nobody else has written."""
+        """Return the version after this client's last change, if no other client has written."""
         ...
 
 
 class Driver(Protocol):
-    """One connection to a system. Each method raises `DriverError` when it is lost."""
+    """One connection to a backend. Its methods raise `DriverError` when the connection is lost."""
 
     features: Features
 
     @property
     def lease_seconds(self) -> float:
-        """How long a lease lasts unless it is renewed."""
+        """The duration of a lease that is not renewed, in seconds."""
         ...
 
     @property
     def facts(self) -> Facts:
-        """What is declared there."""
+        """The store for this backend's exchanges, queues and bindings."""
         ...
 
-    # -- queues
+    # -- Queues
 
     def know(self, queue: QueueInfo) -> None:
-        """A queue is there, or comes: called before it is used. Asks the system for nothing."""
+        """Record a queue's arguments locally, without calling the backend.
+
+        The client calls this before it uses or declares a queue, including queues that other
+        clients have declared.
+
+        Args:
+            queue: The queue's name and arguments.
+        """
         ...
 
     def declare(self, queue: QueueInfo) -> None:
-        """Make what the queue needs in the system, unless it is there."""
+        """Create the backend resources for a queue, unless they exist.
+
+        Args:
+            queue: The queue's name and arguments.
+        """
         ...
 
     def delete(self, queue: str) -> None:
-        """Delete it with its messages, if it is there."""
+        """Delete a queue and its messages, if the queue exists.
+
+        Args:
+            queue: The queue name.
+        """
         ...
 
     def size(self, queue: str) -> int:
-        """How many messages could be leased now, as far as the system knows."""
+        """Count the messages that could be leased now.
+
+        Args:
+            queue: The queue name.
+
+        Returns:
+            The number of ready messages. It may be an estimate.
+        """
         ...
 
     def purge(self, queue: str) -> int:
-        """Delete those, and return how many that were."""
+        """Delete the ready messages of a queue.
+
+        Args:
+            queue: The queue name.
+
+        Returns:
+            The number of deleted messages.
+        """
         ...
 
-    # -- messages
+    # -- Messages
 
     def put(self, batch: Sequence[Outgoing]) -> Put:
-        """Add messages to queues, in order; they are safe where the system keeps things safe."""
+        """Store messages in their queues, in order.
+
+        When this returns, the accepted messages are as durable as the backend can make them.
+
+        Args:
+            batch: The messages to store.
+
+        Returns:
+            The rejected messages and, if available, the topology version.
+        """
         ...
 
     def lease(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:
-        """Take up to so many messages of each queue, waiting up to `wait` seconds for the first.
+        """Lease ready messages.
 
-        Receiving and leasing is one step of the system. It may return early with nothing.
+        Receiving a message and leasing it must be one atomic operation in the backend.
+
+        Args:
+            wanted: Pairs of a queue name and the maximum number of messages to lease from that
+                queue.
+            wait: Maximum time to wait for the first message, in seconds.
+
+        Returns:
+            The leased messages. The method may return an empty list before `wait` has passed.
         """
         ...
 
     def ack(self, leases: Sequence[Leased]) -> list[Leased]:
-        """Delete messages for good; returns those whose lease was lost, which stay."""
+        """Delete leased messages permanently.
+
+        Args:
+            leases: The leases to settle.
+
+        Returns:
+            The leases that were already lost. Their messages are not deleted.
+        """
         ...
 
     def nack(self, leases: Sequence[Leased], delay: int = 0) -> None:
-        """Give messages back at once, or so many milliseconds later; lost ones are passed over."""
+        """Requeue leased messages.
+
+        Args:
+            leases: The leases to release. Lost leases are ignored.
+            delay: Milliseconds to wait before the messages may be leased again.
+        """
         ...
 
     def renew(self, leases: Sequence[Leased]) -> list[Leased]:
-        """Begin `lease_seconds` anew; returns those whose lease was lost."""
+        """Extend leases to `lease_seconds` from now.
+
+        Args:
+            leases: The leases to extend.
+
+        Returns:
+            The leases that were already lost.
+        """
         ...
 
     def close(self) -> None:
-        """End it. Raises nothing."""
+        """Close the connection to the backend. Must not raise."""
         ...
 
 
 @runtime_checkable
 class AckWriter(Protocol):
-    """What a driver may have besides, to save the wait for an answer."""
+    """Optional driver interface: acks that do not wait for the backend's reply."""
 
     def write_ack(self, leases: Sequence[Leased]) -> list[Leased]:
-        """As `ack`, but it may return once the operating system has it: it is done even when this
-        process ends. Returns what is known by now to have been lost, of earlier ones, too.
+        """Send an ack without waiting for the reply.
+
+        May return as soon as the operating system has the request, so that the ack takes effect
+        even if this process exits. Returns the leases known to be lost so far, including leases
+        from earlier calls.
         """
         ...
 
 
 @runtime_checkable
 class Interruptible(Protocol):
-    """What a driver has besides whose `lease` waits in the system."""
+    """Optional interface for drivers whose `lease` blocks in the backend."""
 
     def interrupt(self) -> Sequence[Leased] | None:
-        """Let what waits for messages end, so that it takes nothing that is given back after this.
+        """Stop waiting for messages, so that a pending `lease` cannot take messages requeued later.
 
-        A `lease` in another thread, or below this signal handler, returns soon, with what came.
-        What came for no `lease` is returned here: it goes back with what else does.
+        A `lease` call in another thread, or one interrupted by the calling signal handler, returns
+        soon with the messages it has received. Returns the messages that arrived while no `lease`
+        call was waiting; the caller requeues them with its other messages.
         """
         ...
 
 
 @runtime_checkable
 class Abandoning(Protocol):
-    """What a driver has besides that can find its leases in the system."""
+    """Optional interface for drivers that can find their own leases in the backend."""
 
     def abandon(self) -> None:
-        """Give back what the last `lease` took: Ctrl-C came before its answer. `close` follows."""
+        """Requeue the messages of a `lease` call that Ctrl-C interrupted, before `close`."""
         ...
 
 
 @runtime_checkable
 class Forgetting(Protocol):
-    """What a driver has besides that remembers something of each queue."""
+    """Optional interface for drivers that keep per-queue state."""
 
     def forget(self, queue: str) -> None:
-        """Another client has deleted a queue that was known. Raises nothing."""
+        """Drop the state of a registered queue that another client has deleted. Must not raise."""
         ...
 
 
 @runtime_checkable
 class Placing(Protocol):
-    """What a driver has besides where a queue's arguments decide where it lies."""
+    """Optional interface for drivers where a queue's arguments determine its storage location."""
 
     def place_of(self, queue: str) -> str:
-        """Where `put` puts into a queue, as that is known. Asks the system for nothing."""
+        """Return where `put` stores the queue's messages, without calling the backend."""
         ...

@@ -1,9 +1,9 @@
-"""Expiry in queues that nobody consumes from, such as the steps of a retry ladder.
+"""Message expiry in queues without consumers, such as the delay queues of a retry ladder.
 
-A message's time to live is looked at when it is leased for a consumer. Where a queue has
-`x-message-ttl` and a dead-letter exchange, and no consumer here, connections that consume elsewhere
-look at its head now and then instead: they lease it, dead-letter what has expired, and give the
-rest back at once.
+A message's TTL is normally checked when the message is leased for a consumer. A queue that has
+`x-message-ttl` and a dead-letter exchange may have no consumer on this connection. Connections that
+consume from other queues therefore sweep its head periodically: they lease the first messages,
+dead-letter the expired ones, and requeue the rest immediately.
 """
 
 from __future__ import annotations
@@ -15,11 +15,16 @@ from .remote_queue import RemoteQueue
 
 AT_ONCE = 50
 SHORTEST, LONGEST = 0.05, 15.0
-"""Seconds between two looks at one queue: a quarter of its time to live, but between these."""
+"""Bounds, in seconds, for the interval between sweeps of a queue (by default a quarter
+of its TTL).
+"""
 
 
 def sweep(queues: Iterable[RemoteQueue]) -> float:
-    """Look at the queues that are due; the seconds until one is due again, at most `LONGEST`."""
+    """Sweep the queues that are due, and return the seconds until the next sweep.
+
+    The result is at most `MAX_SWEEP_INTERVAL`.
+    """
     now = time.monotonic()
     soonest = now + LONGEST
     for queue in list(queues):
@@ -31,7 +36,7 @@ def sweep(queues: Iterable[RemoteQueue]) -> float:
 
 
 def _expire_head(queue: RemoteQueue) -> float:
-    """Dead-letter what has expired at the head; the seconds until the next look."""
+    """Dead-letter the expired messages at the head, and return the seconds until the next sweep."""
     most = 1
     while True:
         entries = queue.remote.take(queue, most)
@@ -41,10 +46,10 @@ def _expire_head(queue: RemoteQueue) -> float:
             queue.remote.flush()
         if left or len(entries) < most:
             break
-        # More at once, but not at first: what is taken and given back counts as delivered.
+        # Start small and double: each message that is leased and requeued counts as delivered.
         most = min(most * 2, AT_ONCE)
     pause = (queue.settings.message_ttl or 0) / 4000
     first = min((entry.expires for entry in left if entry.expires is not None), default=None)
-    if first is not None:  # not before the head expires
+    if first is not None:  # wait until the head message expires
         pause = (first - queue.vhost.now()) / 1000
     return min(max(pause, SHORTEST), LONGEST)

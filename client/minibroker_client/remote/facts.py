@@ -1,7 +1,7 @@
-"""What is declared, as facts that a system keeps: a key, which says what it is about, and a value.
+"""Encoding of exchanges, queues and bindings as the topology entries that a backend stores.
 
-An exchange is `e` and its name, a queue `q` and its name, a binding `b` and all that it is. Keys
-are JSON, so that any name can be told from any other.
+An entry is a key and a value. The key is a JSON array, so that names cannot be confused: `e` and
+the name for an exchange, `q` and the name for a queue, `b` and all of its fields for a binding.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from ..serialization import typed_json
 
 
 class BindingFact(NamedTuple):
-    """A binding, by names."""
+    """A binding whose source and destination are given by name."""
 
     source: str
     to_exchange: bool
@@ -29,18 +29,18 @@ class BindingFact(NamedTuple):
 
 
 def key_of(kind: str, name: str) -> str:
-    """The key of an exchange (`e`) or queue (`q`)."""
+    """Return the topology key of an exchange (`kind` is `e`) or a queue (`q`)."""
     return json.dumps([kind, name], ensure_ascii=False, separators=(",", ":"))
 
 
 def binding_key(fact: BindingFact) -> str:
-    """The key of a binding: the same for what AMQP takes for the same."""
+    """Return the topology key of a binding. Bindings that are equal in AMQP get the same key."""
     return typed_json.encode(["b", *fact[:4], _ordered(fact.arguments)])
 
 
 @lru_cache(maxsize=4096)
 def read_key(key: str) -> tuple[str, str] | BindingFact:
-    """What a key is about: kind and name, or a binding. `ValueError` for another one."""
+    """Parse a topology key into `(kind, name)` or a binding. Raises `ValueError` for other keys."""
     found = typed_json.decode(key)
     if isinstance(found, list) and len(found) == 6 and found[0] == "b":
         return BindingFact(*found[1:])
@@ -50,7 +50,11 @@ def read_key(key: str) -> tuple[str, str] | BindingFact:
 
 
 def names_in(key: str) -> set[Hashable]:
-    """The names that a key is about; of a binding also its two ends with its routing key."""
+    """Return the names that a topology key refers to.
+
+    For a binding, these are the source, the destination, and the tuple `(source, destination,
+    routing_key)`.
+    """
     what = read_key(key)
     if isinstance(what, BindingFact):
         return {what.source, what.destination, (what.source, what.destination, what.routing_key)}
@@ -58,14 +62,14 @@ def names_in(key: str) -> set[Hashable]:
 
 
 def describe_exchange(exchange: Exchange | ExchangeDeclaration) -> str:
-    """The value of an exchange."""
+    """Encode an exchange as the value of its topology entry."""
     flags = {"durable": exchange.durable, "auto_delete": exchange.auto_delete,
              "internal": exchange.internal}  # fmt: skip
     return _described({"type": exchange.type}, flags, exchange.arguments)
 
 
 def describe_queue(declaration: QueueDeclaration, owner: str) -> str:
-    """The value of a queue; `owner` says whose exclusive queue it is."""
+    """Encode a queue as the value of its topology entry. `owner` is stored if it is exclusive."""
     flags = {"durable": declaration.durable, "auto_delete": declaration.auto_delete,
              "exclusive": declaration.exclusive}  # fmt: skip
     said = {"owner": owner} if declaration.exclusive else {}
@@ -73,21 +77,21 @@ def describe_queue(declaration: QueueDeclaration, owner: str) -> str:
 
 
 def read_exchange(name: str, value: str) -> ExchangeDeclaration:
-    """The exchange that a value describes."""
+    """Decode an exchange declaration from the value of its topology entry."""
     said = typed_json.decode(value)
     flags = {flag: said.get(flag, False) for flag in ("durable", "auto_delete", "internal")}
     return ExchangeDeclaration(name, said["type"], **flags, arguments=said.get("arguments", {}))
 
 
 def read_queue(name: str, value: str, vhost: str) -> QueueDeclaration:
-    """The queue that a value describes."""
+    """Decode a queue declaration from the value of its topology entry."""
     said = typed_json.decode(value)
     flags = {flag: said.get(flag, False) for flag in ("durable", "exclusive", "auto_delete")}
     return QueueDeclaration(name, **flags, arguments=said.get("arguments", {}), vhost=vhost)
 
 
 def _described(said: dict[str, Any], flags: dict[str, bool], arguments: Mapping[str, Any]) -> str:
-    # Short, for systems that keep little; and in one order, as values are compared.
+    # Compact, as some backends limit the size, and canonical, as values are compared as strings.
     said |= {flag: True for flag, value in flags.items() if value}
     if arguments:
         said["arguments"] = _ordered(arguments)
@@ -95,7 +99,7 @@ def _described(said: dict[str, Any], flags: dict[str, bool], arguments: Mapping[
 
 
 def _ordered(value: Any) -> Any:
-    """The same with all tables in it, however deep, in the order of their names."""
+    """Return a copy of `value` in which all tables, at any depth, are sorted by key."""
     if isinstance(value, Mapping):
         return {name: _ordered(each) for name, each in sorted(value.items())}
     if isinstance(value, list | tuple):
@@ -104,10 +108,10 @@ def _ordered(value: Any) -> Any:
 
 
 class LocalFacts:
-    """Facts that no system keeps: for users who may send and receive, and declare nothing.
+    """An in-memory topology store, for users that may send and receive but not create resources.
 
-    All connections of the process to one place share them. Another process has to declare the same.
-    Thread-safe.
+    All connections from this process to the same endpoint share one instance. Other processes must
+    make the same declarations themselves. Thread-safe.
     """
 
     _places: ClassVar[dict[Hashable, LocalFacts]] = {}
@@ -119,25 +123,25 @@ class LocalFacts:
 
     @classmethod
     def of(cls, place: Hashable) -> LocalFacts:
-        """The facts of a place."""
+        """Return the shared store for an endpoint, creating it on first use."""
         with cls._lock:
             return cls._places.setdefault(place, cls())
 
     def version(self) -> object:
-        """The number of changes."""
+        """Return the number of changes so far."""
         return self._version
 
     def next_version(self, version: Any) -> object:
-        """One more."""
+        """Return the version after one more change."""
         return version + 1
 
     def load(self) -> dict[str, str]:
-        """All facts."""
+        """Return all topology entries."""
         with self._lock:
             return dict(self._facts)
 
     def add(self, key: str, value: str) -> str:
-        """Add a fact unless there is one; the value that is there."""
+        """Add an entry unless its key exists, and return the stored value."""
         with self._lock:
             if key not in self._facts:
                 self._facts[key] = value
@@ -145,7 +149,7 @@ class LocalFacts:
             return self._facts[key]
 
     def remove(self, keys: Sequence[str]) -> None:
-        """Remove facts."""
+        """Remove the entries with the given keys."""
         with self._lock:
             for key in keys:
                 self._facts.pop(key, None)

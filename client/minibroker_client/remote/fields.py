@@ -1,8 +1,9 @@
-"""A message as texts by name, for systems that have named fields or headers: and back.
+"""Conversion between messages and string fields, for backends with named fields or headers.
 
-The names are those of AMQP's properties, with `exchange`, `routing_key` and, where the system does
-not keep it, `expires`; `headers` is one JSON object. What is absent has no field. So that other
-programs can read and write them, nothing is packed and no field is needed.
+The fields are named after the AMQP properties. There are also `exchange`, `routing_key` and, if the
+backend does not store the expiry time itself, `expires`. `headers` is one JSON object. An unset
+property has no field. All values are plain strings and every field is optional, so that other
+programs can read and write these messages.
 """
 
 from __future__ import annotations
@@ -26,15 +27,22 @@ TEXTS = (
     "content_type", "content_encoding", "correlation_id", "reply_to", "expiration", "message_id",
     "type", "user_id", "app_id",
 )  # fmt: skip
-"""Properties that are fields of text."""
+"""The names of the string properties."""
 NUMBERS = ("delivery_mode", "priority")
-"""Properties that are fields with a number."""
+"""The names of the integer properties."""
 UNREADABLE = (ValueError, TypeError, ArithmeticError, LookupError, RecursionError, AttributeError)
-"""What reading a value may raise that another program wrote, such as JSON with types."""
+"""The exceptions that parsing a value from another program, such as typed JSON, can raise."""
 
 
 def texts_of(message: Message) -> dict[str, str]:
-    """The fields of a message, but not its body."""
+    """Convert a message's exchange, routing key and properties to string fields.
+
+    Args:
+        message: The message. Its body is not included in the result.
+
+    Returns:
+        The field values by name.
+    """
     fields: dict[str, str] = {}
     if message.exchange:
         fields["exchange"] = message.exchange
@@ -52,7 +60,7 @@ def texts_of(message: Message) -> dict[str, str]:
 
 
 def fields_of(outgoing: Outgoing, due: int | None = None) -> dict[str, str]:
-    """`texts_of` its message, with when it expires and, if given, when it is due."""
+    """Return the message's string fields, with its expiry time and the optional `due` time."""
     fields = texts_of(outgoing.message)
     if outgoing.expires is not None:
         fields["expires"] = str(outgoing.expires)
@@ -62,14 +70,23 @@ def fields_of(outgoing: Outgoing, due: int | None = None) -> dict[str, str]:
 
 
 def seconds_of(timestamp: Any) -> int:
-    """A timestamp as a number: since the epoch."""
+    """Convert a `datetime` or numeric timestamp to whole seconds since the epoch."""
     return int(timestamp.timestamp() if isinstance(timestamp, datetime) else timestamp)
 
 
 def message_of(fields: Mapping[str, str], body: bytes, queue: str) -> Message:
-    """The message of such fields; `queue` is where it was found.
+    """Build a message from string fields and a body.
 
-    What another program wrote there and is not readable is left out, with a warning.
+    A field that cannot be parsed, for example one written by another program, is skipped and a
+    warning is logged.
+
+    Args:
+        fields: The fields, as returned by `message_to_fields`.
+        body: The message body.
+        queue: The queue that the message was read from. It is the default routing key.
+
+    Returns:
+        The message.
     """
     values: dict[str, Any] = {name: fields[name] for name in TEXTS if name in fields}
     for name in (*NUMBERS, "timestamp", "headers"):
@@ -113,15 +130,25 @@ READ: dict[str, Any] = {
     "timestamp": _timestamp,
     "headers": _headers,
 }
-"""What makes a value of what was written, for those that are no texts."""
+"""The parser for each property that is not a string."""
 
 
 def number_in(text: str | None) -> int | None:
-    """The time or count that a text is; None for any other one."""
+    """Parse a non-negative integer such as a time or count. Returns `None` for any other input."""
     return int(text) if text is not None and text.isdecimal() and len(text) < 20 else None
 
 
 def foreign(body: bytes, queue: str, content_type: str | None, **values: Any) -> Message:
-    """A message that another program put into a queue."""
+    """Build a message from raw data that another program has put into a queue.
+
+    Args:
+        body: The message body.
+        queue: The queue name, which becomes the routing key.
+        content_type: The MIME type of the body, if known.
+        **values: Further AMQP properties.
+
+    Returns:
+        A message that appears to have been published to the default exchange.
+    """
     properties = Properties(content_type=content_type, **values)
     return Message("", queue, properties, body)

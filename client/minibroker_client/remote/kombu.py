@@ -1,12 +1,13 @@
-"""Kombu's messages and bindings, as Kombu's virtual transports write and read them.
+"""Messages and bindings in the format of Kombu's virtual transports.
 
-A message is one JSON text, the envelope, with `body` (base64), `content-type`, `content-encoding`,
-`headers` and `properties`. Among the properties are `delivery_info` (exchange and routing key),
-`delivery_tag`, which is new for each copy, and ours that begin with `x-minibroker-`.
+A message is one JSON document, the envelope, with `body` (base64), `content-type`,
+`content-encoding`, `headers` and `properties`. The properties include `delivery_info` (exchange and
+routing key), `delivery_tag` (unique for each copy), and this client's own properties, which start
+with `x-minibroker-`.
 
-Kombu's table of an exchange has a row for each binding: routing key, a regular expression for topic
-exchanges, and the queue. Source: kombu 5.7, `kombu.transport.virtual`, `base` and `exchange`, by
-running it.
+Kombu's binding table for an exchange has one row per binding: the routing key, a regular expression
+for topic exchanges, and the queue. Source: observed behaviour of kombu 5.7,
+`kombu.transport.virtual.base` and `kombu.transport.virtual.exchange`.
 """
 
 from __future__ import annotations
@@ -30,12 +31,16 @@ logger = logging.getLogger(__name__)
 EXPIRES = "x-minibroker-expires"
 DUE = "x-minibroker-due"
 STANDING = {"amq.direct": "direct", "amq.topic": "topic", "amq.fanout": "fanout"}
-"""The exchanges that are there without a fact: one of each type that Kombu has, too."""
+"""The exchanges that exist without a topology entry, one for each type that Kombu supports."""
 WILD = {"*": r"[^\.]+", "#": r".*?"}
 
 
 def is_asked_for(options: Mapping[str, Any]) -> bool:
-    """Whether `envelope="kombu"` is among the transport options; ValueError for another value."""
+    """Return whether the transport options contain `envelope="kombu"`.
+
+    Raises:
+        ValueError: `envelope` has any other value.
+    """
     asked = options.get("envelope")
     if asked not in {None, "kombu"}:
         raise ValueError(f"envelope is 'kombu' or left out, not {asked!r}")
@@ -43,7 +48,7 @@ def is_asked_for(options: Mapping[str, Any]) -> bool:
 
 
 def envelope_of(message: Message, expires: int | None = None, due: int | None = None) -> str:
-    """The envelope of a message; each call makes another one, to be put into one queue."""
+    """Encode a message as a Kombu envelope for one queue, with a new delivery tag."""
     found = message.properties
     properties: dict[str, Any] = {
         name: value
@@ -72,9 +77,10 @@ def envelope_of(message: Message, expires: int | None = None, due: int | None = 
 
 
 def envelope_in(text: str | bytes, queue: str, token: Any = None, count: int = 0) -> Leased | None:
-    """What an envelope says that was leased, `count` times before; None for any other text.
+    """Decode a leased Kombu envelope, or return `None` if `text` is not an envelope.
 
-    A property that is not readable is left out, with a warning.
+    `count` is the number of earlier deliveries. A property that cannot be parsed is skipped and a
+    warning is logged.
     """
     found = _object(text)
     if found is None or "body" not in found or not isinstance(found.get("properties"), dict):
@@ -97,7 +103,7 @@ def envelope_in(text: str | bytes, queue: str, token: Any = None, count: int = 0
         Properties(**values),
         body,
     )
-    if information.get("redelivered") or found.get("redelivered"):  # a consumer of Kombu's had it
+    if information.get("redelivered") or found.get("redelivered"):  # Kombu has delivered it
         count = max(count, 1)
     return Leased(queue, token, message, count, _time(given.get(EXPIRES)), _time(given.get(DUE)))
 
@@ -112,7 +118,7 @@ def _object(text: str | bytes) -> dict[str, Any] | None:
     try:
         found: Any = typed_json.decode(written)
     except UNREADABLE:
-        try:  # with a type that is not known here, which only its reader needs to know
+        try:  # it has a type tag that is unknown here; only the final consumer needs that type
             found = json.loads(written)
         except (ValueError, RecursionError):
             return None
@@ -120,7 +126,7 @@ def _object(text: str | bytes) -> dict[str, Any] | None:
 
 
 def _body(body: Any, encoding: Any) -> bytes | None:
-    """The bytes of a body; None where it is none of Kombu's."""
+    """Decode an envelope's body, or return `None` if it is not in Kombu's format."""
     if body is None:
         return b""
     if not isinstance(body, (str, bytes)):
@@ -161,7 +167,10 @@ def _time(value: Any) -> int | None:
 def leased_of_envelope(
     queue: str, token: Any, text: str | bytes, count: int, content_type: str | None = None
 ) -> Leased:
-    """A text that was leased, `count` times before: an envelope, or another program's message."""
+    """Decode leased data as a Kombu envelope, or else as another program's raw message.
+
+    `count` is the number of earlier deliveries.
+    """
     if found := envelope_in(text, queue, token, count):
         return found
     body = text.encode() if isinstance(text, str) else text
@@ -169,48 +178,51 @@ def leased_of_envelope(
 
 
 class Row(NamedTuple):
-    """A binding as Kombu keeps it."""
+    """A row of Kombu's binding table."""
 
     exchange: str
     routing_key: str
     pattern: str
-    """Empty but for topic exchanges."""
+    """The regular expression for a topic exchange. Empty for other exchange types."""
     queue: str
 
 
 class KombuFacts:
-    """Facts whose bindings are also written into Kombu's table. As thread-safe as these are."""
+    """A topology store that mirrors its bindings into Kombu's binding table.
+
+    It is thread-safe if the wrapped store is.
+    """
 
     def __init__(self, facts: Counted, change: Callable[[Row, bool], None]) -> None:
-        """`change` sees to it that a row is in Kombu's table, or is not."""
+        """Wrap `store`. `set_binding(row, exists)` adds or removes a row in Kombu's table."""
         self._facts = facts
         self._change = change
         self._types = dict(STANDING)
 
     def version(self) -> object:
-        """That of the facts."""
+        """Return the version of the wrapped store."""
         return self._facts.version()
 
     def next_version(self, version: object) -> object:
-        """That of the facts."""
+        """Return the next version of the wrapped store."""
         return self._facts.next_version(version)
 
     def load(self) -> dict[str, str]:
-        """All facts; what Kombu's programs have bound is not among them."""
+        """Return all topology entries. Bindings made by Kombu programs are not included."""
         found = self._facts.load()
         for key, value in found.items():
             self._note(key, value)
         return found
 
     def add(self, key: str, value: str) -> str:
-        """Add a fact, and a row for a binding."""
+        """Add an entry and return the stored value. A binding is also added to Kombu's table."""
         there = self._facts.add(key, value)
         self._note(key, there)
         self._mirror(key, True)
         return there
 
     def remove(self, keys: Sequence[str]) -> None:
-        """Remove facts, and the rows of bindings."""
+        """Remove entries. Bindings are also removed from Kombu's table."""
         for key in keys:
             self._mirror(key, False)
         self._facts.remove(keys)
@@ -221,7 +233,7 @@ class KombuFacts:
             self._types[what[1]] = str(typed_json.decode(value).get("type"))
 
     def _mirror(self, key: str, stands: bool) -> None:
-        """Add or remove the row of a binding, if Kombu has such bindings."""
+        """Add or remove a binding's row in Kombu's table, if Kombu supports its type."""
         what = read_key(key)
         if not isinstance(what, BindingFact) or what.to_exchange:
             return
@@ -232,10 +244,10 @@ class KombuFacts:
 
 
 def pattern_of(routing_key: str) -> str:
-    """The regular expression that Kombu keeps for a binding to a topic exchange.
+    """Return the regular expression that Kombu stores for a binding to a topic exchange.
 
-    It is Kombu's own down to the character, so that a row that Kombu wrote is the same: as there,
-    `a.#` does not match `a`.
+    The result matches Kombu's character for character, so that both write identical rows. As in
+    Kombu, `a.#` does not match `a`.
     """
     words = [WILD.get(word, _escaped(word)) for word in routing_key.split(".")]
     return "^" + r"\.".join(words) + "$"

@@ -1,7 +1,8 @@
-"""Priorities on a system that has none: a queue for each level, leased from the highest down.
+"""Priority emulation for backends without priorities: one backend queue per level.
 
-A queue `jobs` with `x-max-priority` 2 is three queues of the system: `jobs` has the lowest level,
-and what other programs put there, and then there are `jobs.p1` and `jobs.p2`.
+A queue `jobs` with `x-max-priority` 2 consists of three backend queues. `jobs` holds the lowest
+level and any messages from other programs; `jobs.p1` and `jobs.p2` hold the higher levels. Messages
+are leased from the highest level first.
 """
 
 from __future__ import annotations
@@ -15,18 +16,24 @@ if TYPE_CHECKING:
     from .remote_queue import RemoteQueue
 
 HIGHEST = 9
-"""The highest `x-max-priority`: each level is asked for by itself."""
+"""The highest emulated `x-max-priority`. Each level costs a separate request."""
 
 
 def levels_of(name: str, arguments: Mapping[str, Any], features: Features) -> list[str]:
-    """The queues of the system that a queue is, lowest first: one, unless it needs levels."""
+    """Return the names of a queue's backend queues, lowest priority first.
+
+    The list has a single name unless priorities are emulated.
+    """
     highest = 0 if features.priority else arguments.get("x-max-priority")
     above = range(1, highest + 1) if isinstance(highest, int) else ()
     return [name, *(f"{name}.p{level}" for level in above)]
 
 
 def lease_by_levels(driver: Driver, wanted: Mapping[RemoteQueue, int], wait: float) -> list[Leased]:
-    """Lease up to so many messages of each queue, from its highest level down; or wait for any."""
+    """Lease up to the `wanted` number of messages from each queue, highest priority level first.
+
+    If all levels are empty, wait up to `wait` seconds for a message on any level.
+    """
     waited_for = [
         (level, most if level == queue.name else 1)
         for queue, most in wanted.items()
@@ -43,4 +50,4 @@ def lease_by_levels(driver: Driver, wanted: Mapping[RemoteQueue, int], wait: flo
             left -= len(found)
     if not leased and wait > 0:
         leased = driver.lease(waited_for, wait)
-    return [each._replace(left=None) for each in leased]  # which counts one level only
+    return [each._replace(left=None) for each in leased]  # `left` counts only one level

@@ -1,7 +1,8 @@
-"""The client's transport channel and connection for another system.
+"""The transport channel and connection for backends.
 
-They are those of `memory://` on a model with remote queues, and add when to send what was published
-and settled, and what no system can do.
+They extend the `memory://` classes, running on a model with remote queues. They add two things:
+deciding when pending publishes and acks are sent, and rejecting features that a backend cannot
+support.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ TOPOLOGY = (
     spec.ExchangeDeclare, spec.ExchangeDelete, spec.ExchangeBind, spec.ExchangeUnbind,
     spec.QueueDeclare, spec.QueueDelete, spec.QueueBind, spec.QueueUnbind, spec.QueuePurge,
 )  # fmt: skip
-"""The methods that are about what other clients may have declared."""
+"""The methods that depend on topology that other clients may have changed."""
 REFUSED = {
     "x-max-length": "a limit on a queue's length",
     "x-max-length-bytes": "a limit on a queue's length",
@@ -39,22 +40,22 @@ REFUSED = {
     "x-single-active-consumer": "a single active consumer",
     "x-expires": "a queue that expires",
 }
-"""Arguments that would need one place that sees all that happens in a queue."""
+"""Queue arguments that need a central broker that sees every operation on the queue."""
 
 
 class NoJournal:
-    """Stands in for a channel's journal and committer, so that the model sends no confirms."""
+    """A stand-in for a channel's journal and committer, which keeps the model from confirming."""
 
     def __init__(self) -> None:
         self.confirms: dict[Any, int] = {}
         self.committer = self
 
     def has_work(self) -> None:
-        """Nothing to do: the connection confirms what the system has taken."""
+        """Do nothing: the connection sends confirms once the backend has the messages."""
 
 
 class RemoteChannel(MemoryChannel):
-    """A `TransportChannel` of a connection to a system. Thread-safe as that is."""
+    """A `TransportChannel` on a backend connection, with that connection's thread safety."""
 
     connection: RemoteLink
 
@@ -69,19 +70,19 @@ class RemoteChannel(MemoryChannel):
         inner.journal = self._journal = journal
 
     def go_on_from(self, lost: TransportChannel) -> None:
-        """See `TransportChannel`; what the lost one had leased is given back at once."""
+        """Continue the delivery tags of a lost channel, and requeue its connection's leases."""
         super().go_on_from(lost)
         if isinstance(lost, RemoteChannel) and lost.remote.driver is not self.remote.driver:
             self.attempt("channel.open", self.remote.take_over, lost.remote)
 
     def call(self, method: spec.MethodRecord) -> Any:
-        """See `TransportChannel`. `NotSupported` for what the system cannot do."""
+        """Execute an AMQP method. Raises `NotSupported` for features that the backend lacks."""
         if isinstance(method, TOPOLOGY):
             self.read_declarations(name_of(method))
         if isinstance(method, spec.QueueDeclare) and not method.passive:
             features, queues = self.remote.driver.features, self.remote.vhost.queues
             self._refuse(check_queue(method, features) or check_levels(method, queues, features))
-        elif isinstance(method, spec.TxSelect):  # no system can do it honestly
+        elif isinstance(method, spec.TxSelect):  # no backend can implement transactions faithfully
             self._refuse("transactions are not supported here: use confirms")
         answer = super().call(method)
         if isinstance(method, spec.BasicRecover):
@@ -89,30 +90,30 @@ class RemoteChannel(MemoryChannel):
         return answer
 
     def _read_if_unknown(self, method: str, queue: str) -> None:
-        """Read what others declared, if a queue is not known here or was another client's."""
+        """Refresh the topology if the queue is unknown or was exclusive to another client."""
         found = self.inner.vhost.queues.get(queue)
         if found is None or isinstance(found.owner, OtherConnection):
             self.read_declarations(method)
 
     def _refuse(self, why: str | None) -> None:
-        """Refuse what the system cannot do, if there is a reason, and close the channel for it."""
+        """Close the channel and raise `NotSupported`, unless `reason` is `None`."""
         if why is not None and not self.inner.closed:
             self.close()
             self.listener.ended()
             raise exceptions.NotSupported(why)
 
     def read_declarations(self, method: str) -> None:
-        """Read what others declared."""
+        """Load topology changes from the backend. `method` is the AMQP method named in errors."""
         if not self.inner.closed:
             self.attempt(method, self.remote.refresh, True)
 
     def flush(self, method: str) -> None:
-        """Send what was published and settled; `method` is the name for errors."""
+        """Send pending publishes, acks and requeues. Errors name the AMQP `method`."""
         if method != "basic.cancel":
             self.remote.return_together(False)
         self.attempt(method, self.remote.flush)
 
-    # -- publishing
+    # -- Publishing
 
     def publish(
         self,
@@ -123,7 +124,7 @@ class RemoteChannel(MemoryChannel):
         mandatory: bool = False,
         timeout: float | None = None,
     ) -> int:
-        """basic.publish: at once; in confirm mode together with what follows soon."""
+        """Publish a message. In confirm mode it may be batched with the next publishes."""
         remote = self.remote
         try:
             with remote.vhost.guard:
@@ -133,18 +134,19 @@ class RemoteChannel(MemoryChannel):
                     number = super().publish(
                         exchange, routing_key, body, properties, mandatory, timeout
                     )
-                except BaseException:  # into all its queues, or into none
+                except BaseException:  # the message goes to all of its queues or to none
                     del remote.going[first:]
                     raise
-                self._send(number, first)  # under the lock: nobody else is told what was refused
+                # under the lock, so that no other thread receives this publish's rejection
+                self._send(number, first)
                 return number
-        except MiniBrokerError as error:  # the lock refuses a forked child
+        except MiniBrokerError as error:  # in a forked child, acquiring the lock raises
             raise self.connection.failed(error, "basic.publish", self.inner) from error
 
     def _read_if_unroutable(
         self, exchange: str, key: str, body: bytes, properties: Properties
     ) -> None:
-        """Read what others declared, if that is overdue or the message would go nowhere."""
+        """Refresh the topology if the cached copy is stale or the message is unroutable."""
         if self._facts_age:
             self.attempt("basic.publish", self.remote.refresh)
         found = self.inner.exchanges.get(exchange)
@@ -154,7 +156,7 @@ class RemoteChannel(MemoryChannel):
             self.read_declarations("basic.publish")
 
     def _send(self, number: int, first: int) -> None:
-        """Send what a publish became from `first` on, unless it may wait for those that follow."""
+        """Send the pending puts of a publish (from index `first`), unless they can be batched."""
         remote = self.remote
         end = len(remote.going)
         if end > first:
@@ -168,25 +170,25 @@ class RemoteChannel(MemoryChannel):
         self.flush("basic.publish")
 
     def confirmed(self, number: int, timeout: float | None = None) -> bool:
-        """Wait for the confirm of a publish; see `TransportChannel`."""
+        """Send the publish if it is still pending, then wait for its confirm."""
         if self.confirms.waits(number):
             self.flush("basic.publish")
         return super().confirmed(number, timeout)
 
     def answer(self, number: int) -> bool | None:
-        """Whether a publish was acked; what was not sent yet is sent first."""
+        """Send the publish if it is pending, then return its confirm (`None` if unknown)."""
         if self.confirms.waits(number):
             self.flush("basic.publish")
             self.connection.reader.deal_with_events()
         return super().answer(number)
 
     def wait_for_answers(self, outstanding: int, timeout: float | None = None) -> None:
-        """Wait until no more publishes than that are unconfirmed; see `TransportChannel`."""
+        """Send pending publishes, then wait until at most `outstanding` are unconfirmed."""
         if len(self.confirms) > outstanding:
             self.flush("basic.publish")
         super().wait_for_answers(outstanding, timeout)
 
-    # -- consuming
+    # -- Consuming
 
     def consume(
         self,
@@ -198,7 +200,7 @@ class RemoteChannel(MemoryChannel):
         exclusive: bool = False,
         arguments: Arguments = None,
     ) -> str:
-        """basic.consume."""
+        """Start a consumer. Exclusive consumers and direct reply-to are not supported."""
         self._refuse(check_consumer(queue, exclusive))
         self._read_if_unknown("basic.consume", queue)
         return super().consume(
@@ -206,19 +208,21 @@ class RemoteChannel(MemoryChannel):
         )
 
     def get(self, queue: str, no_ack: bool = False) -> Fetched | None:
-        """basic.get."""
+        """Fetch one message, or return `None` if the queue is empty."""
         self._read_if_unknown("basic.get", queue)
         found = self.inner.vhost.queues.get(queue)
         if found is not None and found.settings.dead_letter_exchange is not None:
-            self.attempt("basic.get", self.remote.refresh)  # as a consumer does
+            self.attempt("basic.get", self.remote.refresh)  # as for a consumer
         got = super().get(queue, no_ack)
-        self.flush("basic.get")  # what was expired, is settled with that, or came besides
+        self.flush("basic.get")  # send dead letters, acks and surplus leases
         return got
 
     def cancel(self, tag: str) -> list[Entry]:
-        """basic.cancel: what was leased for the consumer and is not on its way to it goes back.
+        """Cancel a consumer, and requeue the messages leased for it but not yet delivered.
 
-        While anything is unacked, `give_back` is to follow: some systems keep the order of returns.
+        If the channel has unacked messages, the requeue is deferred until the `requeue_unseen` call
+        that follows. Some backends redeliver in the order of requeueing, so all messages must be
+        requeued together.
         """
         remote = self.remote
         if remote.vhost.broker.elsewhere:
@@ -234,15 +238,16 @@ class RemoteChannel(MemoryChannel):
         return came
 
     def give_back(self, tags: Sequence[int]) -> None:
-        """basic.nack of all of them at once."""
+        """Requeue the given deliveries in one backend call."""
         if not self.remote.closed:
             super().give_back(tags)
             self.flush("basic.nack")
 
     def ack(self, tag: int, multiple: bool = False) -> None:
-        """basic.ack: at once, but with the option `ack_window` sent together with others.
+        """Ack a delivery, immediately or, with the `ack_window` option, in a batch.
 
-        `LeaseLost` when somebody else has the message by now.
+        Raises:
+            LeaseLost: The lease expired, so another consumer may have the message.
         """
         lost = self._mark_ended(tag, multiple)
         super().ack(tag, multiple)
@@ -257,7 +262,7 @@ class RemoteChannel(MemoryChannel):
             self._raise_if_lost(lost)
 
     def nack(self, tag: int, multiple: bool = False, requeue: bool = True) -> None:
-        """basic.nack: at once. `LeaseLost` when somebody else has the message by now."""
+        """Nack deliveries immediately. Raises `LeaseLost` if a lease has expired."""
         if not requeue and not self.attempt("basic.nack", self._letters_arrive, tag, multiple):
             self.read_declarations("basic.nack")
         lost = self._mark_ended(tag, multiple)
@@ -267,7 +272,7 @@ class RemoteChannel(MemoryChannel):
         self._raise_if_lost(lost)
 
     def reject(self, tag: int, requeue: bool = True) -> None:
-        """basic.reject: at once. `LeaseLost` when somebody else has the message by now."""
+        """Reject a delivery immediately. Raises `LeaseLost` if its lease has expired."""
         if not requeue and not self.attempt("basic.reject", self._letters_arrive, tag, False):
             self.read_declarations("basic.reject")
         lost = self._mark_ended(tag, False)
@@ -277,7 +282,7 @@ class RemoteChannel(MemoryChannel):
         self._raise_if_lost(lost)
 
     def _letters_arrive(self, tag: int, multiple: bool) -> bool:
-        """Whether a queue is known here for each dead letter that these would become."""
+        """Return whether the cached topology can route the dead letters for these deliveries."""
         unacked = self.inner.unacked
         with self.remote.lock:
             for each in [at for at in unacked if not tag or at <= tag] if multiple else [tag]:
@@ -294,7 +299,7 @@ class RemoteChannel(MemoryChannel):
         return True
 
     def _mark_ended(self, tag: int, multiple: bool) -> int | None:
-        """Mark the deliveries that are meant and whose lease has ended; the first one's tag."""
+        """Mark the selected deliveries whose lease has expired, and return the lowest such tag."""
         if multiple:
             tags = [each for each in self.inner.unacked if not tag or each <= tag]
             return min([each for each in tags if self._mark_ended(each, False)], default=None)
@@ -313,7 +318,7 @@ class RemoteChannel(MemoryChannel):
             raise exceptions.LeaseLost(text)
 
     def close(self) -> None:
-        """channel.close: what is unacked goes back at once."""
+        """Close the channel and requeue its unacked messages immediately."""
         consumed = bool(self.inner.consumers)
         super().close()
         if not self.remote.closed:
@@ -323,17 +328,20 @@ class RemoteChannel(MemoryChannel):
 
 
 class RemoteLink(MemoryConnection):
-    """A `Connection`. One thread at a time drains it; publishing is thread-safe."""
+    """A transport `Connection` to a backend.
+
+    Only one thread at a time may drain it. Publishing is thread-safe.
+    """
 
     def __init__(self, remote: RemoteConnection, address: Address) -> None:
-        inner: Any = remote  # not a LocalConnection, but what is used of one
+        inner: Any = remote  # not a LocalConnection, but has all the members that are used
         super().__init__(inner, address, None)
         self.remote = remote
         self.ack_window = int(address.options.get("ack_window") or 0)
-        """How many acks may lie here for a moment, to be sent together."""
+        """The number of acks that may be held briefly and sent as one batch."""
 
     def channel(self, listener: Listener) -> RemoteChannel:
-        """channel.open."""
+        """Open a channel."""
         try:
             inner = self.inner.channel()
         except MiniBrokerError as error:
@@ -343,11 +351,11 @@ class RemoteLink(MemoryConnection):
 
     @property
     def consumes(self) -> bool:
-        """Whether there is any consumer."""
+        """Whether any channel has a consumer."""
         return self.remote.consumes
 
     def fetch(self, wait: float) -> None:
-        """Lease what consumers have credit for; it lies in the outbox then, for `dispatch_one`."""
+        """Lease messages up to the consumers' credit, and queue them for `dispatch_one`."""
         try:
             self.remote.flush()
             self.remote.fetch(wait)
@@ -357,14 +365,14 @@ class RemoteLink(MemoryConnection):
     def failed(
         self, error: MiniBrokerError, method: str, channel: Channel | None = None
     ) -> Exception:
-        """The client's exception; it says why the connection ended by itself."""
+        """Convert a broker error to a client exception. If the backend was lost, report why."""
         if self.remote.error is not None and self.remote.closed:
             return translated(self.remote.error, method)
         return super().failed(error, method, channel)
 
 
 def check_queue(method: QueueDeclare, features: Features) -> str | None:
-    """Why a queue cannot be declared."""
+    """Return the reason why a queue declaration is not supported, or `None` if it is."""
     name, arguments = method.queue, method.arguments
     for argument, what in REFUSED.items():
         if argument in arguments:
@@ -386,9 +394,12 @@ def check_queue(method: QueueDeclare, features: Features) -> str | None:
 
 
 def check_levels(method: QueueDeclare, queues: Mapping[str, Any], features: Features) -> str | None:
-    """Why a new queue cannot be declared beside these: it would share messages with one."""
+    """Return an error message if a new queue's name collides with a priority level, else `None`.
+
+    The two queues would share messages in the backend.
+    """
     name: object = method.queue
-    if not isinstance(name, str) or name in queues:  # the model refuses what is no text
+    if not isinstance(name, str) or name in queues:  # the model rejects a name that is not a string
         return None
     base = name.rpartition(".")[0]
     shared = [(name, base)] if base in queues and name in queues[base].levels else []
@@ -400,7 +411,7 @@ def check_levels(method: QueueDeclare, queues: Mapping[str, Any], features: Feat
 
 
 def check_consumer(queue: str, exclusive: bool) -> str | None:
-    """Why a consumer cannot be started."""
+    """Return the reason why a consumer is not supported, or `None` if it is."""
     if queue == PSEUDO_QUEUE:
         return "basic.consume: direct reply-to is not supported here, declare an exclusive queue"
     if exclusive:

@@ -1,10 +1,10 @@
-"""One connection to a system: what is declared there, what goes out, what comes in under leases.
+"""One connection to a backend: its topology, outgoing messages and leases.
 
-What was published and what was settled is collected and sent at once by `flush`, puts first: a
-message that is dead-lettered is in its new place before it leaves the old one.
+Publishes, acks and requeues are collected and then sent together by `flush`. Puts are sent first,
+so a dead-lettered message is stored in its new queue before it is deleted from the old one.
 
-`wait` leases what the consumers have credit for, and waits in the system where that can wake it
-up. A thread of its own (`renewer`) renews the leases meanwhile.
+`wait` leases as many messages as the consumers have credit for. It blocks in the backend if the
+backend can wake it, and polls otherwise. A separate thread (`renewer`) renews the leases.
 """
 
 from __future__ import annotations
@@ -53,45 +53,49 @@ from .shared import grouped, wall_clock
 T = TypeVar("T")
 logger = logging.getLogger(__name__)
 READ_AGAIN = 1.0
-"""Seconds after which a consumer reads what others declared, unless `Features.refresh` says."""
+"""Seconds between a consumer's topology refreshes, unless `Features.refresh` is set."""
 RETURN_WAIT = 1.0
-"""Seconds that messages which a consumer gives back wait for the rest of them, at most."""
+"""Maximum seconds to defer requeues so that a consumer's messages are requeued together."""
 PATIENCE = 2.0
-"""Seconds that closing waits for threads that wait for messages."""
+"""Seconds that closing waits for threads that are blocked in `lease`."""
 CANCEL_WAIT = 10.0
-"""Seconds that cancelling a consumer waits for what another thread is fetching for it."""
+"""Seconds that cancelling a consumer waits for another thread's fetch to finish."""
 POLL_FIRST, POLL_MOST = 0.005, 0.25
-"""Seconds between two looks for messages in a system that wakes nobody up: they get longer."""
+"""The range of the polling interval, in seconds, for backends that cannot block. It doubles while
+no message arrives.
+"""
 _inherited: list[Driver] = []
-"""The drivers of the parent process: a library may close the connection of one that is freed."""
+"""Drivers inherited from the parent process. They stay referenced, because a library may close the
+parent's connection when its client is garbage-collected.
+"""
 
 
 class Phase(Enum):
-    """How near its end a connection is; `closed` says whether its channels are."""
+    """The shutdown phase of a connection. `closed` separately tracks its channels."""
 
     OPEN = auto()
     CLOSE_WANTED = auto()
-    """A signal handler wants to close it, when the step that it has interrupted is over."""
+    """A signal handler has called `close`, which runs once the interrupted call has finished."""
     CLOSING = auto()
-    """No lease begins any more."""
+    """No new lease is started."""
     ENDED = auto()
     """The driver is closed."""
 
 
 class AwaitedPublish(NamedTuple):
-    """A publish that is not sent yet: it became the outgoing messages `first` up to `end`."""
+    """An unsent publish. Its outgoing messages are `pending_puts[first:end]`."""
 
     channel: Channel
     number: int
-    """Of its confirm; 0: it gets none."""
+    """The publish sequence number for the confirm, or 0 without confirms."""
     first: int
     end: int
 
 
 class RemoteConnection(Connection):
-    """A connection of the broker's model whose queues lie in a system. Thread-safe.
+    """A connection of the broker's model whose queues are stored in a backend. Thread-safe.
 
-    One thread at a time drains it.
+    Only one thread at a time may drain it.
     """
 
     vhost: RemoteVHost
@@ -100,53 +104,56 @@ class RemoteConnection(Connection):
         self.driver = driver
         lock = threading.RLock()
         self.lock: Guard = lock
-        # Not the broker's `SystemClock`, which skips a suspension: other clients read these times.
+        # Not the broker's `SystemClock`, which skips time spent suspended: other clients read these
+        # timestamps.
         model = BrokerModel(wall_clock, partial(secrets.token_urlsafe, 16), lock, PROFILE)
         super().__init__(RemoteVHost(vhost, model, self))
         self.vhost.connections.add(self)
         self.renewer = LeaseRenewer(self)
         self.held: dict[int, RemoteEntry] = {}
-        """What is leased and not settled, by identity of the lease."""
+        """The leased and unsettled entries, keyed by the `id()` of their lease."""
         self.going: list[Outgoing] = []
-        """What goes out with the next `flush`."""
+        """The messages that the next `flush` stores."""
         self.settled: list[Leased] = []
-        """What is acked with the next `flush`."""
+        """The leases that the next `flush` acks."""
         self.returned: list[Leased] = []
-        """What is given back with the next `flush`."""
+        """The leases that the next `flush` requeues."""
         self.abandoned: list[Leased] = []
-        """What was leased when the system was lost."""
+        """The leases that were held when the connection to the backend was lost."""
         self.version: object = None
-        """The version of the facts that were read."""
+        """The version of the cached topology."""
         self._read_at = 0.0
         self._in_step: list[int] = []
-        """The threads that wait for an answer of the system, or drain, at this moment."""
+        """The threads that are currently in a driver call or in `wait`."""
         self._write_ack = driver.write_ack if isinstance(driver, AckWriter) else driver.ack
         self._place_of = driver.place_of if isinstance(driver, Placing) else str
         self.awaited: list[AwaitedPublish] = []
         self.more_follows: bool | None = None
-        """Whether another publish or ack follows at once, to be sent with this; None: unknown."""
+        """Whether another publish or ack follows immediately and can share a batch; `None` if
+        unknown.
+        """
         self._put_at = float("-inf")
         self._more_returns_by = float("-inf")
         self.losses = 0
-        """How many leases were settled, and turned out to be lost."""
+        """The number of acks whose lease turned out to be lost."""
         self._changed = threading.Condition(lock)
         self._poll = POLL_FIRST
         self._leasing: list[int] = []
-        """The threads that ask the system for messages at this moment."""
+        """The threads that are currently in `Driver.lease`."""
         self._fetching: dict[object, int] = {}
-        """The thread of each `fetch` whose messages are not dealt yet."""
+        """The thread of each `fetch` call whose messages have not been delivered yet."""
         self.getting: BatchedGets | None = None
-        """The `get`s that are asked for at once, if there are several."""
+        """The active batch of `get` calls, if any."""
         self.fetched_apart = False
-        """Whether a thread of its own fetches, and another one deals with what came."""
+        """Whether one thread fetches messages while another thread dispatches them."""
         self._broken_off = False
-        """Whether an exception has ended a `lease`: the system may have answered to nobody."""
+        """Whether an exception interrupted `lease`, which may have left untracked leases behind."""
         self._phase = Phase.OPEN
 
-    # -- asking the system, and what others declared there
+    # -- Driver calls and topology
 
     def ask(self, function: Callable[..., T], *arguments: Any) -> T:
-        """Call the driver; when it has lost the system the connection ends with that."""
+        """Call a driver method. On `DriverError`, close the connection and raise `AMQPError`."""
         thread = threading.get_ident()
         self._in_step.append(thread)
         try:
@@ -156,26 +163,26 @@ class RemoteConnection(Connection):
         except Exception as error:
             if not self.closed:
                 raise
-            # Another thread closed it meanwhile, and libraries raise all kinds of errors then.
+            # Another thread closed the connection, and libraries then raise arbitrary errors.
             raise self.ended_by() from error
         finally:
             self._end_step(thread)
 
     def ended_by(self) -> AMQPError:
-        """Why nothing more can be asked."""
+        """Return the error that explains why the connection is closed."""
         return self.error or ConnectionForced("the connection is closed")
 
     def _end_step(self, thread: int) -> None:
-        """A thread has its answer, or has drained: close, if its signal handler wanted that."""
+        """Mark a thread's driver call or wait as finished, and run a deferred `close`."""
         self._in_step.remove(thread)
         if self._phase is Phase.CLOSE_WANTED and thread not in self._in_step:
             self.close()
 
     def lost(self, error: Exception) -> AMQPError:
-        """The system is gone: nothing more is asked of it. The error to raise."""
+        """Close the connection without further backend calls, and return the error to raise."""
         failure = ConnectionForced(str(error))
         with self.lock:
-            self.vhost.reading = True  # what ends with the connection ends here only
+            self.vhost.reading = True  # remove exclusive queues locally only
             if not self.closed:
                 self.abandoned = [entry.lease for entry in self.held.values() if not entry.lost]
             self.going, self.settled, self.returned = [], [], []
@@ -183,33 +190,33 @@ class RemoteConnection(Connection):
         return self.error or failure
 
     def refresh(self, at_once: bool = False) -> None:
-        """Read what others have declared, if that was long ago; with `at_once` in any case."""
+        """Reload the topology if it has changed. Without `force`, skip this if checked recently."""
         age = time.monotonic() - self._read_at
         if not at_once and age < (self.driver.features.refresh or READ_AGAIN):
             return
         with self.lock:
             version = self.ask(self.driver.facts.version)
             if self.going and version != self.version:
-                self.flush()  # it was routed by what is known so far, which `_put` makes up for
+                self.flush()  # routed with the old topology; `_flush_puts` adds the missing queues
             if version is None or version != self.version:
                 self.read(version)
             self._read_at = time.monotonic()
 
     def read(self, version: object) -> None:
-        """Read what is declared; `version` was asked for before."""
+        """Load the topology from the backend. `version` must have been read before this call."""
         self.vhost.read(self.ask(self.driver.facts.load))
         self.version = version
 
     def count_change(self) -> None:
-        """Note a change of the facts by this connection, which it need not read."""
+        """Advance the cached version after this connection's own change, to avoid a reload."""
         facts = self.driver.facts
         if self.version is not None and isinstance(facts, Counted):
             self.version = facts.next_version(self.version)
 
     def routes(self, message: Message) -> tuple[Any, ...]:
-        """The queues that a message goes to, as far as is known here; nothing happens by asking.
+        """Return the queues that a message routes to in the cached topology, without side effects.
 
-        An exchange that delays it counts as one.
+        A delayed exchange that would hold the message counts as a destination.
         """
         exchange = self.vhost.exchanges.get(message.exchange)
         if exchange is None:
@@ -217,58 +224,59 @@ class RemoteConnection(Connection):
         route = self.vhost.router.plan(exchange, message)
         return route.queues or route.holders
 
-    # -- what the queues report
+    # -- Callbacks from the queues
 
     def return_later(self, entries: Iterable[Entry]) -> None:
-        """Give entries back with the next `flush`."""
+        """Schedule entries to be requeued by the next `flush`."""
         for entry in entries:
             assert isinstance(entry, RemoteEntry)
             if self.held.pop(id(entry.lease), None) is not None and not entry.lost:
                 self.returned.append(entry.lease)
 
     def entered(self, entry: Entry) -> None:
-        """Nothing to do: what enters lies elsewhere."""
+        """Do nothing: a published message is stored in the backend."""
 
     def handed(self, entry: Entry) -> None:
-        """Nothing to do: it is held since it was leased."""
+        """Do nothing: the entry has been tracked since it was leased."""
 
     def left(self, entry: Entry) -> None:
-        """Ack an entry with the next `flush`."""
+        """Schedule an entry to be acked by the next `flush`."""
         assert isinstance(entry, RemoteEntry)
         if self.held.pop(id(entry.lease), None) is not None and not entry.lost:
             self.settled.append(entry.lease)
 
     def return_together(self, more: bool) -> None:
-        """Say whether more is given back soon: all goes back at once then, to keep its order."""
+        """Hold back requeues while `more` are expected, so that one call keeps their order."""
         self._more_returns_by = time.monotonic() + RETURN_WAIT if more else float("-inf")
 
-    # -- sending it
+    # -- Flushing
 
     @property
     def waits(self) -> bool:
-        """Whether anything lies here that is to be sent."""
+        """Whether any puts, acks or requeues are waiting to be sent."""
         return bool(self.going or self.settled or self.returned)
 
     @property
     def is_busy(self) -> bool:
-        """Whether something was put a moment ago.
+        """Whether the last put was less than `BATCH_DELAY` seconds ago.
 
-        After a pause nobody knows whether the system is there: what is published then finds out.
+        After a longer pause, the backend may have become unreachable. The next publish is then sent
+        immediately, so that it detects the failure.
         """
         return time.monotonic() - self._put_at < MOMENT
 
     def has_work(self) -> bool:
-        """Whether the renewer has anything to keep or to send."""
+        """Return whether the renewer has leases to renew or pending operations to send."""
         return bool(self.held) or self.waits
 
     def keep_up(self) -> None:
-        """One round of the renewer: send what waits, and renew the leases that need it."""
+        """Run one renewer cycle: send pending operations, and renew the leases that are due."""
         if self.waits:
             self.flush_or_log()
         self.renew()
 
     def flush_or_log(self) -> None:
-        """`flush` outside any call of the program: unconfirmed messages in doubt are logged."""
+        """Flush outside an application call. On failure, log how many publishes may be lost."""
         unconfirmed = sum(each.number > 0 for each in self.awaited)
         try:
             self.flush()
@@ -279,10 +287,14 @@ class RemoteConnection(Connection):
             raise
 
     def flush(self) -> None:
-        """Send what was published and settled. `AMQPError` when the system is lost.
+        """Send pending puts, acks and requeues.
 
-        What the system does not take is refused to its publisher: by a negative confirm, or
-        without confirms as `PreconditionFailed`. A dead letter has none, and is logged.
+        If the backend rejects a message, its publisher receives a nack in confirm mode. A rejected
+        dead letter has no publisher and is logged.
+
+        Raises:
+            PreconditionFailed: The backend rejected a message that was published without confirms.
+            AMQPError: The connection to the backend was lost.
         """
         with self.lock:
             if self.closed:
@@ -290,7 +302,7 @@ class RemoteConnection(Connection):
             refused = self._put() if self.going else []
             if self.settled:
                 settled, self.settled = self.settled, []
-                # With nothing else held there may be no later call to tell of a lost lease.
+                # Wait for the reply if no lease remains: no later call may report a lost lease.
                 ack = self._write_ack if self.held else self.driver.ack
                 self.mark_lost(self.ask(ack, settled))
             if self.returned and time.monotonic() > self._more_returns_by:
@@ -304,19 +316,19 @@ class RemoteConnection(Connection):
             self.ask(self.driver.nack, returned)
         except AMQPError:
             raise
-        except BaseException:  # an interruption: the next call does it
+        except BaseException:  # interrupted: the next flush retries
             self.returned[:0] = returned
             raise
 
     def _put(self) -> list[Refused]:
-        """Put what goes out; what was refused of publishes that get no confirm."""
+        """Store the pending messages, and return the rejections of publishes without confirms."""
         going, self.going = self.going, []
         awaited, self.awaited = self.awaited, []
         try:
             answer = self.ask(self.driver.put, going)
         except AMQPError:
             raise
-        except BaseException:  # an interruption: nobody knows what of it is there
+        except BaseException:  # interrupted: it is unknown which messages were stored
             if any(each.number for each in awaited):
                 self._put_again(going, awaited)
             raise
@@ -339,7 +351,7 @@ class RemoteConnection(Connection):
         return refused
 
     def _put_again(self, going: list[Outgoing], awaited: list[AwaitedPublish]) -> None:
-        """Let the next `flush` put these again, before what was published since."""
+        """Put a failed batch back in front of newer publishes, for the next `flush` to retry."""
         count = len(going)
         since = [
             AwaitedPublish(*each[:2], each.first + count, each.end + count) for each in self.awaited
@@ -348,16 +360,16 @@ class RemoteConnection(Connection):
         self.going[:0] = going
 
     def _put_into_new_queues(self, going: list[Outgoing], answer: Put) -> None:
-        """Put the messages also into queues that other clients have bound, and were unknown here.
+        """Also store the messages in queues that other clients have bound since the last refresh.
 
-        What those queues refuse is added to `answer`.
+        Rejections by these queues are added to `answer`.
         """
         refused = answer.refused
         places = {id(each.message): place for place, each in enumerate(going)}
         missing = going
         there: set[tuple[int, str]] = set()
         while answer.version is not None and answer.version != self.version:
-            # Before reading: a queue may have been made anew, in another place or with levels.
+            # Before reloading: a queue may have been recreated with another location or levels.
             there |= {(id(each.message), self._place_of(each.queue)) for each in missing}
             self.read(answer.version)
             missing = [
@@ -375,46 +387,48 @@ class RemoteConnection(Connection):
                 for each in answer.refused
             ]
 
-    # -- what was lost
+    # -- Lost leases
 
     def mark_lost(self, lost: list[Leased]) -> None:
-        """Leases were lost: settling them here has no effect any more."""
+        """Mark leases as lost, so that settling them has no effect."""
         for each in lost:
             if (entry := self.held.get(id(each))) is not None:
                 entry.lost = True
-            else:  # it was settled already
+            else:  # already settled
                 self.losses += 1
 
     def take_losses(self) -> int:
-        """How many settled deliveries turned out to be lost since the last time."""
+        """Return and reset the number of acks whose lease turned out to be lost."""
         with self.lock:
             count, self.losses = self.losses, 0
             return count
 
     def take_over(self, lost: RemoteConnection) -> None:
-        """Give back at once what a lost connection had leased."""
+        """Requeue the messages that a lost connection had leased, without waiting for expiry."""
         self.refresh(True)
         with self.lock:
             left, lost.abandoned = lost.abandoned, []
             self.returned += left
         self.flush()
 
-    # -- what the queues ask for
+    # -- Requests from the queues
 
     def take(self, queue: RemoteQueue, most: int) -> list[RemoteEntry]:
-        """Lease up to so many messages that are there."""
+        """Lease up to `limit` ready messages from a queue, without waiting."""
         self.flush()
         leased = self.lease({queue: most}, 0.0)
-        # A driver that another thread made lease at the same time may hand out more.
+        # The driver may return more if another thread is leasing at the same time.
         self.return_later(leased[most:])
         return leased[:most]
 
-    # -- what the program waits for
+    # -- Waiting for deliveries
 
     def wait(self, timeout: float | None = None) -> None:
-        """Wait until something is in the outbox, up to `timeout` seconds (None: for ever).
+        """Block until a delivery or event is queued. A `timeout` of `None` waits indefinitely.
 
-        Raises TimeoutError when nothing came, ConnectionForced when the connection is closed.
+        Raises:
+            TimeoutError: The timeout expired first.
+            ConnectionForced: The connection is closed.
         """
         thread = threading.get_ident()
         self._in_step.append(thread)
@@ -424,9 +438,9 @@ class RemoteConnection(Connection):
             self._end_step(thread)
 
     def wait_until(self, condition: Callable[[], bool], seconds: float) -> None:
-        """Wait a moment for a condition about confirms: they are there when all is sent."""
+        """Flush, which produces all confirms, then sleep briefly if `condition` is still false."""
         self.flush()
-        if not condition():  # another thread is dealing with them
+        if not condition():  # another thread is dispatching the confirms
             if self.closed:
                 raise self.ended_by()
             time.sleep(min(seconds, POLL_FIRST))
@@ -447,19 +461,19 @@ class RemoteConnection(Connection):
                 raise TimeoutError(f"nothing arrived within {timeout} seconds")
             left = longest if end is None else min(end - time.monotonic(), longest)
             found = self.fetch(max(left, 0.0))
-            # What came may have been too old for anybody: what is behind it counts, too.
+            # The fetched messages may all have expired, so also check the ones behind them.
             is_over = not found and end is not None and time.monotonic() >= end
 
     def fetch(self, wait: float) -> bool:
-        """Lease what consumers have credit for, waiting up to so many seconds for the first.
+        """Lease as many messages as consumers have credit for, and return whether there were any.
 
-        Whether there was anything.
+        Waits up to `wait` seconds for the first message.
         """
-        if self.consumes:  # a publisher reads when it publishes
+        if self.consumes:  # a publish-only connection refreshes when it publishes
             self.refresh()
             wait = min(wait, sweep(self.vhost.expiring))
         with self.lock:
-            if self._phase is Phase.CLOSING:  # by another thread, which tells when it has done so
+            if self._phase is Phase.CLOSING:  # another thread is closing, and notifies when done
                 self._changed.wait_for(lambda: self.closed, PATIENCE)
                 return False
             wanted = self._wanted()
@@ -484,18 +498,19 @@ class RemoteConnection(Connection):
         return bool(entries)
 
     def _deal(self, entries: list[RemoteEntry]) -> None:
-        """Hand what was leased to consumers; what none of them wants any more goes back."""
+        """Deliver leased entries to consumers, and requeue them if no consumer is left."""
         with self.lock:
             for mine in grouped(entries, attrgetter("queue")).values():
                 mine[0].queue.arrived(mine)
-        if self.settled or self.returned:  # consumers without acks get only what is deleted
+        # auto-ack consumers get a message only after it is deleted
+        if self.settled or self.returned:
             self.flush()
 
     def wait_for_fetches(self) -> None:
-        """A consumer has left: wait until what other threads fetch for it is back."""
+        """After a cancel, wait until fetches in other threads have requeued their messages."""
         thread = threading.get_ident()
         with self.lock:
-            # Not those that begin after this: they know that it has left.
+            # Fetches that start later already exclude the cancelled consumer.
             others = {each for each, by in self._fetching.items() if by != thread}
             self._changed.wait_for(
                 lambda: self.closed or others.isdisjoint(self._fetching), CANCEL_WAIT
@@ -503,11 +518,11 @@ class RemoteConnection(Connection):
 
     @property
     def consumes(self) -> bool:
-        """Whether there is any consumer."""
+        """Whether any channel has a consumer."""
         return any(channel.consumers for channel in self.channels)
 
     def _wait_for_credit(self, wait: float) -> None:
-        """No consumer can take a message: wait until another thread changes that."""
+        """Wait up to `wait` seconds for another thread to give a consumer credit."""
         if wait and (self.fetched_apart or not self.outbox) and not self.closed:
             self.wakes = True
             self._changed.wait(wait)
@@ -517,13 +532,13 @@ class RemoteConnection(Connection):
         self._changed.notify_all()
 
     def has_settled(self) -> None:
-        """Consumers may take more: a thread that waits for that goes on."""
+        """Wake a thread that is waiting for consumer credit."""
         if self.wakes:
             with self.lock:
                 self._changed.notify_all()
 
     def _wanted(self) -> dict[RemoteQueue, int]:
-        """How many messages of which queues consumers here would take."""
+        """Return the number of messages that local consumers can accept from each queue."""
         queues = {
             consumer.queue: None
             for channel in self.channels
@@ -532,10 +547,10 @@ class RemoteConnection(Connection):
         wanted = {queue: queue.demand for queue in queues if isinstance(queue, RemoteQueue)}
         return {queue: most for queue, most in wanted.items() if most > 0}
 
-    # -- leases
+    # -- Leases
 
     def lease(self, wanted: dict[RemoteQueue, int], wait: float) -> list[RemoteEntry]:
-        """Lease messages as `Driver.lease`: the entries, which are held from then on."""
+        """Lease messages as in `Driver.lease`, and return them as tracked entries."""
         begun = time.monotonic()
         thread = threading.get_ident()
         self._leasing.append(thread)
@@ -548,7 +563,7 @@ class RemoteConnection(Connection):
             raise
         finally:
             self._leasing.remove(thread)
-            if self.closed:  # meanwhile
+            if self.closed:  # closed during the call
                 self._end()
             elif self._phase is Phase.CLOSING:
                 with self.lock:
@@ -557,7 +572,7 @@ class RemoteConnection(Connection):
     def _hold(
         self, leased: list[Leased], wanted: Iterable[RemoteQueue], deadline: float
     ) -> list[RemoteEntry]:
-        """The entries of what was leased. What is not due, or is for nobody, goes back."""
+        """Create entries for new leases. Requeue messages that are not due or have no queue."""
         entries: list[RemoteEntry] = []
         queues = {level: queue for queue in wanted for level in queue.levels}
         with self.lock:
@@ -580,7 +595,7 @@ class RemoteConnection(Connection):
         return entries
 
     def renew(self) -> None:
-        """Renew the leases that have used up a third of their time."""
+        """Renew the leases that have used a third of their duration."""
         third = self.driver.lease_seconds / 3
         begun = time.monotonic()
         with self.lock:
@@ -589,19 +604,20 @@ class RemoteConnection(Connection):
             return
         lost = self.ask(self.driver.renew, [entry.lease for entry in due])
         with self.lock:
-            # The others were settled meanwhile.
+            # Ignore leases that were settled during the call.
             self.mark_lost([each for each in lost if id(each) in self.held])
             for entry in due:
                 if not entry.lost:
                     entry.deadline = begun + self.driver.lease_seconds
 
-    # -- the end
+    # -- Closing
 
     def close(self, error: AMQPError | None = None) -> None:
-        """Close all channels; what is unacked goes back at once, and exclusive queues go.
+        """Close all channels, requeue unacked messages, and delete exclusive queues.
 
-        It raises nothing: if the system is lost, messages come back when their leases end. Called
-        by a signal handler that interrupts `wait` or `ask`, it closes when that returns.
+        Never raises: if the backend is unreachable, messages are redelivered when their leases
+        expire. If a signal handler calls this while its thread is in `wait` or `call_driver`, the
+        connection closes when that call returns.
         """
         if self.vhost.broker.elsewhere:
             return
@@ -626,8 +642,8 @@ class RemoteConnection(Connection):
             if error is None:
                 self.flush_or_log()
             super().close(error)
-            if error is None:  # closing the channels has settled and returned more
-                self.return_later(list(self.held.values()))  # leased, and not dealt yet
+            if error is None:  # closing the channels has added acks and requeues
+                self.return_later(list(self.held.values()))  # leased but not yet delivered
                 settled, self.settled = self.settled, []
                 returned, self.returned = self.returned, []
                 if settled:
@@ -637,16 +653,17 @@ class RemoteConnection(Connection):
                 if self._broken_off and isinstance(self.driver, Abandoning):
                     self.driver.abandon()
         except (ConnectionForced, DriverError):
-            pass  # it is lost: what is held comes back when its lease ends
+            pass  # connection lost: held messages are redelivered when their leases expire
         finally:
             self.closed = True
             self.held.clear()
             self._changed.notify_all()
 
     def forked(self, parent: int) -> None:
-        """In a forked child the connection is the parent's, with all that it holds.
+        """Disable the connection in a forked child, leaving it and its leases to the parent.
 
-        Every call says so, and nothing is said to the system; a new connection can be made.
+        Every later call raises an error, and nothing is sent to the backend. The child can open a
+        new connection.
         """
         text = (
             f"the connection is that of the parent process {parent}: a forked child makes its own"
@@ -662,17 +679,18 @@ class RemoteConnection(Connection):
         _inherited.append(self.driver)
 
     def interrupt(self) -> None:
-        """End the waits in the system, so that they do not take what is given back next."""
+        """Interrupt blocked `lease` calls, so that they cannot take messages requeued next."""
         if isinstance(self.driver, Interruptible) and not self.closed:
-            with suppress(DriverError):  # it is lost, as the next call finds out
+            with suppress(DriverError):  # connection lost: the next call reports it
                 late = self.driver.interrupt()
                 if late:
                     with self.lock:
                         self.returned += late
 
     def _stop_leasing(self) -> None:
-        """End all waits for messages, also abandoned ones, before anything is given back."""
-        this = {threading.get_ident()}  # it leases itself, where a signal handler closes
+        """End all waits for messages, including abandoned ones, before requeueing starts."""
+        # a signal handler may be closing during this thread's own lease
+        this = {threading.get_ident()}
         with self.lock:
             if self.closed:
                 return
@@ -682,6 +700,7 @@ class RemoteConnection(Connection):
 
     def _end(self) -> None:
         self.renewer.stop()
-        if self._phase is not Phase.ENDED and not self._leasing:  # else the last who leases does it
+        # else the last leasing thread does
+        if self._phase is not Phase.ENDED and not self._leasing:
             self._phase = Phase.ENDED
             self.driver.close()

@@ -1,4 +1,4 @@
-"""A queue that lies in another system, as a queue of the broker's model."""
+"""A queue of the broker's model whose messages are stored in a backend."""
 
 from __future__ import annotations
 
@@ -22,23 +22,26 @@ if TYPE_CHECKING:
     from .remote_connection import RemoteConnection
 
 UNLIMITED_AT_ONCE = 500
-"""How many messages are leased and not looked at, at most."""
+"""The maximum number of messages to lease ahead of the consumers."""
 BYTES_AT_ONCE = 8 << 20
-"""Their bytes together, judged by the size of the last ones. One message may have any size."""
+"""The maximum total size to lease ahead, estimated from recent messages. One message
+may exceed it.
+"""
 LONG, COUNT_HOLDS = 1000, 1000
-"""A queue of more messages is counted for `get` only after so many milliseconds again: a system
-may have to look at each of them."""
+"""For a queue longer than the threshold, `get` caches the message count for this many milliseconds.
+A backend may have to scan every message to count them.
+"""
 
 
 class RemoteEntry(MarkedEntry):
-    """A message that is leased."""
+    """The queue entry of a leased message."""
 
     __slots__ = ("behind", "deadline", "lease", "lost")
 
     queue: RemoteQueue
 
     def __init__(self, queue: RemoteQueue, lease: Leased, deadline: float) -> None:
-        # Not by the bases' `__init__`, which would be two more calls for each message.
+        # Skips the base classes' `__init__`, which would cost two more calls per message.
         self.queue = queue
         self.seq = queue.seq = queue.seq + 1
         self.message = lease.message
@@ -49,15 +52,19 @@ class RemoteEntry(MarkedEntry):
         self.redelivered = lease.deliveries > 0
         self.lease = lease
         self.deadline = deadline
-        """When the lease ends for certain, by this process' monotonic clock."""
+        """The monotonic time by which the lease has certainly expired."""
         self.behind = lease.left
-        """How many are ready behind it, if that is known."""
+        """The number of ready messages behind this one, if known."""
         self.lost = False
-        """Whether the system said that somebody else has it."""
+        """Whether the lease is known to be lost."""
 
 
 class RemoteConsumers(Consumers):
-    """Consumers of a queue that does not know what is ready: nobody is asked in vain."""
+    """The consumers of a remote queue.
+
+    The queue has no local view of its ready messages, so a paused consumer never loses its
+    round-robin position for having missed one.
+    """
 
     __slots__ = ()
 
@@ -66,7 +73,7 @@ class RemoteConsumers(Consumers):
 
 
 class RemoteQueue(BaseQueue):
-    """A queue whose messages lie in another system."""
+    """A queue whose messages are stored in a backend."""
 
     kind: ClassVar[QueueKind] = "classic"
 
@@ -80,29 +87,31 @@ class RemoteQueue(BaseQueue):
         super().__init__(declaration, settings, remote.vhost, owner)
         self.remote = self.ledger = remote
         self.levels = levels_of(declaration.name, declaration.arguments, remote.driver.features)
-        """What it is called in the system: for each priority, where that has none."""
+        """The backend queue names: one per priority level if priorities are emulated."""
         self.consumers = RemoteConsumers()
         self.waiting = self.consumers.waiting
         self.ready: deque[RemoteEntry] = deque()
-        """Leased, and on the way to a consumer."""
+        """Leased entries that have not been delivered to a consumer yet."""
         self._pace = 1
-        """How many messages are leased at once. It doubles as long as they are taken, so that a
-        consumer that stops after one message has not kept many from others."""
+        """The number of messages to lease at once. It starts at 1 and doubles while consumers keep
+        up, so that a consumer that stops after one message has not withheld many from other
+        consumers.
+        """
         self.next_sweep = 0.0
-        """When `expiry` looks at its head again, by the monotonic clock."""
+        """The monotonic time at which `expiry.sweep` next checks the head of the queue."""
         self._counted = (0, 0, 0)
-        """How many were ready, the `seq` then, and until when `get` goes by that."""
+        """The cached ready count, the `seq` at that time, and the time at which it expires."""
 
-    # -- in
+    # -- Publishing
 
     def push(self, message: Message) -> bool:
-        """Send it on its way. What the system refuses is found out when it is sent."""
-        message.position = -1  # which makes a confirm wait, as for the log
+        """Add a message to the pending puts. A rejection is only detected when they are flushed."""
+        message.position = -1  # defers the confirm, as for a write to the append-only log
         self.remote.going.append(self.outgoing(message, self.remote.vhost.delay))
         return True
 
     def outgoing(self, message: Message, delay: int) -> Outgoing:
-        """A message as it is put into this queue, to be held for so many milliseconds."""
+        """Build the `Outgoing` record for this queue, with a delay in milliseconds."""
         ttl, own = message.ttl, self.settings.message_ttl
         if own is not None and (ttl is None or own < ttl):
             ttl = own
@@ -111,10 +120,10 @@ class RemoteQueue(BaseQueue):
         level = self.levels[min(priority, len(self.levels) - 1)] if priority else self.name
         return Outgoing(level, message, expires, delay)
 
-    # -- out
+    # -- Delivering
 
     def drop_if_overdue(self, entry: RemoteEntry) -> bool:
-        """Dead-letter a message that has expired or was delivered too often; whether it was."""
+        """Dead-letter an entry that is expired or over the delivery limit; return `True` if so."""
         limit = self.settings.delivery_limit
         if entry.expires is not None and entry.expires <= self.vhost.now():
             self.drop(entry, "expired")
@@ -126,7 +135,7 @@ class RemoteQueue(BaseQueue):
 
     @property
     def demand(self) -> int:
-        """How many messages its consumers would take now."""
+        """The number of messages that this queue's consumers can accept now."""
         most = self._pace - len(self.ready)
         wanted = -len(self.ready)
         shared: dict[Channel, int] = {}
@@ -143,29 +152,29 @@ class RemoteQueue(BaseQueue):
         return min(wanted, most)
 
     def arrived(self, entries: list[RemoteEntry]) -> None:
-        """Deal what was leased to the consumers; it goes back if they have all left meanwhile."""
+        """Deliver leased entries to the consumers, or requeue them if no consumer is left."""
         self.ready += [entry for entry in entries if not self.drop_if_overdue(entry)]
         self.pump()
         self.speed_up([len(entry.message.body) for entry in entries])
         self._release_if_unused()
 
     def speed_up(self, sizes: list[int]) -> None:
-        """What was leased was dealt: lease more the next time, as far as there is room for that.
+        """Double the lease batch size, within the count and size limits.
 
-        `sizes` are the bytes of their bodies.
+        `sizes` are the body sizes of the last batch, in bytes.
         """
         fitting = BYTES_AT_ONCE * len(sizes) // max(sum(sizes), 1)
         self._pace = max(1, min(2 * self._pace, UNLIMITED_AT_ONCE, fitting))
 
     def pump(self, resumed: Consumer | None = None) -> None:
-        """Deal what was leased to waiting consumers, in turn."""
+        """Deliver leased entries to the waiting consumers, round-robin."""
         if resumed is not None:
             self.consumers.admit((resumed,))
         while self.ready and self.waiting:
             self.deal(self.ready.popleft())
 
     def get(self) -> RemoteEntry | None:
-        """Lease one message for `basic.get`."""
+        """Lease one message for `basic.get`, or return `None` if the queue is empty."""
         while (entry := self._take_one()) is not None:
             if not self.drop_if_overdue(entry):
                 return entry
@@ -176,20 +185,20 @@ class RemoteQueue(BaseQueue):
             return self.remote.getting.take(self)
         return next(iter(self.remote.take(self, 1)), None)
 
-    # -- back
+    # -- Requeueing
 
     def requeue(self, entries: list[Entry], cause: str) -> None:
-        """Give them back to the system, in their order."""
+        """Schedule entries to be requeued in the backend, in order."""
         self.remote.return_later(entries)
         self.pump()
 
     def original(self, entry: Entry) -> Message:
-        """The message as it was published, without the count that delivering it added."""
+        """Return the message as published, without the delivery count header added on delivery."""
         assert isinstance(entry, RemoteEntry)
         return entry.lease.message
 
     def lose(self, consumer: Consumer) -> None:
-        """A consumer leaves; after the last one nothing is kept for anybody."""
+        """Remove a consumer. After the last one, requeue all undelivered entries."""
         super().lose(consumer)
         self._pace = 1
         self._release_if_unused()
@@ -200,29 +209,32 @@ class RemoteQueue(BaseQueue):
             self.ready.clear()
 
     def purge(self) -> int:
-        """Remove what is ready."""
+        """Delete the ready messages and return their number."""
         self._counted = (0, 0, 0)
         return self._ask(self.remote.driver.purge)
 
     @property
     def message_count(self) -> int:
-        """How many messages are ready, as far as the system knows."""
+        """The number of ready messages, as reported by the backend."""
         return self._ask(self.remote.driver.size)
 
     def _ask(self, count: Callable[[str], int]) -> int:
         if not self.deleted:
-            self.remote.flush()  # which may find that it is
+            self.remote.flush()  # may discover that the queue was deleted
         if self.deleted:
             return 0
         return sum(self.remote.ask(count, level) for level in self.levels)
 
     @property
     def passed(self) -> int:
-        """Not counted: to know it the system would have to be asked."""
+        """Always 0: computing this count would need a backend call."""
         return 0
 
     def count_behind(self, entry: Entry) -> int:
-        """How many are ready behind an entry of `get`: the system may have said so with it."""
+        """Return the number of ready messages behind an entry fetched by `get`.
+
+        Uses the count that the backend returned with the lease, if there is one.
+        """
         assert isinstance(entry, RemoteEntry)
         if entry.behind is not None:
             return entry.behind

@@ -1,7 +1,8 @@
-"""A virtual host whose queues and tables lie in another system.
+"""A virtual host whose queues and topology are stored in a backend.
 
-All rules are those of the broker's own model; here every change is also written to the system as a
-fact, and the facts of others are read. Source of what is refused: `docs/transports.md`.
+All rules come from the broker's model. This subclass also writes each change to the backend as a
+topology entry, and applies the entries written by other clients. `docs/transports.md` lists the
+unsupported features.
 """
 
 from __future__ import annotations
@@ -50,64 +51,67 @@ if TYPE_CHECKING:
 PROFILE = replace(
     PROFILES["rabbitmq-4.2"],
     name="remote",
-    # The history of a message travels in its headers, so that is where it is read.
+    # A message's dead-letter history travels in its headers, so it is read from there.
     x_death_as_table=True,
     last_death_headers=False,
-    # Nobody watches how long a delivery is unacked: its lease is renewed as long as it is.
+    # Effectively no consumer timeout: a lease is renewed for as long as the delivery is unacked.
     consumer_timeout=315_360_000_000,
 )
 
 
 class RemoteDelayedExchange(DelayedExchange):
-    """A delayed exchange: it routes at once, and the queues' system holds the message."""
+    """A delayed exchange that routes immediately and lets the backend delay the message."""
 
     def hold(self, message: Message) -> bool:
-        """Route the message into queues that hand it out later."""
+        """Route a delayed message to its queues now. Returns `False` if it has no delay."""
         if not self.holds(message):
             return False
         self.vhost.release(self, message, released(message))
-        message.position = -1  # its confirm waits for what became of it
+        message.position = -1  # its confirm must wait for the routed copies
         return True
 
 
 class RemoteVHost(VHost):
-    """The entities of one virtual host, in a system. The lock is held around every call."""
+    """The exchanges, queues and bindings in a backend. Callers must hold the lock."""
 
     def __init__(self, name: str, model: BrokerModel, connection: RemoteConnection) -> None:
         self.connection = connection
         self.driver = connection.driver
         self.owner = secrets.token_hex(8)
-        """What exclusive queues of this connection are marked with."""
+        """The ID that marks this connection's exclusive queues."""
         self.facts: dict[str, str] = {}
-        """What the system says is declared, as far as it was read."""
+        """The cached copy of the backend's topology entries."""
         self._about: dict[Hashable, set[str]] = {}
-        """The keys of the facts in which a name stands."""
+        """For each name, the keys of the topology entries that refer to it."""
         self._dropped: list[str] = []
-        """The exchanges that are gone here, and whose facts are still to be looked at."""
+        """Exchanges deleted locally whose topology entries have not been checked yet."""
         self.expiring: set[RemoteQueue] = set()
-        """The queues that dead-letter what has been in them for some time."""
+        """The queues that have both a message TTL and a dead-letter exchange."""
         self.reading = True
-        """Whether changes come from the system, so that it need not be told."""
+        """Whether changes are applied only locally, for example because they came from
+        the backend.
+        """
         self.delay = 0
-        """For how many milliseconds the message that is being routed is to be held."""
+        """The delay of the message that is being routed, in milliseconds."""
         super().__init__(name, model)
         self.reading = False
 
-    # -- reading
+    # -- Reading the topology
 
     def read(self, facts: dict[str, str]) -> None:
-        """Add and remove exchanges, queues and bindings until they are what the facts say."""
+        """Add and remove exchanges, queues and bindings to match the given topology entries."""
         before, self.facts = self.facts, dict(facts)
         gone = [key for key, _ in before.items() - facts.items()]
         come = {key for key, _ in facts.items() - before.items()}
         self.reading = True
         try:
-            for key in sorted(gone):  # bindings, then exchanges, then queues
+            for key in sorted(gone):  # sorts bindings first, then exchanges, then queues
                 self._remove(key)
                 self._unlist(key)
             for key in come:
                 self._list(key)
-            # Bindings go with a queue or exchange, and may be read before it: they are made anew.
+            # Re-add the bindings of new queues and exchanges. They were removed with an earlier one
+            # of that name, or were read before it existed.
             made = [what[1] for what in map(read_key, come) if not isinstance(what, BindingFact)]
             come |= self._keys_about(made)
             for key in sorted(come, key=_by_kind):
@@ -127,7 +131,7 @@ class RemoteVHost(VHost):
                 self._about.pop(name, None)
 
     def _keys_about(self, names: Iterable[Hashable]) -> set[str]:
-        """The keys in which one of these names stands, or an exchange that was dropped since."""
+        """Return the keys that refer to one of `names` or to a recently dropped exchange."""
         dropped, self._dropped = self._dropped, []
         return {key for name in (*names, *dropped) for key in self._about.get(name, ())}
 
@@ -158,7 +162,7 @@ class RemoteVHost(VHost):
             self.install_queue(declaration, settings, owner, None)
 
     def _tell_driver(self, declaration: QueueDeclaration) -> list[QueueInfo]:
-        """Let the driver know the queues of the system that a queue is."""
+        """Register a queue's backend queues (one per priority level) and return them."""
         names = levels_of(declaration.name, declaration.arguments, self.driver.features)
         levels = [QueueInfo(name, declaration.arguments) for name in names]
         for level in levels:
@@ -171,10 +175,10 @@ class RemoteVHost(VHost):
         destination = there.get(what.destination)
         return None if source is None or destination is None else (source, destination)
 
-    # -- writing
+    # -- Writing the topology
 
     def _write(self, key: str, value: str) -> str:
-        """Add a fact; the value that is there, which somebody else may have written."""
+        """Add a topology entry, and return the stored value, which may be another client's."""
         there = self.connection.ask(self.driver.facts.add, key, value)
         if key not in self.facts:
             self._list(key)
@@ -183,7 +187,7 @@ class RemoteVHost(VHost):
         return there
 
     def _withdraw(self, name: Hashable) -> None:
-        """Remove the facts of what is gone: among those with this name, and of exchanges."""
+        """Remove the entries of deleted objects that refer to `name` or to a dropped exchange."""
         if self.reading:
             return
         gone = [key for key in sorted(self._keys_about([name])) if not self._stands(key)]
@@ -203,11 +207,11 @@ class RemoteVHost(VHost):
             return ends[0].find(ends[1], what.routing_key, what.arguments) is not None
         return what[1] in (self.exchanges if what[0] == "e" else self.queues)
 
-    # -- what the model changes
+    # -- Changes made by the model
 
     def add_exchange(self, declaration: ExchangeDeclaration) -> Exchange:
-        """Make an exchange, also in the system."""
-        exchange = self._add_here(declaration)  # first, as that may be refused
+        """Create an exchange, locally and in the backend."""
+        exchange = self._add_here(declaration)  # first, because the model may reject it
         if self.reading:
             return exchange
         there = self._write(key_of("e", declaration.name), describe_exchange(declaration))
@@ -230,7 +234,7 @@ class RemoteVHost(VHost):
         return own
 
     def remove_exchange(self, exchange: Exchange) -> None:
-        """Delete an exchange, also in the system."""
+        """Delete an exchange, locally and in the backend."""
         super().remove_exchange(exchange)
         self._withdraw(exchange.name)
 
@@ -241,7 +245,7 @@ class RemoteVHost(VHost):
     def bind(
         self, source: Exchange, destination: Destination, routing_key: str, arguments: Table
     ) -> None:
-        """Bind, also in the system."""
+        """Create a binding, locally and in the backend."""
         if not self.reading:
             to_exchange = isinstance(destination, Exchange)
             fact = BindingFact(
@@ -253,7 +257,7 @@ class RemoteVHost(VHost):
     def unbind(
         self, source: Exchange, destination: Destination, routing_key: str, arguments: Table
     ) -> None:
-        """Unbind, also in the system."""
+        """Delete a binding, locally and in the backend."""
         super().unbind(source, destination, routing_key, arguments)
         self._withdraw((source.name, destination.name, routing_key))
 
@@ -263,13 +267,13 @@ class RemoteVHost(VHost):
         settings: QueueSettings,
         owner: Connection | None = None,
     ) -> BaseQueue:
-        """Make a queue, also in the system."""
+        """Create a queue, locally and in the backend."""
         for level in self._tell_driver(declaration):
             self.connection.ask(self.driver.declare, level)
         key = key_of("q", declaration.name)
         mine = describe_queue(declaration, self.owner)
         there = self._write(key, mine)
-        if there != mine:  # somebody else was faster
+        if there != mine:  # another client declared it first
             self._add(key, there)
             found = self.queues[declaration.name]
             if found.owner is not None or owner is not None:
@@ -285,7 +289,7 @@ class RemoteVHost(VHost):
         owner: Connection | None,
         place: Any,
     ) -> BaseQueue:
-        """Make a queue here that stands for one in the system."""
+        """Create the local object that represents a backend queue."""
         queue = RemoteQueue(declaration, settings, owner, self.connection)
         self.enter_queue(queue)
         if settings.message_ttl is not None and settings.dead_letter_exchange is not None:
@@ -295,7 +299,7 @@ class RemoteVHost(VHost):
         return queue
 
     def remove_queue(self, queue: BaseQueue) -> None:
-        """Delete a queue, also in the system."""
+        """Delete a queue, locally and in the backend."""
         super().remove_queue(queue)
         assert isinstance(queue, RemoteQueue)
         self.expiring.discard(queue)
@@ -307,7 +311,7 @@ class RemoteVHost(VHost):
                 self.driver.forget(level)
 
     def release(self, exchange: Exchange, held: Message, message: Message) -> None:
-        """A delayed exchange got a message: route it, to be handed out when it is due."""
+        """Route a delayed exchange's message now, passing its delay on to the queues."""
         self.delay = milliseconds_in(held.headers[X_DELAY])
         try:
             super().release(exchange, held, message)
@@ -316,12 +320,12 @@ class RemoteVHost(VHost):
 
 
 class OtherConnection:
-    """The connection of another client that an exclusive queue belongs to."""
+    """A placeholder for the other client's connection that owns an exclusive queue."""
 
     def __init__(self) -> None:
         self.exclusive: dict[str, BaseQueue] = {}
 
 
 def _by_kind(key: str) -> tuple[int, str]:
-    """Exchanges first, then queues, then what binds them."""
-    return "eqb".find(key[2:3]), key  # what is no fact comes first, and is refused
+    """Return a sort key that orders exchanges first, then queues, then bindings."""
+    return "eqb".find(key[2:3]), key  # an invalid key sorts first and is rejected

@@ -1,7 +1,7 @@
-"""The thread that keeps a connection's leases while its program works on the messages.
+"""The thread that renews a connection's leases while the application processes messages.
 
-It also sends what may be sent together with more, and was not followed by anything: publishes of a
-window of confirms, acks of a window of acks. It lives only while there is something to do.
+It also flushes batched publishes (`confirm_window`) and acks (`ack_window`) when no further call
+follows. The thread exits after it has been idle for a while.
 """
 
 from __future__ import annotations
@@ -19,24 +19,24 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 MOMENT = 0.02
-"""Seconds for which something may lie here, to be sent with what follows."""
+"""Seconds for which a publish or ack may wait to be batched with later ones."""
 
 
 class LeaseRenewer:
-    """Keeps one connection's leases. Thread-safe."""
+    """Renews the leases of one connection in a background thread. Thread-safe."""
 
     def __init__(self, connection: RemoteConnection) -> None:
-        # Not to be what keeps a connection alive that its program has forgotten.
+        # A weak reference, so that an unreferenced connection can be garbage-collected.
         self._connection = ref(connection)
         self._pause = connection.driver.lease_seconds / 6
-        # Both may be used by a signal handler that interrupts their use: no `Event`, no `Lock`.
+        # Both must be reentrant for signal handlers, which rules out `Event` and `Lock`.
         self._wake: SimpleQueue[None] = SimpleQueue()
         self._lock = threading.RLock()
         self._running = False
         self._stopped = False
 
     def hold(self) -> None:
-        """There is something to do from now on."""
+        """Start the thread unless it is running or was stopped."""
         with self._lock:
             if not self._running and not self._stopped:
                 self._running = True
@@ -44,12 +44,12 @@ class LeaseRenewer:
                 run.start()
 
     def send_soon(self) -> None:
-        """Something lies here and is to be sent in a moment."""
+        """Ask the thread to flush pending operations after `BATCH_DELAY`."""
         self.hold()
         self._wake.put(None)
 
     def stop(self) -> None:
-        """There is nothing to keep any more."""
+        """Stop the thread permanently."""
         self._stopped = True
         self._wake.put(None)
 
@@ -58,20 +58,20 @@ class LeaseRenewer:
         while not self._stopped:
             with suppress(Empty):
                 self._wake.get(timeout=self._pause)
-                time.sleep(MOMENT)  # for what follows
+                time.sleep(MOMENT)  # let the batch fill
             connection = self._connection()
             if connection is None or connection.closed:
                 return
-            # A driver learns how long leases really are when it has one.
+            # A driver may only find out the real lease duration from its first lease.
             self._pause = connection.driver.lease_seconds / 6
             idle = 0 if connection.has_work() else idle + 1
             if idle > 60:
-                with self._lock:  # from here on `hold` starts another thread
+                with self._lock:  # after this, `ensure_running` starts a new thread
                     self._running = connection.has_work()
                     if not self._running:
                         return
             try:
                 connection.keep_up()
-            except Exception as error:  # noqa: BLE001 -- the program meets it at its next call
+            except Exception as error:  # noqa: BLE001 -- the application's next call raises it
                 logger.warning("leases could not be renewed: %s", error)
             del connection

@@ -1,4 +1,4 @@
-"""What several drivers do alike: reading their options, and working in batches."""
+"""Helpers shared by the drivers: option parsing and batching."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ K = TypeVar("K")
 
 
 def needed(module: str, extra: str) -> Any:
-    """A driver's library, or `ImportError` that says how to get it."""
+    """Import a driver's library, or raise an `ImportError` that names the extra to install."""
     try:
         return import_module(module)
     except ImportError as error:
@@ -31,7 +31,7 @@ def needed(module: str, extra: str) -> Any:
 
 
 def lease_of(address: Address) -> float:
-    """The option `lease`, in seconds. `ValueError` where that is no time."""
+    """Return the `lease` option in seconds. Raises `ValueError` for an invalid value."""
     seconds = float(address.options.get("lease", 30))
     if not 0 < seconds < float("inf"):
         raise ValueError(f"lease is a time above 0 s, not {seconds:g}")
@@ -39,7 +39,7 @@ def lease_of(address: Address) -> float:
 
 
 def prefix_of_names(address: Address) -> str:
-    """What the names of queues begin with in a system where many programs have theirs."""
+    """Return the queue name prefix, for backends whose namespace is shared with other programs."""
     if address.options.get("envelope") and "queue_name_prefix" in address.options:
         return str(address.options["queue_name_prefix"])
     given = address.options.get("prefix")
@@ -48,13 +48,13 @@ def prefix_of_names(address: Address) -> str:
 
 
 def tls_options(address: Address) -> dict[str, Any]:
-    """What an address says of TLS, by the names of the client's options."""
+    """Return the address's TLS options as a dict, after checking that their files are readable."""
     given = dict(address.ssl) if isinstance(address.ssl, Mapping) else {}
     return {**given, **tls_files(given)}
 
 
 def grouped(items: Iterable[T], key: Callable[[T], K]) -> dict[K, list[T]]:
-    """The items of each key, in their order."""
+    """Group items by `key`, preserving their order."""
     groups: dict[K, list[T]] = defaultdict(list)
     for each in items:
         groups[key(each)].append(each)
@@ -62,22 +62,25 @@ def grouped(items: Iterable[T], key: Callable[[T], K]) -> dict[K, list[T]]:
 
 
 def by_queue(leases: Iterable[Leased]) -> dict[str, list[Leased]]:
-    """The leases of each queue, in order: systems settle those of one together."""
+    """Group leases by queue, preserving their order. Backends settle one queue per call."""
     return grouped(leases, attrgetter("queue"))
 
 
 def in_batches(items: Sequence[T], most: int) -> list[Sequence[T]]:
-    """The items in order, at most so many together."""
+    """Split items into consecutive batches of at most `size`."""
     return [items[start : start + most] for start in range(0, len(items), most)]
 
 
 def wall_clock() -> int:
-    """Milliseconds since the epoch."""
+    """Return the current time in milliseconds since the epoch."""
     return time.time_ns() // 1_000_000
 
 
 def purge_by_leasing(driver: Driver, queue: str, at_once: int) -> int:
-    """`purge` for systems whose own purge would also delete what others have leased."""
+    """Purge a queue by leasing and acking its ready messages, and return their number.
+
+    This is for backends whose native purge would also delete messages leased by other clients.
+    """
     count = 0
     while leased := driver.lease([(queue, at_once)], 0.0):
         now = wall_clock()

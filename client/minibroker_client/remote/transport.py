@@ -1,4 +1,4 @@
-"""What a module of a system offers as `transport`: makes its driver, and a connection on it."""
+"""The `transport` object of a backend module, which creates a driver and a connection on it."""
 
 from __future__ import annotations
 
@@ -20,7 +20,15 @@ from .remote_connection import RemoteConnection
 
 
 class RemoteTransport:
-    """Connects to a system by a driver. Thread-safe."""
+    """A transport that connects to a backend through a `Driver`. Thread-safe.
+
+    Args:
+        make: A callable that connects to an `Address` and returns a driver. It raises `DriverError`
+            if the backend is unreachable, and `ValueError` for an invalid option.
+        features: The best-case features of the driver. They determine the capabilities reported
+            before connecting.
+        default_port: The port to use if the URL has none.
+    """
 
     def __init__(
         self,
@@ -28,10 +36,6 @@ class RemoteTransport:
         features: Features,
         default_port: int | None = None,
     ) -> None:
-        """`make` connects, raising `DriverError`, or `ValueError` for an invalid option.
-
-        `features` are those that the driver has at best, for whoever asks before connecting.
-        """
         self._make = make
         self.default_port = default_port
         self.capabilities = Capabilities(
@@ -52,9 +56,17 @@ class RemoteTransport:
         )
 
     def connect(self, address: Address) -> RemoteLink:
-        """Connect, and read what is declared there.
+        """Connect to the backend and load its topology.
 
-        `ConnectionForced` when the system cannot be reached.
+        Args:
+            address: The parsed URL and the transport options.
+
+        Returns:
+            The open connection.
+
+        Raises:
+            ConnectionForced: The backend is unreachable.
+            ValueError: A transport option is invalid.
         """
         try:
             driver = self._make(address)
@@ -79,7 +91,7 @@ _open: WeakSet[RemoteConnection] = WeakSet()
 
 @atexit.register
 def _close_all() -> None:
-    """A program that ends without closing gives back what it has, as the end of a socket would."""
+    """Close open connections at exit. This requeues their messages, as a closed socket would."""
     for connection in list(_open):
         with suppress(Exception):
             connection.close()

@@ -1,6 +1,6 @@
-"""`mongodb://`, `mongodb+srv://`: MongoDB, and what speaks its protocol.
+"""The `mongodb://` and `mongodb+srv://` transport, for MongoDB and compatible servers.
 
-`documents` is how a message looks there, `fact_documents` what is declared.
+`documents` defines how messages are stored, and `topology_collection` stores the declarations.
 """
 
 from __future__ import annotations

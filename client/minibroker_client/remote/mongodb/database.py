@@ -1,8 +1,9 @@
-"""The way to a database of MongoDB: pymongo's client, its login, and its errors.
+"""Access to a MongoDB database: the pymongo client, authentication and error conversion.
 
-A URL may say for other programs that a write is confirmed by one server, or that reads go to any.
-Here a failover must not take back what was confirmed, and nobody may lease by what a secondary
-says. Source: MongoDB manual, "Write Concern", "Read Concern", "Rollbacks During Failover".
+A URL that is shared with other programs may set a write concern of one server, or allow reads from
+secondaries. This driver overrides both, because a failover must not roll back confirmed messages
+and leases must not be based on a secondary's data. Source: MongoDB manual, "Write Concern", "Read
+Concern", "Rollbacks During Failover".
 """
 
 from __future__ import annotations
@@ -17,28 +18,28 @@ from ..driver import DriverError
 from ..shared import needed, tls_options
 
 ANSWER = 12_000
-"""Milliseconds that an answer may take: the connection is taken for dead then."""
+"""Milliseconds to wait for a reply before the connection counts as dead."""
 MAJORITY = 10_000
-"""Milliseconds in which most servers of a replica set must have what is written."""
+"""Milliseconds to wait until a majority of the replica set has a write."""
 FAREWELL = 0.5
-"""Seconds for telling the server that the sessions are over: they end by themselves, too."""
+"""Seconds to spend ending the server sessions on close. They also expire by themselves."""
 AUTHENTICATION_FAILED = 18
 
 
 class Database:
-    """One database, by a client of its own. Thread-safe, as that is."""
+    """One database with its own pymongo client. Thread-safe, like the client."""
 
     def __init__(self, address: Address, default: str) -> None:
-        """Connect and log in. The virtual host is its name; `default` where there is none."""
+        """Connect and authenticate. The database is the URL's virtual host, or else `default`."""
         self.pymongo = needed("pymongo", "mongodb")
         self.errors = needed("pymongo.errors", "mongodb")
         self.is_lost = False
-        """Whether the server has failed to answer: to ask again may take as long."""
+        """Whether the server has failed to reply. Another request could block just as long."""
         name = address.virtual_host.strip("/")
         try:
             self._open(address, name or default, "")
         except DriverError as error:
-            # The user is not one of `admin`: MongoDB's own tools look in the URL's database.
+            # The user is not in `admin`. Try the URL's database, as MongoDB's own tools do.
             if not name or getattr(error.__cause__, "code", None) != AUTHENTICATION_FAILED:
                 raise
             self._open(address, name, quote(name, safe=""))
@@ -49,7 +50,7 @@ class Database:
             url = _url(address, path)
             self.client = self.pymongo.MongoClient(
                 url,
-                # The client's own options say how often to try again.
+                # Retries are controlled by the MiniBroker client's own options.
                 retryWrites=False,
                 retryReads=False,
                 serverSelectionTimeoutMS=milliseconds,
@@ -74,11 +75,11 @@ class Database:
             raise
 
     def collection(self, name: object) -> Any:
-        """One of its collections; `ValueError` for a name that none can have."""
+        """Return the named collection. Raises `ValueError` for an invalid name."""
         return self.ask(self._database.get_collection, str(name))
 
     def ask(self, function: Callable[..., Any], *arguments: Any, **named: Any) -> Any:
-        """Call pymongo. `DriverError` for its errors."""
+        """Call a pymongo function and convert its errors to `DriverError`."""
         try:
             return function(*arguments, **named)
         except self.errors.InvalidName as error:
@@ -88,18 +89,18 @@ class Database:
             raise DriverError(f"MongoDB: {str(error).partition(', full error: ')[0]}") from error
 
     def find(self, collection: Any, meant: dict[str, Any], *fields: Any, **how: Any) -> list[Any]:
-        """All documents that are meant."""
+        """Return all documents that match `query`."""
         found: list[Any] = self.ask(list, collection.find(meant, *fields, **how))
         return found
 
     def close(self) -> None:
-        """Give the connections back. It does not wait long for a server that is gone."""
+        """Close the client, without waiting long for an unreachable server."""
         with self.pymongo.timeout(FAREWELL):
             self.client.close()
 
 
 def for_pymongo(address: Address) -> dict[str, Any]:
-    """Arguments of `MongoClient`."""
+    """Convert the address's TLS options to `MongoClient` arguments."""
     given = tls_options(address)
     if given.get("keyfile") not in {None, given.get("certfile")}:
         raise ValueError("ssl: MongoDB's library wants the key in the file of certfile, too")
@@ -114,7 +115,7 @@ def for_pymongo(address: Address) -> dict[str, Any]:
 
 
 def _url(address: Address, path: str) -> str:
-    """The URL as pymongo reads it; `path` is where to log in, unless it has `authSource`."""
+    """Build the pymongo URL. `path` is the authentication database unless `authSource` is set."""
     user = ""
     if address.userid:
         user = quote(address.userid, safe="")

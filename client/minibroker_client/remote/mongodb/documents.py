@@ -1,12 +1,13 @@
-"""A message as a document of MongoDB: texts and numbers by name, and the body as bytes.
+"""The MongoDB document formats for messages.
 
-`until` is 0 in what is ready, and else the time at which its lease or delay ends.
+In the native format, a document has named string and number fields and a binary body. `until` is 0
+for a ready message. Otherwise it is the time at which the lease or delay ends.
 
-With the option `envelope="kombu"` the collection is shared with programs that use Kombu. A document
-is the envelope (`payload`), its queue, and its priority, the lowest number first. A program of
-Kombu's deletes what it takes; what is leased or delayed here stays, in a queue by a name that Kombu
-does not ask for, until it is deleted or gets its own name again. Source: kombu 5.7,
-`kombu.transport.mongodb`, by running it.
+With the option `envelope="kombu"`, the collection is shared with Kombu programs. A document then
+has the envelope (`payload`), the queue name and a priority, where the lowest number comes first.
+Kombu deletes a document when it takes it. This driver keeps a leased or delayed document under a
+hidden queue name that Kombu never queries, until the document is deleted or gets its queue name
+back. Source: observed behaviour of kombu 5.7, `kombu.transport.mongodb`.
 """
 
 from __future__ import annotations
@@ -25,21 +26,23 @@ from ..kombu import envelope_of, leased_of_envelope
 from ..shared import needed
 
 Fields = list[tuple[str, int]]
-"""Names of fields, and 1 for ascending each."""
+"""A sort order: field names, each with 1 for ascending."""
 
 OURS = frozenset(
     {"_id", "queue", "seq", "order", "until", "token", "count", "expires", "body", "fields"}
 )
 TRUSTED = 300.0
-"""Seconds after which the server is asked again, as clocks go differently."""
+"""Seconds after which the server's time is read again, because clocks drift."""
 STEP = 500
-"""Milliseconds by which this machine's clock may be set, or have gone on while it slept."""
+"""Milliseconds that the local clock may jump (when it is set, or after a suspend)
+without a resync.
+"""
 HIDDEN = "minibroker-leased:"
 HIGHEST = 9
 
 
 def document_of(outgoing: Outgoing, seq: int, highest: int, now: int) -> dict[str, Any]:
-    """The document of a message; `order` is lower for a higher priority."""
+    """Encode a message as a native document. A higher priority gives a lower `order`."""
     document: dict[str, Any] = {
         "_id": secrets.token_hex(12),
         "queue": outgoing.queue,
@@ -57,7 +60,7 @@ def document_of(outgoing: Outgoing, seq: int, highest: int, now: int) -> dict[st
 
 
 def leased_of(document: dict[str, Any]) -> Leased:
-    """A document that was leased; `count` counts this time, too."""
+    """Decode a leased native document. Its `count` field includes the current delivery."""
     queue = document["queue"]
     body = document.get("body")
     texts = {
@@ -71,7 +74,7 @@ def leased_of(document: dict[str, Any]) -> Leased:
     is_time = isinstance(expires, int | float) and math.isfinite(expires)
     if isinstance(body, bytes):
         message = message_of(texts, body, queue)
-    else:  # of another program, which may have written text
+    else:  # written by another program, possibly as a string
         text = body if isinstance(body, str) else str(body)
         values = {name: texts[name] for name in TEXTS if name in texts and name != "content_type"}
         message = foreign(text.encode(), queue, texts.get("content_type", "text/plain"), **values)
@@ -79,11 +82,11 @@ def leased_of(document: dict[str, Any]) -> Leased:
 
 
 class OwnForm:
-    """How messages lie in a collection: as this client's own documents. Thread-safe."""
+    """The native document format, with the queries that operate on it. Thread-safe."""
 
     def __init__(self, clock: ServerClock) -> None:
         self.order: Fields = [("order", 1), ("seq", 1)]
-        """What is taken first."""
+        """The order in which messages are leased."""
         self.indexes: list[dict[str, Any]] = [
             {"name": "ready", "keys": [("queue", 1), ("until", 1), *self.order]}
         ]
@@ -93,13 +96,13 @@ class OwnForm:
         self._lock = threading.Lock()
 
     def know(self, queue: QueueInfo) -> None:
-        """A queue is there, or comes: remember its highest priority."""
+        """Record the queue's maximum priority."""
         self._highest.pop(queue.name, None)
         if highest := queue.arguments.get("x-max-priority"):
             self._highest[queue.name] = int(highest)
 
     def documents(self, batch: Sequence[Outgoing]) -> list[dict[str, Any]]:
-        """What is inserted for messages: with numbers that grow, those of this client's clock."""
+        """Build the documents to insert, with increasing sequence numbers based on the clock."""
         now = self._clock.now()
         with self._lock:
             self._seq = first = max(self._seq, time.time_ns() + self._clock.ahead * 1_000_000)
@@ -110,62 +113,63 @@ class OwnForm:
         ]
 
     def all(self, queue: str) -> dict[str, Any]:
-        """The filter for all messages of a queue."""
+        """Return the filter for all messages of a queue."""
         return {"queue": queue}
 
     def older(self) -> dict[str, Any]:
-        """The filter for what was published until now, by the clocks of the publishers."""
+        """Return the filter for messages published before now, by the publishers' clocks."""
         return {"seq": {"$lt": self._clock.now() * 1_000_000}}
 
     def ready(self, queue: str) -> dict[str, Any]:
-        """The filter for those that may be leased."""
+        """Return the filter for the ready messages of a queue."""
         return {"queue": queue, "until": 0}
 
     def over(self, queue: str) -> tuple[dict[str, Any], dict[str, Any]]:
-        """The filter for what was leased or delayed until now, and the change that ends that."""
+        """Return the filter and update that make messages ready after their lease or delay."""
         over = {"queue": queue, "until": {"$ne": 0, "$lte": self._clock.now()}}
         return over, {"$set": {"until": 0}}
 
     def still(self, meant: dict[str, Any], ids: list[Any]) -> dict[str, Any]:
-        """The filter for those that were found by another one, if they are still meant.
+        """Return the filter for the documents in `ids` that still match `query`.
 
-        With the queue in it, the server may prefer that index and go through the whole backlog.
+        The queue name is omitted. Otherwise the server may choose that index and scan the whole
+        backlog.
         """
         return {"_id": {"$in": ids}} | {name: meant[name] for name in meant if name != "queue"}
 
     def taken(self, queue: str, token: str, until: int) -> dict[str, Any]:
-        """The fields of what is leased until a time of the server's clock."""
+        """Return the fields that mark a document as leased until the server time `until`."""
         return {"queue": queue, "until": until, "token": token}
 
     def returning(self, queue: str, delay: int) -> dict[str, Any]:
-        """The change that gives back, or only in so many milliseconds."""
+        """Return the update that requeues a document after `delay` milliseconds."""
         until = self._clock.now() + delay if delay else 0
         return {"$set": {"until": until, "token": ""}}
 
     def leased(self, queue: str, document: dict[str, Any]) -> Leased:
-        """What a document says that was leased."""
+        """Decode a leased document."""
         return leased_of(document)
 
 
 class ServerClock:
-    """Milliseconds since the epoch on the server, as it said when it was asked last."""
+    """An estimate of the server's clock, based on the last time that the server reported."""
 
     def __init__(self) -> None:
         self.ahead = 0
-        """Milliseconds that it is before this machine's."""
+        """Milliseconds by which the server's clock is ahead of the local clock."""
         self._asked = float("-inf")
         self._epoch = 0.0
-        """When the monotonic clock was at 0, by the other one."""
+        """The wall-clock time, in milliseconds, at which the monotonic clock was 0."""
 
     @property
     def is_doubtful(self) -> bool:
-        """Whether the server is to be asked again."""
+        """Whether the last sync is too old, or the local clock has jumped since then."""
         begun = time.monotonic()
         epoch = time.time_ns() / 1_000_000 - begun * 1000
         return begun - self._asked > TRUSTED or abs(epoch - self._epoch) > STEP
 
     def ask(self, client: Any) -> None:
-        """Ask the server of a client; one that does not tell counts as equal."""
+        """Read the server's time. If the server reports none, the clocks are assumed to agree."""
         begun = time.time_ns()
         told = client.admin.command("hello").get("localTime")
         ended = time.time_ns()
@@ -175,31 +179,31 @@ class ServerClock:
         self._epoch = ended / 1_000_000 - self._asked * 1000
 
     def now(self) -> int:
-        """The time there."""
+        """Return the server's time in milliseconds since the epoch."""
         return time.time_ns() // 1_000_000 + self.ahead
 
 
 def hidden(queue: str) -> str:
-    """Under which name of a queue a message lies that is leased or delayed."""
+    """Return the queue name that hides leased and delayed messages from Kombu."""
     return HIDDEN + queue
 
 
 class KombuForm:
-    """Kombu's documents, and what is added while they are leased or delayed."""
+    """Kombu's document format, with extra fields for leased and delayed messages."""
 
     def __init__(self, clock: ServerClock) -> None:
         self.order: Fields = [("priority", 1), ("_id", 1)]
         self.indexes: list[dict[str, Any]] = [
-            {"keys": [("queue", 1), *self.order]},  # Kombu's own, by the name that it gives
+            {"keys": [("queue", 1), *self.order]},  # Kombu's index, under its default name
             {"name": "minibroker_leasing", "keys": [("queue", 1), ("priority", 1), ("until", 1)]},
         ]
         self._clock = clock
 
     def know(self, queue: QueueInfo) -> None:
-        """Nothing to know: all queues have the same priorities."""
+        """Do nothing: in Kombu's format all queues have the same priority range."""
 
     def documents(self, batch: Sequence[Outgoing]) -> list[dict[str, Any]]:
-        """As Kombu makes them; `_id` is what orders them."""
+        """Build the documents to insert in Kombu's format. `_id` determines their order."""
         return [self._document(each) for each in batch]
 
     def _document(self, outgoing: Outgoing) -> dict[str, Any]:
@@ -215,39 +219,42 @@ class KombuForm:
         return document
 
     def all(self, queue: str) -> dict[str, Any]:
-        """By both names."""
+        """Return the filter for all messages of a queue, under its real or its hidden name."""
         return {"queue": {"$in": [queue, hidden(queue)]}}
 
     def older(self) -> dict[str, Any]:
-        """An `_id` begins with the second in which it was made."""
+        """Return the filter for messages published before now. An `_id` starts with a timestamp."""
         now = datetime.fromtimestamp(self._clock.now() // 1000, UTC)
         return {"_id": {"$lt": needed("bson", "mongodb").ObjectId.from_datetime(now)}}
 
     def ready(self, queue: str) -> dict[str, Any]:
-        """What Kombu would take, too."""
+        """Return the filter for ready messages, which are also visible to Kombu."""
         return {"queue": queue}
 
     def over(self, queue: str) -> tuple[dict[str, Any], dict[str, Any]]:
-        """The filter for what was leased or delayed until now, and the change that renames it."""
+        """Return the filter and update that unhide messages after their lease or delay."""
         over = {"queue": hidden(queue), "until": {"$lte": self._clock.now()}}
         return over, {"$set": {"queue": queue, "token": ""}}
 
     def still(self, meant: dict[str, Any], ids: list[Any]) -> dict[str, Any]:
-        """The name of their queue may have changed."""
+        """Return the filter for the documents in `ids` that still match `query`.
+
+        The queue name stays in the filter, because leasing changes it.
+        """
         return meant | {"_id": {"$in": ids}}
 
     def taken(self, queue: str, token: str, until: int) -> dict[str, Any]:
-        """Out of Kombu's sight."""
+        """Return the fields that mark a document as leased and hide it from Kombu."""
         return {"queue": hidden(queue), "until": until, "token": token}
 
     def returning(self, queue: str, delay: int) -> dict[str, Any]:
-        """Its own name again, or a time at which it gets that."""
+        """Return the update that unhides a document, now or after `delay` milliseconds."""
         if delay:
             return {"$set": {"until": self._clock.now() + delay, "token": ""}}
         return {"$set": {"queue": queue, "token": ""}}
 
     def leased(self, queue: str, document: dict[str, Any]) -> Leased:
-        """The message of its envelope, or another program's."""
+        """Decode a leased document as a Kombu envelope, or else as a raw message."""
         token = (document["_id"], document["token"])
         count = int(document.get("count", 1)) - 1
         payload = document.get("payload")

@@ -1,4 +1,4 @@
-"""What is declared, in a collection: a document for each fact, and one that counts changes."""
+"""Topology storage in MongoDB: one document per entry, and one that counts changes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ VERSION = "version"
 
 
 class MongoFacts:
-    """The facts in one collection. `looking` is called when their version is asked for."""
+    """A topology store in one collection. Each `version` call first calls `on_version_check`."""
 
     def __init__(self, database: Database, name: str, looking: Callable[[], None]) -> None:
         self._database = database
@@ -21,31 +21,38 @@ class MongoFacts:
         self._collection = database.collection(name)
         self._looking = looking
         self._step = (0, 0)
-        """What the last `add` or `remove` has added to the version."""
+        """The amounts by which the last `add` or `remove` changed the two parts of the version."""
 
     def version(self) -> object:
-        """The counter of changes, and the number of facts: who is cut off does not count."""
+        """Return the change counter and the number of entries.
+
+        The number of entries reveals a change by a client that failed before it could increment the
+        counter.
+        """
         self._looking()
         found = self._ask(self._collection.find_one, {"_id": VERSION})
         documents = self._ask(self._collection.estimated_document_count)
         return (0, documents) if found is None else (found["changes"], documents - 1)
 
     def next_version(self, version: Any) -> object:
-        """That after the last `add` or `remove`. A fact of another client's does not count."""
+        """Return the version after the last `add` or `remove`.
+
+        An `add` that found another client's entry does not change the version.
+        """
         return version[0] + self._step[0], version[1] + self._step[1]
 
     def load(self) -> dict[str, str]:
-        """All facts."""
+        """Return all topology entries."""
         found = self._database.find(self._collection, {"kind": "fact"})
         return {each["key"]: each["value"] for each in found}
 
     def among(self, keys: Sequence[str]) -> dict[str, str]:
-        """The facts of these keys."""
+        """Return the entries that exist for the given keys."""
         found = self._database.find(self._collection, _meant(keys))
         return {each["key"]: each["value"] for each in found}
 
     def add(self, key: str, value: str) -> str:
-        """Insert a document; the one that is there stays."""
+        """Insert an entry unless its key exists, and return the stored value."""
         self._step = (0, 0)
         document = {"_id": _digest(key), "kind": "fact", "key": key, "value": value}
         try:
@@ -54,12 +61,12 @@ class MongoFacts:
             if not isinstance(error.__cause__, self._database.errors.DuplicateKeyError):
                 raise
             found = self.among([key])
-            return found[key] if found else self.add(key, value)  # removed in between
+            return found[key] if found else self.add(key, value)  # retry if it was just removed
         self._changed(1)
         return value
 
     def remove(self, keys: Sequence[str]) -> None:
-        """Delete documents."""
+        """Delete the entries with the given keys."""
         self._changed(-self._ask(self._collection.delete_many, _meant(keys)).deleted_count)
 
     def _changed(self, facts: int) -> None:

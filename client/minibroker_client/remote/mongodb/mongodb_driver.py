@@ -1,8 +1,9 @@
-"""The driver for MongoDB. Thread-safe, as pymongo's client is.
+"""The MongoDB driver. Thread-safe, like pymongo's client.
 
-A batch is leased by one `update_many`, which gives it a token of its own, and read by that token
-afterwards. Deadlines are those of the server's clock, as far as it tells it. What is leased or
-delayed lies apart in the index, so that nobody passes over it, and is made ready when it is due.
+One `update_many` leases a batch of messages and marks them with a new token. The driver then reads
+the batch by that token. Deadlines use the server's clock if the server reports its time. Leased and
+delayed messages are in a separate range of the index, so that leasing never scans them. They are
+made ready when they are due.
 """
 
 from __future__ import annotations
@@ -30,45 +31,47 @@ logger = logging.getLogger(__name__)
 FEATURES = Features(
     priority=True,
     strict_order=True,
-    max_message_size=16 * MIB - 65536,  # a document, less the properties
+    max_message_size=16 * MIB - 65536,  # the document limit, minus room for properties
     batch=100,
     refresh=1.0,
 )
-# In an envelope a body is base64.
+# An envelope stores the body as base64.
 SHARED_FEATURES = replace(FEATURES, max_message_size=12 * MIB - 65536)
 LARGEST = 16 * MIB - 512
-"""Bytes of a document that is put: it grows when it is leased."""
+"""The largest document to insert, in bytes. Leasing adds a few more bytes."""
 AT_ONCE = 2000
-"""How many documents one call changes: a whole backlog would take longer than an answer may."""
+"""Documents to change per call. Changing a whole backlog could exceed the socket timeout."""
 BUSY = 0.05
-"""Seconds for which a queue that has messages is not asked again for what has become due."""
+"""Seconds between checks for expired leases and delays, while a queue has ready messages."""
 LAST_LOOK = 3.0
-"""Seconds for deleting what was put into deleted queues."""
+"""Seconds allowed for deleting messages that were published to deleted queues."""
 
 
 class MongoDriver:
-    """One client of a MongoDB server or cluster."""
+    """A driver for one MongoDB server or cluster."""
 
     features = FEATURES
 
     def __init__(self, address: Address) -> None:
-        """The virtual host is the database.
+        """Connect to the database named by the address's virtual host.
 
-        Options: `lease`, `prefix` of the collections, `envelope`; with that also Kombu's
-        `messages_collection` and `routing_collection`.
+        The transport options are `lease`, `prefix` (for collection names) and `envelope`. With
+        `envelope`, Kombu's `messages_collection` and `routing_collection` also apply.
         """
         self._is_shared = is_shared = is_asked_for(address.options)
         self.lease_seconds = lease_of(address)
         self.clock = ServerClock()
         self.form = KombuForm(self.clock) if is_shared else OwnForm(self.clock)
         self._taken: list[tuple[str, dict[str, Any]]] = []
-        """What the last `lease` has written into documents, for each queue."""
+        """For each queue, the fields that the last `lease` call wrote to its documents."""
         self._busy_until: dict[str, float] = {}
         self._is_indexed = False
         self._put_ids: defaultdict[str, list[Any]] = defaultdict(list)
-        """What was put since the facts were looked at, by queue: that may be deleted by now."""
+        """By queue, the IDs inserted since the last topology check. The queue may be
+        deleted now.
+        """
         self._earlier_ids: Mapping[str, list[Any]] = {}
-        """The same before that look, which may find so."""
+        """The IDs inserted before the last topology check, which may report the deletion."""
         self.database = Database(address, "kombu_default" if is_shared else "minibroker")
         self._ask = self.database.ask
         try:
@@ -86,7 +89,6 @@ class MongoDriver:
             raise
 
     def _share(self, options: Mapping[str, Any]) -> None:
-        """Use Kombu's collections."""
         self.features = SHARED_FEATURES
         self.messages = self.database.collection(options.get("messages_collection", "messages"))
         routing = self.database.collection(options.get("routing_collection", "messages.routing"))
@@ -104,26 +106,26 @@ class MongoDriver:
         if self.clock.is_doubtful:
             self._ask(self.clock.ask, self.database.client)
 
-    # -- queues
+    # -- Queues
 
     def know(self, queue: QueueInfo) -> None:
-        """Remember what its documents depend on."""
+        """Record the queue arguments that affect its documents."""
         self.form.know(queue)
 
     def declare(self, queue: QueueInfo) -> None:
-        """See that there are the indexes for leasing. Without them it is slower, and goes on."""
+        """Create the indexes for leasing. If that is not possible, log a warning and continue."""
         self._is_indexed = True
         errors = self.database.errors
         indexes = [self.database.pymongo.IndexModel(**each) for each in self.form.indexes]
         try:
             self._ask(self.messages.create_indexes, indexes)
-        except DriverError as error:  # not allowed, or the server is still at it
+        except DriverError as error:  # not permitted, or the index is still being built
             if not isinstance(error.__cause__, errors.OperationFailure | errors.NetworkTimeout):
                 raise
             logger.warning("collection %r may lack an index: %s", self.messages.name, error)
 
     def delete(self, queue: str) -> None:
-        """Delete its messages; only the older ones, when it is declared again meanwhile."""
+        """Delete the queue's messages. If it is redeclared meanwhile, keep the newer ones."""
         self._busy_until.pop(queue, None)
         everything, older = self.form.all(queue), self.form.older()
         for some in self._in_steps(everything):
@@ -133,21 +135,21 @@ class MongoDriver:
             self._ask(self.messages.delete_many, some)
 
     def size(self, queue: str) -> int:
-        """How many are ready."""
+        """Return the number of ready messages."""
         due = self.form.ready(queue)
         if self._is_shared:
             self._make_ready(queue)
-        else:  # in one call, as each `get` asks for it
+        else:  # use a single call, because every `get` needs the count
             due["until"] = {"$lte": self.clock.now()}
         return int(self._ask(self.messages.count_documents, due))
 
     def purge(self, queue: str) -> int:
-        """Delete what is ready."""
+        """Delete the ready messages and return their number."""
         self._make_ready(queue)
         return self._delete(self.form.ready(queue))
 
     def _make_ready(self, queue: str) -> None:
-        """Let be ready what was leased or delayed until now."""
+        """Make the messages ready whose lease or delay has ended."""
         if not self._is_indexed:  # the queue may have been declared by an older version
             self.declare(QueueInfo(queue, {}))
         over, change = self.form.over(queue)
@@ -159,7 +161,10 @@ class MongoDriver:
         return sum(self._ask(delete, some).deleted_count for some in self._in_steps(meant))
 
     def _in_steps(self, meant: dict[str, Any]) -> Iterator[dict[str, Any]]:
-        """Filters for some of what is meant each, which the caller changes so that it is not."""
+        """Yield filters that each select one batch of the documents that match `query`.
+
+        The caller must update or delete each batch so that it no longer matches.
+        """
         while ids := self._ids(meant, limit=AT_ONCE):
             yield self.form.still(meant, ids)
             if len(ids) < AT_ONCE:
@@ -168,19 +173,22 @@ class MongoDriver:
     def _ids(self, meant: dict[str, Any], **how: Any) -> list[Any]:
         return [each["_id"] for each in self.database.find(self.messages, meant, ["_id"], **how)]
 
-    # -- what was put into a queue that another client had deleted
+    # -- Messages published to a queue that another client had deleted
 
     def _looking(self) -> None:
         self._earlier_ids, self._put_ids = self._put_ids, defaultdict(list)
 
     def forget(self, queue: str) -> None:
-        """Delete what was put into it too late."""
+        """Delete the messages that this client published after the queue was deleted."""
         self._busy_until.pop(queue, None)
         if queue in self._put_ids or queue in self._earlier_ids:
             self._take_back([queue])
 
     def _take_back(self, queues: Sequence[str]) -> None:
-        """Only this client's own, and not of a queue that is there again: those may be its."""
+        """Delete this client's recent messages from the given queues, if they are not declared.
+
+        A queue that was redeclared is skipped, because the messages may belong to the new queue.
+        """
         if not queues or self.database.is_lost:
             return
         with suppress(DriverError), self.database.pymongo.timeout(LAST_LOOK):
@@ -190,22 +198,22 @@ class MongoDriver:
                     ids = [*self._earlier_ids.get(queue, ()), *self._put_ids.pop(queue, ())]
                     self._ask(self.messages.delete_many, {"_id": {"$in": ids}})
 
-    # -- messages
+    # -- Messages
 
     def put(self, batch: Sequence[Outgoing]) -> Put:
-        """Insert them, but for what is too large."""
+        """Insert the messages, and reject any that exceed the document size limit."""
         self._look_at_clock()
         answer = Put()
         documents = []
         for place, each in enumerate(self.form.documents(batch)):
             size = len(each.get("payload") or each["body"]) + len(each.get("headers", ""))
-            # A character has up to four bytes.
+            # A character takes up to four bytes.
             if size > 3 * MIB and len(needed("bson", "mongodb").encode(each)) > LARGEST:
                 reason = "the message with its headers is larger than a document of MongoDB, 16 MiB"
                 answer.refused.append(Refused(place, reason))
             else:
                 documents.append(each)
-                if not self._is_shared:  # nobody sees Kombu's programs declare a queue again
+                if not self._is_shared:  # declarations by Kombu programs are not visible here
                     self._put_ids[batch[place].queue].append(each["_id"])
         if len(documents) == 1:
             self._ask(self.messages.insert_one, documents[0])
@@ -214,7 +222,7 @@ class MongoDriver:
         return answer
 
     def lease(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:
-        """Lease what is ready; it does not wait."""
+        """Lease ready messages. Never blocks, regardless of `wait`."""
         self._look_at_clock()
         self._taken = []
         leased: list[Leased] = []
@@ -229,7 +237,11 @@ class MongoDriver:
         return leased
 
     def _take(self, queue: str, most: int) -> list[Any]:
-        """Lease documents. Of several: look which are first, and lease those that still are."""
+        """Lease up to `limit` documents.
+
+        For more than one, find the first ready IDs and then lease the documents that are still
+        ready.
+        """
         ready, order = self.form.ready(queue), self.form.order
         taken = self.form.taken(queue, secrets.token_hex(8), self._lease_end())
         taking = {"$set": taken, "$inc": {"count": 1}}
@@ -251,12 +263,13 @@ class MongoDriver:
         return self.clock.now() + int(self.lease_seconds * 1000)
 
     def ack(self, leases: Sequence[Leased]) -> list[Leased]:
-        """Delete those that still have their tokens."""
+        """Delete the messages whose tokens still match, and return the lost leases."""
         lost: list[Leased] = []
         for meant, mine in _by_token(leases):
             missing = len(mine) - self._ask(self.messages.delete_many, meant).deleted_count
             if missing:
-                # Those of another owner first; of those that are gone it is not known which.
+                # Report messages that another consumer holds first. Among the deleted ones, the
+                # lost leases cannot be identified.
                 there = self._ids({"_id": meant["_id"]})
                 taken = [each for each in mine if each.token[0] in there]
                 gone = [each for each in mine if each.token[0] not in there]
@@ -264,18 +277,18 @@ class MongoDriver:
         return lost
 
     def nack(self, leases: Sequence[Leased], delay: int = 0) -> None:
-        """Let those that still have their tokens be ready now, or later."""
+        """Requeue the messages whose tokens still match, after `delay` milliseconds."""
         for meant, mine in _by_token(leases):
             change = self.form.returning(mine[0].queue, delay)
             self._ask(self.messages.update_many, meant, change)
 
     def abandon(self) -> None:
-        """Give back what the last `lease` took."""
+        """Requeue the messages taken by the last `lease` call."""
         for queue, taken in self._taken:
             self._ask(self.messages.update_many, taken, self.form.returning(queue, 0))
 
     def renew(self, leases: Sequence[Leased]) -> list[Leased]:
-        """Let the leases begin anew of those that still have their tokens."""
+        """Extend the leases whose tokens still match, and return the lost leases."""
         self._look_at_clock()
         lost: list[Leased] = []
         until = self._lease_end()
@@ -287,13 +300,13 @@ class MongoDriver:
         return lost
 
     def close(self) -> None:
-        """Give the connections back."""
+        """Remove messages published to deleted queues, then close the connections."""
         self._take_back(list(self._put_ids))
         self.database.close()
 
 
 def _by_token(leases: Sequence[Leased]) -> list[tuple[dict[str, Any], list[Leased]]]:
-    """What to look for, for each batch that was leased together."""
+    """Group leases by token, and return a filter and the leases for each group."""
     return [
         ({"_id": {"$in": [each.token[0] for each in mine]}, "token": token}, mine)
         for token, mine in grouped(leases, lambda each: each.token[1]).items()

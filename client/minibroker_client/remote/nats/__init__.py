@@ -1,8 +1,8 @@
-"""`nats://`: NATS with JetStream. Tested with version 2.15.
+"""The `nats://` transport, for NATS with JetStream. Tested with version 2.15.
 
-A queue is a stream with one consumer, which all clients pull from (`streams`, `pulls`); what is
-declared lies in a `bucket` of keys and values. `loop_thread` runs asyncio in a thread, `wire` sends
-many requests at once, and `messages` is how a message looks there.
+A queue is a stream with one consumer that all clients pull from (`streams`, `pulls`). The topology
+is stored in a key-value bucket (`bucket`). `loop_thread` runs asyncio in a thread, `connection`
+pipelines requests, and `messages` defines the message format.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""What is declared, in a bucket of keys and values that is watched. Runs in an event loop.
+"""Topology storage in a watched NATS key-value bucket. Runs in an event loop.
 
-A fact's key in the bucket is the SHA-256 of its own, which may be long and of any characters; the
-value is both as JSON. A removed one leaves a mark for an hour, on servers that can do that, which
-tells those who watch.
+A topology key can be long and contain any character, so the bucket key is its SHA-256. The bucket
+value is a JSON array of the topology key and value. If the server supports it, a removed entry
+leaves a delete marker for one hour, which notifies the watchers.
 """
 
 from __future__ import annotations
@@ -20,20 +20,24 @@ from ..shared import needed
 from .wire import PATIENCE, Wire
 
 NEEDS_LIMIT = 10113
-"""The error of an account in which no stream may be without one (nats-server, errors.json)."""
+"""The error code for an account that requires a size limit on each stream (nats-server,
+errors.json).
+"""
 ROOM = 8 << 20
-"""Bytes that declarations need at most, where an account wants to know."""
+"""The bucket's size limit in bytes, for accounts that require one."""
 MARK = 3600
-"""Seconds that the mark of a removed fact stays."""
+"""Seconds for which the delete marker of a removed entry is kept."""
 
 
 class Bucket:
-    """What is in it. `version`, `load`, `add` and `remove` are for any thread but its loop's;
-    all else runs in the loop.
+    """A topology store that keeps a local copy of the bucket up to date.
+
+    Call `version`, `load`, `add` and `remove` from any thread except the event loop's. All other
+    methods run in the loop.
     """
 
     def __init__(self, wire: Wire, bucket: str, call: Callable[..., Any]) -> None:
-        """`call` runs a coroutine in the loop and waits for it."""
+        """Create the store. `call` runs a coroutine in the event loop and returns its result."""
         self._call = call
         self._wire = wire
         self._bucket = bucket
@@ -41,19 +45,19 @@ class Bucket:
         self._store: Any = None
         self._lock = threading.Lock()
         self._facts: dict[str, tuple[str, str]] = {}
-        """Key and value, by key in the bucket."""
+        """The topology key and value for each bucket key."""
         self._revisions: dict[str, int] = {}
         self._seen = 0
-        """The last revision that the watch has brought."""
+        """The last revision that the watcher has received."""
         self._came = asyncio.Event()
         self._read = asyncio.Event()
-        """Set when the watch has brought all that was there at the beginning."""
+        """Set once the watcher has received all entries that existed at the start."""
         self._task: asyncio.Task[None] | None = None
         self.changes = 0
-        """Another one after each change."""
+        """A counter that is incremented on each change."""
 
     async def open(self, replicas: int, max_bytes: int) -> None:
-        """Make the bucket unless it is there, with room for so many bytes, and read it."""
+        """Create the bucket if it is missing, limited by `max_bytes`, and load its entries."""
         stream = self._wire.client.jetstream()
         within = self._wire.within
         try:
@@ -78,9 +82,11 @@ class Bucket:
         return (await self._wire.api(f"STREAM.INFO.KV_{self._bucket}"))["state"]
 
     async def _until_read(self) -> None:
-        """Not by the library's sign, None: that may come while entries are on their way.
+        """Wait until the watcher has received the initial entries.
 
-        The server is asked again each second, as the only entries may be marks that expire.
+        The library's end marker (`None`) is not used, because it can arrive while entries are still
+        in transit. The bucket's state is checked every second, because the only entries may be
+        delete markers that expire.
         """
         while not self._read.is_set() and (await self._state())["messages"]:
             with suppress(TimeoutError):
@@ -88,7 +94,7 @@ class Bucket:
                     await self._read.wait()
 
     async def _follow(self, watcher: Any) -> None:
-        while True:  # not `async for`: in nats-py 2.13 that ends with the first None
+        while True:  # not `async for`, which stops at the first None in nats-py 2.13
             if (entry := await watcher.updates(None)) is None:
                 continue
             self._apply(entry.key, entry.revision, None if entry.operation else entry.value)
@@ -103,7 +109,7 @@ class Bucket:
         try:
             fact = None if value is None else json.loads(value)
         except ValueError:
-            return  # not one of ours
+            return  # written by another program
         with self._lock:
             if fact is None:
                 self._facts.pop(mark, None)
@@ -113,7 +119,7 @@ class Bucket:
             self.changes += 1
 
     def version(self) -> object:
-        """A count of changes, once all is known that the server knows now."""
+        """Catch up with the server, then return the change counter."""
         return self._call(self._catch_up())
 
     async def _catch_up(self) -> int:
@@ -129,7 +135,7 @@ class Bucket:
         return self.changes
 
     async def change(self, wait: float) -> None:
-        """Wait up to so many seconds for news."""
+        """Wait up to `wait` seconds for an update of the bucket."""
         self._came.clear()
         try:
             async with asyncio.timeout(wait):
@@ -139,12 +145,12 @@ class Bucket:
         self._wire.check()
 
     def load(self) -> dict[str, str]:
-        """All facts that are known."""
+        """Return the topology entries received so far."""
         with self._lock:
             return dict(self._facts.values())
 
     def add(self, key: str, value: str) -> str:
-        """Add a fact unless there is one; the value that is there."""
+        """Add an entry unless its key exists, and return the stored value."""
         return str(self._call(self._add(key, value)))
 
     async def _add(self, key: str, value: str) -> str:
@@ -156,7 +162,7 @@ class Bucket:
             except self._errors.KeyWrongLastSequenceError:
                 try:
                     entry = await self._wire.within(self._store.get(mark))
-                except self._errors.KeyNotFoundError:  # removed meanwhile
+                except self._errors.KeyNotFoundError:  # removed in the meantime
                     continue
                 revision, data = entry.revision, entry.value
             self._apply(mark, revision, data)
@@ -165,7 +171,7 @@ class Bucket:
         raise DriverError(f"NATS: {key} is added and removed all the time")
 
     def remove(self, keys: Sequence[str]) -> None:
-        """Remove facts, if they are there."""
+        """Remove the entries with the given keys, if they exist."""
         if keys:
             self._call(self._remove(keys))
 
@@ -173,5 +179,5 @@ class Bucket:
         for key in keys:
             mark = hashlib.sha256(key.encode()).hexdigest()
             await self._wire.within(self._store.purge(mark, msg_ttl=MARK))
-        # Their revisions are not told, but the watch brings them.
+        # `purge` does not return the new revisions, so wait for the watcher to receive them.
         await self._catch_up()

@@ -1,4 +1,4 @@
-"""An event loop in a thread of its own, and calls into it that block."""
+"""An asyncio event loop in its own thread, with blocking calls into it."""
 
 from __future__ import annotations
 
@@ -15,26 +15,26 @@ T = TypeVar("T")
 
 
 class LoopEndedError(Exception):
-    """The loop was closed, or stayed behind in the process that this one was forked from."""
+    """The event loop was closed, or its thread exists only in the parent of this forked process."""
 
 
 class LoopThread:
-    """A loop that runs until it is closed or forgotten. Thread-safe."""
+    """An event loop that runs until this object is closed or garbage-collected. Thread-safe."""
 
     def __init__(self) -> None:
         loop = new_event_loop()
         self._loop = loop
-        self._lock = threading.RLock()  # a signal handler may call below whom it interrupts
+        self._lock = threading.RLock()  # a signal handler may call in while its thread holds it
         self._thread = threading.Thread(
             target=_run, args=(loop,), name="minibroker-nats", daemon=True
         )
         self._thread.start()
-        # The thread does not know this object, so that it can be forgotten.
+        # The thread has no reference to this object, so that it can be garbage-collected.
         self._end = finalize(self, _stop, loop)
 
     def call(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        """Run a coroutine there and wait for its end. When the wait is broken off, so is it."""
-        # Not a `Future`, whose lock is left in disorder when Ctrl-C comes at the wrong moment.
+        """Run a coroutine in the loop and return its result. Interrupting the wait cancels it."""
+        # Not a `Future`: a badly timed Ctrl-C leaves its lock in an inconsistent state.
         done: SimpleQueue[asyncio.Task[T]] = SimpleQueue()
         tasks: list[asyncio.Task[T]] = []
         try:
@@ -45,7 +45,7 @@ class LoopThread:
                 self._loop.call_soon_threadsafe(_begin, coroutine, done, tasks)
             task = done.get()
         except BaseException:
-            # An interruption may come at any point above: what was begun is known in the loop.
+            # The interrupt can come anywhere above. Only the loop can see if the task has started.
             if self._end.alive:
                 self._loop.call_soon_threadsafe(_cancel, tasks)
             raise
@@ -54,7 +54,7 @@ class LoopThread:
         return task.result()
 
     def close(self) -> None:
-        """End the loop and what runs in it."""
+        """Stop the loop, cancel its tasks, and wait for the thread to end."""
         with self._lock:
             self._end()
         self._thread.join(5)

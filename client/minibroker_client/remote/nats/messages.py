@@ -1,7 +1,8 @@
-"""A message as NATS carries it: the body, and headers by the names of AMQP's properties.
+"""The NATS message format: the body, plus headers named after the AMQP properties.
 
-A header's value is a line without blanks at its ends. What is no such line of printable ASCII gets
-a name that ends with an asterisk, and a value as in RFC 8187: `type*: UTF-8''caf%C3%A9`.
+A NATS header value is a single line without leading or trailing spaces. Any value that is not such
+a line of printable ASCII is encoded as in RFC 8187, and its name gets an asterisk: `type*:
+UTF-8''caf%C3%A9`.
 """
 
 from __future__ import annotations
@@ -19,23 +20,23 @@ PLAIN = re.compile(r"[!-~](?:[ -~]*[!-~])?")
 UTF_8 = "UTF-8''"
 MESSAGE_ID = "Nats-Msg-Id"
 CONTENT_TYPE = "content-type"
-"""As other programs call it, in any case."""
+"""The header name that other programs use. It is matched case-insensitively."""
 
 
 @dataclass(slots=True, eq=False)
 class Token:
-    """What a lease is settled by."""
+    """The data needed to settle a NATS lease."""
 
     reply: str
-    """The subject that NATS takes acks of this delivery at."""
+    """The subject to which acks for this delivery are sent."""
     number: int
-    """The message's place in its stream."""
+    """The message's sequence number in its stream."""
     until: float
-    """When the lease ends, by the clock of the event loop, in seconds."""
+    """The time at which the lease expires, in seconds on the event loop's clock."""
 
 
 def headers_of(outgoing: Outgoing, due: int | None) -> dict[str, str]:
-    """The headers of a message; `due` is for servers that do not hold messages back."""
+    """Build a message's NATS headers. Pass `due` if the server cannot delay messages."""
     headers: dict[str, str] = {}
     for name, value in fields_of(outgoing, due).items():
         if PLAIN.fullmatch(value):
@@ -46,13 +47,13 @@ def headers_of(outgoing: Outgoing, due: int | None) -> dict[str, str]:
 
 
 def size_of(headers: Mapping[str, str], body: bytes) -> int:
-    """How many bytes a server counts."""
-    # NATS/1.0, then each as `name: value`, then an empty line.
+    """Return the message size in bytes, as the server counts it."""
+    # The header block is NATS/1.0, one `name: value` line per header, and an empty line.
     return 12 + sum(len(name) + len(value) + 4 for name, value in headers.items()) + len(body)
 
 
 def leased_of(queue: str, found: Any, until: float) -> Leased:
-    """What was pulled, as nats-py has it, with the end of its lease."""
+    """Decode a pulled nats-py message into a lease that expires at `deadline`."""
     delivered, number, left = _numbers(found)
     token = Token(found.reply, number, until)
     headers = found.headers or {}
@@ -68,9 +69,9 @@ def leased_of(queue: str, found: Any, until: float) -> Leased:
 
 
 def _numbers(found: Any) -> tuple[int, int, int]:
-    """How often it was delivered, its place in the stream, and how many were never delivered."""
+    """Return a message's delivery count, stream sequence, and the number of pending messages."""
     parts = found.reply.split(".")
-    if len(parts) == 9:  # $JS.ACK.stream.consumer.delivered.number.number.time.left
+    if len(parts) == 9:  # $JS.ACK.stream.consumer.delivered.stream_seq.consumer_seq.time.pending
         return int(parts[4]), int(parts[5]), int(parts[8])
     metadata = found.metadata
     return metadata.num_delivered, metadata.sequence.stream, metadata.num_pending

@@ -1,8 +1,9 @@
-"""The driver for NATS JetStream: a work queue stream for each queue, one consumer on it.
+"""The NATS JetStream driver. Each queue is a work-queue stream with one consumer.
 
-An ack is not fenced: NATS takes one of an earlier delivery for one of the current. So a lease ends
-here by the clock, too, and what it was about is not settled any more. Source: docs.nats.io,
-"JetStream wire API Reference"; ADR-4 (headers), ADR-8 (buckets), ADR-51 (schedules).
+Acks are not fenced: NATS applies an ack for an earlier delivery to the current delivery. The driver
+therefore also expires leases by its own clock, and does not settle a message whose lease has
+expired. Source: docs.nats.io, "JetStream wire API Reference"; ADR-4 (headers), ADR-8 (buckets),
+ADR-51 (schedules).
 """
 
 from __future__ import annotations
@@ -28,30 +29,32 @@ from .wire import PORT, Wire
 FEATURES = Features(
     fenced=False,
     wake_up=True,
-    max_message_size=64 * MIB,  # the most that a server can be set to; `max_payload` says how much
+    max_message_size=64 * MIB,  # the highest possible server limit; `max_payload` is the real one
     batch=250,
 )
 PREFIX = "minibroker"
 ACK, PROGRESS = b"+ACK", b"+WPI"
 PAUSE = 0.25
-"""Seconds until a queue is pulled from again that did not answer as it should."""
+"""Seconds to wait before pulling again from a queue whose pull failed."""
 CATCH_UP = 0.1
-"""Seconds that a consumer may take to know what is in its stream."""
+"""Seconds that a JetStream consumer may lag behind its stream."""
 AT_ONCE = 500
-"""How many messages a purge takes at once."""
+"""Messages that a purge leases per request."""
 
 T = TypeVar("T")
 
 
 class NatsDriver:
-    """One connection to NATS. Thread-safe."""
+    """A driver for one NATS connection. Thread-safe."""
 
     features = FEATURES
 
     def __init__(self, address: Address) -> None:
-        """Options: `lease`, `prefix`, `replicas` (of streams, in a cluster), `max_bytes` (of each
-        queue, for accounts that want a limit), `deduplicate` (let NATS drop what has the message id
-        of another one of the last two minutes).
+        """Connect to NATS and open the topology bucket.
+
+        The transport options are `lease`, `prefix`, `replicas` (per stream, in a cluster),
+        `max_bytes` (per queue, for accounts that require a limit) and `deduplicate` (NATS drops a
+        message whose ID it has seen in the last two minutes).
         """
         nats = needed("nats", "nats")
         options = address.options
@@ -74,7 +77,7 @@ class NatsDriver:
 
     async def _open(self, address: Address) -> Bucket:
         await self._wire.open(address)
-        await self._wire.api("INFO")  # says clearly when there is no JetStream
+        await self._wire.api("INFO")  # gives a clear error if JetStream is disabled
         bucket = Bucket(self._wire, bucket_name(self.prefix), self._call)
         await bucket.open(self._streams.replicas, self._streams.max_bytes)
         return bucket
@@ -86,44 +89,44 @@ class NatsDriver:
             text = str(error) or type(error).__name__
             raise DriverError(f"NATS: {text.removeprefix('nats: ')}") from error
 
-    # -- queues
+    # -- Queues
 
     def know(self, queue: QueueInfo) -> None:
-        """Give it names."""
+        """Compute and cache the queue's stream and subject names."""
         self._streams.of(queue.name)
 
     def declare(self, queue: QueueInfo) -> None:
-        """Make stream and consumer."""
+        """Create the queue's stream and consumer."""
         self._call(self._streams.declare(queue.name))
 
     def delete(self, queue: str) -> None:
-        """Delete the stream."""
+        """Delete the queue's stream."""
         self._call(self._streams.delete(queue))
 
     def forget(self, queue: str) -> None:
-        """Forget its names."""
+        """Drop the queue's cached state."""
         self._streams.forget(queue)
 
     def size(self, queue: str) -> int:
-        """How many are there and not with a client.
+        """Return the number of stored messages that no client holds.
 
-        NATS counts what was given back as being with a client, until somebody takes it again.
+        NATS counts a requeued message as held until it is delivered again.
         """
         return self._call(self._streams.size(queue))
 
     def purge(self, queue: str) -> int:
-        """Take and ack what is ready."""
+        """Lease and ack all ready messages, and return their number."""
         return purge_by_leasing(self, queue, AT_ONCE)
 
-    # -- messages
+    # -- Messages
 
     def put(self, batch: Sequence[Outgoing]) -> Put:
-        """Publish all, then await what JetStream says of each."""
+        """Publish all messages, then wait for JetStream's reply to each."""
         refused = self._call(self._streams.put(batch))
         return Put(self.facts.changes, refused)
 
     def lease(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:
-        """Pull of all queues at once."""
+        """Pull from all the given queues concurrently."""
         taken: list[Leased] = []
         try:
             self._call(self._lease(wanted, wait, taken))
@@ -132,8 +135,8 @@ class NatsDriver:
             return taken
         except DriverError:
             raise
-        except BaseException:  # such as KeyboardInterrupt: nobody gets them
-            with suppress(DriverError):  # then they come back when their lease ends
+        except BaseException:  # such as KeyboardInterrupt: the caller never gets the messages
+            with suppress(DriverError):  # on failure they are redelivered when their leases expire
                 self._call(self._puller.give_back(taken))
             raise
 
@@ -151,7 +154,8 @@ class NatsDriver:
             self._streams.of(queue).known = False
         left = end - loop.time()
         if left > 0 and not taken and len(odd) == len(pulls):
-            # The queue is gone, which is told with what is declared; or its leader changes.
+            # Either the queue was deleted, which a topology update will report, or its leader is
+            # changing.
             await self.facts.change(min(left, PAUSE))
 
     def _wanted(self, queue: str, most: int) -> PullRequest:
@@ -161,35 +165,39 @@ class NatsDriver:
     async def _take(self, wanted: list[PullRequest], wait: float, taken: list[Leased]) -> set[str]:
         odd = await self._puller.take(wanted, wait, taken)
         if wait <= 0 and not taken:
-            # What was put a moment ago may be in the stream, and not known to the consumer yet.
+            # A new message can be in the stream before the JetStream consumer has seen it.
             there = [each for each in wanted if await self._streams.size(each.queue)]
             if there:
                 odd |= await self._puller.take(there, CATCH_UP, taken)
         return odd
 
     def interrupt(self) -> list[Leased]:
-        """End all pulls. NATS keeps the order in which messages are given back."""
+        """Cancel all pulls, and return the messages that arrived late.
+
+        The caller requeues them with its other messages, because NATS redelivers in the order of
+        requeueing.
+        """
         return self._call(self._puller.interrupt())
 
     def ack(self, leases: Sequence[Leased]) -> list[Leased]:
-        """Ack those whose lease has not ended by the clock."""
+        """Ack the leases that have not expired by the local clock, and return the expired ones."""
         return self._call(self._settle(ACK, leases))
 
     def nack(self, leases: Sequence[Leased], delay: int = 0) -> None:
-        """Nak them, in the order of the queue."""
+        """Nak the messages in queue order, with an optional delay in milliseconds."""
         ordered = sorted(leases, key=lambda each: each.token.number)
         later = b" " + json.dumps({"delay": delay * 1_000_000}).encode() if delay > 0 else b""
         self._call(self._settle(NAK + later, ordered))
 
     def renew(self, leases: Sequence[Leased]) -> list[Leased]:
-        """Say that they are in progress."""
+        """Send an in-progress ack for each lease, and return the expired ones."""
         return self._call(self._settle(PROGRESS, leases))
 
     async def _settle(self, word: bytes, leases: Sequence[Leased]) -> list[Leased]:
         now = asyncio.get_running_loop().time()
         lost = [each for each in leases if each.token.until <= now]
         held = [each for each in leases if each.token.until > now]
-        # A consumer takes them in order, so the answer to the last one is about all.
+        # A JetStream consumer processes acks in order, so the last reply covers all of them.
         last = {each.queue: index for index, each in enumerate(held)}
         for index, each in enumerate(held):
             if last[each.queue] != index:
@@ -205,8 +213,8 @@ class NatsDriver:
         await self._wire.close()
 
     def close(self) -> None:
-        """Close the connection, and end the loop."""
-        with suppress(DriverError):  # it was lost
+        """Close the connection and stop the event loop."""
+        with suppress(DriverError):  # the connection is already lost
             self._call(self._close())
         self._thread.close()
 

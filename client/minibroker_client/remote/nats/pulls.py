@@ -1,9 +1,9 @@
-"""Taking messages: no pull is broken off, and what a pull brings late is not left lying.
+"""Pull requests to JetStream consumers, and handling of messages that arrive late.
 
-NATS has no word for the end of a pull; who only stops listening loses what is on its way, for as
-long as a lease lasts. So a pull ends by its own size or the server's word. Where several queues are
-waited for, the pulls of the others stay open for a moment: what they bring then goes to the next
-who wants it, or back. Runs in an event loop.
+NATS has no command to cancel a pull. A client that just unsubscribes leaves the messages in transit
+unavailable until their leases expire. A pull therefore runs until it has its batch or the server
+ends it. When the driver waits on several queues and one delivers, the other pulls stay open
+briefly. Their late messages go to the next caller or are requeued. Runs in an event loop.
 """
 
 from __future__ import annotations
@@ -20,21 +20,22 @@ from .messages import Token, leased_of
 from .wire import PATIENCE, APIError, Wire, status_of
 
 CONSUMER = "minibroker"
-"""The durable consumer of each queue, which all clients share."""
+"""The name of each queue's durable consumer, which all clients share."""
 NAK = b"-NAK"
 MOMENT = 0.05
-"""Seconds that are waited for more, where a server does not say that there is no more."""
+"""Seconds to wait for the rest of a batch, if the server does not signal its end."""
 HOLD = 1.0
-"""Seconds that a message which came late is kept for the next who wants it, at most."""
+"""Maximum seconds to hold a late message for the next caller."""
 ON_ITS_WAY = 0.1
-"""The part of a lease that is taken as used up when a message comes: the server counts from when it
-sent it."""
+"""The fraction of a lease assumed to be used up in transit. The server's timer starts when it sends
+the message.
+"""
 NOTHING = frozenset({"404", "408"})
-"""The statuses of a pull that ended without what was asked for: nothing there, time over."""
+"""The statuses of a pull that ended normally without a full batch: no messages, or timeout."""
 
 
 class PullRequest(NamedTuple):
-    """So many messages of a queue."""
+    """A request for up to `limit` messages from one queue."""
 
     queue: str
     stream: str
@@ -44,27 +45,27 @@ class PullRequest(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class Pull:
-    """A request for messages that was sent: open, or ended."""
+    """The state of a pull request that was sent."""
 
     queue: str
     stream: str
     left: int
     end: float
-    """When it has ended at the latest, by the loop's clock."""
+    """The latest time at which the pull ends, on the event loop's clock."""
     came: bool = False
-    """Whether it brought anything."""
+    """Whether the pull has delivered a message."""
     status: str = ""
-    """How the server ended it."""
+    """The status with which the server ended the pull."""
     ended: bool = False
 
     @property
     def is_odd(self) -> bool:
-        """Whether it ended for another reason than that nothing is there."""
+        """Whether the pull ended for a reason other than an empty queue."""
         return self.status != "" and self.status not in NOTHING
 
 
 class Inbox:
-    """Where pulls are answered: one of each subject at a time."""
+    """A reply subscription that receives the results of pulls, one pull per queue at a time."""
 
     def __init__(
         self,
@@ -73,21 +74,25 @@ class Inbox:
         changed: Callable[[], None],
         came_late: Callable[[Leased], None],
     ) -> None:
-        """`changed` is called after each answer, `came_late` with what nobody waits for."""
+        """Create an inbox.
+
+        `on_change` is called after each reply. `on_late_message` is called with each message that
+        arrives while no caller is waiting.
+        """
         self._wire = wire
         self._lease_seconds = lease_seconds
         self._changed = changed
         self._came_late = came_late
         self._name: str = wire.client.new_inbox()
         self._pulls: dict[str, Pull] = {}
-        """By subject, and by where the server says that it has ended."""
+        """The pulls, keyed by both the queue's subject and the reply subject for the status."""
         self._number = 0
         self._subscription: Any = None
         self.taken: list[Leased] | None = None
-        """Where messages go while somebody waits for them."""
+        """The list that receives messages while a caller is waiting."""
 
     async def open(self) -> None:
-        """Listen, for good."""
+        """Subscribe to the inbox's reply subjects."""
         self._subscription = await self._wire.client.subscribe(
             f"{self._name}.*", cb=self._came, pending_msgs_limit=0, pending_bytes_limit=0
         )
@@ -96,7 +101,7 @@ class Inbox:
         pull = self._pulls.get(message.subject)
         if pull is None:
             return
-        if not message.reply:  # a status
+        if not message.reply:  # a status message
             pull.status = status_of(message)
             pull.ended = True
         else:
@@ -109,21 +114,22 @@ class Inbox:
         self._changed()
 
     async def end(self) -> None:
-        """End all pulls: the server forgets those that nobody listens for when it looks at them.
+        """End all pulls of this inbox.
 
-        It is asked to look now. Else what is given back would be offered to them, and lose its
-        place before other messages.
+        The server drops a pull without a subscriber only when it next inspects its pulls, so this
+        method triggers an inspection. Otherwise requeued messages would be offered to the dead
+        pulls and lose their position ahead of other messages.
 
-        `drain` alone stops listening at the server's PONG, which may overtake a message. A consumer
-        sends its answers in order, so its refusal of a malformed pull comes after the last message.
-        Source: nats-server, server/consumer.go.
+        `drain` alone stops listening at the server's PONG, which can overtake a message. A consumer
+        sends its replies in order, so its rejection of a malformed pull arrives after the last
+        message. Source: nats-server, server/consumer.go.
         """
         streams = {pull.stream for pull in self._pulls.values() if not pull.ended}
-        # nats-py has no public call that unsubscribes at the server and goes on listening.
+        # nats-py has no public call that unsubscribes at the server but keeps receiving.
         await self._wire.within(self._wire.client._send_unsubscribe(self._subscription._id))
         await self._wire.ask([(_pull_subject(stream), b"{", None) for stream in streams])
         for stream in streams:
-            with suppress(APIError):  # the queue is gone
+            with suppress(APIError):  # the queue was deleted
                 await self._wire.api(f"CONSUMER.INFO.{stream}.{CONSUMER}")
         await self._wire.within(self._subscription.drain())
         for pull in self._pulls.values():
@@ -131,11 +137,11 @@ class Inbox:
         self._changed()
 
     def is_idle(self, now: float) -> bool:
-        """Whether nothing comes any more."""
+        """Return whether all pulls have ended, so that no more messages can arrive."""
         return all(pull.ended or now > pull.end for pull in self._pulls.values())
 
     async def pull(self, wanted: Sequence[PullRequest], wait: float) -> list[Pull]:
-        """Ask for what is there, or else for the first that comes in so many seconds."""
+        """Send pulls for the ready messages. If there are none, each waits up to `wait` seconds."""
         self._pulls.clear()
         end = asyncio.get_running_loop().time() + wait + PATIENCE
         pulls = []
@@ -145,7 +151,8 @@ class Inbox:
             pull = Pull(each.queue, each.stream, each.most, end)
             self._pulls[each.subject] = self._pulls[reply] = pull
             request: dict[str, Any] = {"batch": each.most, "no_wait": True}
-            if wait > 0:  # with both, it waits only where nothing is there
+            # with `no_wait` and `expires`, the server waits only if the queue is empty
+            if wait > 0:
                 request["expires"] = int(wait * 1e9)
             subject = _pull_subject(each.stream)
             await self._wire.client.publish(subject, json.dumps(request).encode(), reply)
@@ -154,7 +161,7 @@ class Inbox:
 
 
 class Puller:
-    """Takes messages from consumers. Not thread-safe: used in its loop alone."""
+    """Pulls messages from JetStream consumers. Not thread-safe: use it only in its event loop."""
 
     def __init__(self, wire: Wire, lease_seconds: float) -> None:
         self._wire = wire
@@ -162,22 +169,22 @@ class Puller:
         self._hold = min(HOLD, lease_seconds / 4)
         self._inboxes: list[Inbox] = []
         self._open: dict[str, Pull] = {}
-        """The last pull of each queue that waits beside others."""
+        """The latest pull of each queue from a multi-queue wait."""
         self._late: dict[Token, Leased] = {}
         self._interrupted = 0
-        """How often."""
+        """The number of `interrupt` calls so far."""
         self._events: set[asyncio.Event] = set()
-        """Of those who wait."""
+        """One event for each waiting caller."""
         self._tasks: set[asyncio.Task[None]] = set()
         wire.watchers.add(self._changed)
 
     async def take(
         self, wanted: Sequence[PullRequest], wait: float, taken: list[Leased]
     ) -> set[str]:
-        """Add to `taken` what is there, waiting up to `wait` seconds for the first.
+        """Append pulled messages to `taken`, waiting up to `wait` seconds for the first one.
 
-        Returns the queues whose pull ended for another reason, such as that they are gone. When it
-        is cancelled, what is in `taken` is the caller's matter.
+        Returns the queues whose pull failed, for example because the queue was deleted. If the call
+        is cancelled, the caller is responsible for the messages in `taken`.
         """
         if self._hand_out(wanted, taken):
             return set()
@@ -197,7 +204,7 @@ class Puller:
         self._wire.check()
         loop = asyncio.get_running_loop()
         beside = wait > 0 and len(wanted) > 1
-        # Open ones are not opened again: with every message there would be one more.
+        # Reuse open pulls. Otherwise their number would grow with every message.
         old = [pull for each in wanted if beside and (pull := self._waiting(each.queue))]
         covered = {pull.queue for pull in old}
         inbox = await self._free()
@@ -246,14 +253,14 @@ class Puller:
         for event in self._events:
             event.set()
 
-    # -- what comes late
+    # -- Late messages
 
     def _came_late(self, taken: Leased) -> None:
         self._late[taken.token] = taken
         asyncio.get_running_loop().call_later(self._hold, self._send_back, taken)
 
     def _hand_out(self, wanted: Sequence[PullRequest], taken: list[Leased]) -> bool:
-        """Whether anything that came late is wanted, which is in `taken` then."""
+        """Move the requested late messages to `taken`, and return whether there were any."""
         if not self._late:
             return False
         count = len(taken)
@@ -263,7 +270,7 @@ class Puller:
         return len(taken) > count
 
     def _keep(self, wanted: Sequence[PullRequest], taken: list[Leased]) -> None:
-        """Keep for the next call what came late and is more than was wanted now."""
+        """Move messages beyond each request's limit out of `taken`, and hold them for later."""
         for each in wanted:
             for late in [one for one in taken if one.queue == each.queue][each.most :]:
                 taken.remove(late)
@@ -273,11 +280,14 @@ class Puller:
         if self._wire.lost is None and taken.token in self._late:
             del self._late[taken.token]
             task = asyncio.ensure_future(self.give_back([taken]))
-            self._tasks.add(task)  # a task that nobody knows may vanish
+            self._tasks.add(task)  # a task without a reference can be garbage-collected
             task.add_done_callback(self._tasks.discard)
 
     async def interrupt(self) -> list[Leased]:
-        """End all pulls; what came late is the caller's. Who waits returns with what came."""
+        """Cancel all pulls and return the late messages.
+
+        Waiting callers return with the messages they have received.
+        """
         self._interrupted += 1
         now = asyncio.get_running_loop().time()
         open_ = [each for each in self._inboxes if not each.is_idle(now)]
@@ -288,12 +298,12 @@ class Puller:
         return list(late.values())
 
     async def close(self) -> None:
-        """Give back what came late."""
+        """Requeue the late messages."""
         late, self._late = self._late, {}
         await self.give_back(list(late.values()))
 
     async def give_back(self, messages: Sequence[Leased]) -> None:
-        """Nak messages that nobody has got."""
+        """Nak messages that no caller has received."""
         for each in messages:
             await self._wire.tell(each.token.reply, NAK)
 
@@ -303,9 +313,9 @@ def _pull_subject(stream: str) -> str:
 
 
 def _is_awaited(pulls: Sequence[Pull], taken: list[Leased], beside: bool) -> bool:
-    """Whether to wait on: for what else a pull brings, else for the first thing of any.
+    """Return whether to keep waiting, for the rest of a started batch or for a first message.
 
-    With `beside` they wait for several queues, and one that ends without anything ends the wait.
+    With `multi_queue`, the wait ends as soon as one pull ends without a message.
     """
     left = [pull for pull in pulls if not pull.ended]
     if taken:

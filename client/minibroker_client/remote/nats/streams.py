@@ -1,8 +1,8 @@
-"""Queues in NATS: a work queue stream each, with one durable consumer. Runs in an event loop.
+"""Queues as NATS work-queue streams, each with one durable consumer. Runs in an event loop.
 
-Any text makes a name there, and no two texts make the same one. Letters, digits, `-`, `_` and `~`
-stay as they are, everything else is percent-encoded as in URLs: the queue `a b.c` of the prefix
-`minibroker` has the subject `minibroker.a%20b%2Ec` and the stream `minibroker+a%20b%2Ec`. Source:
+Every queue name maps to a valid and unique NATS name. Letters, digits, `-`, `_` and `~` are kept,
+and all other characters are percent-encoded as in URLs. With the prefix `minibroker`, the queue `a
+b.c` has the subject `minibroker.a%20b%2Ec` and the stream `minibroker+a%20b%2Ec`. Source:
 docs.nats.io, "Subject-Based Messaging" and "Naming Streams".
 """
 
@@ -26,86 +26,89 @@ from .pulls import CONSUMER
 from .wire import NO_RESPONDERS, APIError, Question, Wire, read, status_of
 
 LONGEST = 200
-"""Characters of a stream's name: servers take 255, and make a directory of it."""
+"""The longest stream name to use. Servers accept 255 characters and use the name for
+a directory.
+"""
 NOT_NOW = frozenset({10002, 10008, 10023, 10028, 10047, 10077})
-"""The errors of a cluster that is not there for now, and of an account, a server, its memory, its
-disk and a stream that have no room. Source: nats-server, server/errors.json."""
+"""The error codes for a temporarily unavailable cluster, and for a full account, server, memory
+store, disk or stream. Source: nats-server, server/errors.json.
+"""
 PAUSES = (0.1, 0.25, 0.5, 1.0)
-"""Seconds in which a stream may find a new leader."""
+"""Seconds to wait before each retry while a stream elects a new leader."""
 
 
 class Names(NamedTuple):
-    """What the parts of one queue are called in NATS."""
+    """The NATS stream and subject names of one queue."""
 
     stream: str
     subject: str
-    """Where others publish to."""
+    """The subject that publishers send to."""
     later: str
-    """With one more token, where messages wait until their time has come."""
+    """The subject prefix for delayed messages. Each message appends its own token."""
 
 
 def _encoded(text: str) -> str:
-    # A token may be neither empty nor have dots in it.
+    # A subject token must not be empty or contain dots.
     return quote(text, safe="").replace(".", "%2E") or "%"
 
 
 def names_of(queue: str, prefix: str) -> Names:
-    """The names of a queue."""
+    """Return the NATS names of a queue."""
     first, second = _encoded(prefix), _encoded(queue)
     stream = f"{first}+{second}"
     if len(stream) > LONGEST:
         digest = hashlib.sha256(stream.encode()).hexdigest()[:32]
-        stream = f"{stream[: LONGEST - 33]}+{digest}"  # two plus signs: no other has that
+        stream = f"{stream[: LONGEST - 33]}+{digest}"  # only hashed names have two plus signs
     return Names(stream, f"{first}.{second}", f"{first}.{second}.later")
 
 
 def bucket_name(prefix: str) -> str:
-    """The name of the bucket of a prefix: NATS takes letters, digits, `-` and `_` only."""
+    """Return the bucket name for a prefix. NATS allows only letters, digits, `-` and `_`."""
     return re.sub(r"[^A-Za-z0-9-]", lambda found: f"_{ord(found[0]):X}_", prefix) + "-facts"
 
 
 @dataclass(slots=True, eq=False)
 class Stream:
-    """A queue in NATS."""
+    """The cached state of one queue's stream."""
 
     names: Names
     known: bool = False
-    """Whether stream and consumer have been found there."""
+    """Whether the stream and its consumer were found on the server."""
     holds: bool = False
-    """Whether the stream holds messages back until they are due."""
+    """Whether the stream can delay messages until they are due."""
     kept: int = 0
-    """For how many milliseconds it keeps a message; 0: for ever."""
+    """How long the stream retains a message, in milliseconds. 0 means no limit."""
 
 
 class Streams:
-    """The queues of one prefix. Only `of` and `forget` are for any thread."""
+    """The streams under one prefix. Only `get` and `forget` may be called outside the loop."""
 
     def __init__(
         self, wire: Wire, prefix: str, lease_seconds: float, options: Mapping[str, Any]
     ) -> None:
-        """`options` are those of `NatsDriver`."""
+        """Create the collection. `options` are the transport options, as for `NatsDriver`."""
         self._wire = wire
         self._prefix = prefix
         self._lease_seconds = lease_seconds
         self.replicas = int(options.get("replicas", 1))
         self.max_bytes = int(options.get("max_bytes", 0))
-        """Each stream has room for so many bytes; 0: for as much as the server has."""
+        """The size limit of each stream, in bytes. 0 leaves only the server's limit."""
         self.deduplicates = bool(options.get("deduplicate", False))
         self._streams: dict[str, Stream] = {}
 
     def of(self, queue: str) -> Stream:
-        """What is known here about a queue."""
+        """Return the cached state of a queue, creating it on first use."""
         stream = self._streams.get(queue)
         if stream is None:
             stream = self._streams[queue] = Stream(names_of(queue, self._prefix))
         return stream
 
     def forget(self, queue: str) -> None:
-        """Forget that."""
+        """Drop the cached state of a queue."""
         self._streams.pop(queue, None)
 
     async def declare(self, queue: str) -> None:
-        """Make what is not there."""
+        """Create the queue's stream and consumer if they are missing."""
         stream = self.of(queue)
         names = stream.names
         settings: dict[str, Any] = {
@@ -115,22 +118,22 @@ class Streams:
             "storage": "file",
             "num_replicas": self.replicas,
         }
-        if self.max_bytes:  # which would be kept by deleting the oldest messages
+        if self.max_bytes:  # by default, NATS enforces the limit by deleting the oldest messages
             settings |= {"max_bytes": self.max_bytes, "discard": "new"}
-        else:  # a server does not take both
+        else:  # the server does not accept schedules together with `discard: new`
             settings["allow_msg_schedules"] = True
-        # One that is there stays as its administrator likes it.
+        # An existing stream keeps the settings that its administrator chose.
         await self._wire.create(f"STREAM.CREATE.{names.stream}", settings)
         await self.find(stream)
 
     async def find(self, stream: Stream) -> bool:
-        """Whether the stream is there; its consumer is, then."""
+        """Return whether the stream exists. If it does, make sure that its consumer exists too."""
         if stream.known:
             return True
         info = await self._wire.api_if_there(f"STREAM.INFO.{stream.names.stream}")
         if info is None:
             return False
-        # A server that does not know the setting takes it, and forgets it.
+        # A server that does not support the setting accepts it and then ignores it.
         stream.holds = bool(info["config"].get("allow_msg_schedules"))
         stream.kept = int(info["config"].get("max_age", 0)) // 1_000_000
         await self._make_consumer(stream.names)
@@ -138,9 +141,10 @@ class Streams:
         return True
 
     async def _make_consumer(self, names: Names) -> None:
-        """The consumer's lease becomes the longest that any client asks for.
+        """Create the consumer, or raise its `ack_wait` to this client's lease duration.
 
-        With a longer one than its own, a client renews more often than it must, and that is all.
+        `ack_wait` thus becomes the longest lease of any client. A client with a shorter lease only
+        renews more often than necessary.
         """
         mine = int(self._lease_seconds * 1e9)
         settings = {
@@ -158,16 +162,16 @@ class Streams:
         found = (
             await self._wire.api_if_there(info)
             or await self._wire.create(create, {**request, "action": "create"})
-            or await self._wire.api(info)  # another client was faster
+            or await self._wire.api(info)  # another client created it first
         )
         if found["config"]["ack_wait"] < mine:
             request["config"] = {**found["config"], "ack_wait": mine}
             await self._wire.api(create, request)
 
     async def size(self, queue: str) -> int:
-        """How many are in the stream and were not delivered."""
+        """Return the number of messages in the stream that are not awaiting an ack."""
         names = self.of(queue).names
-        # The consumer's own count of what is left lags behind a moment.
+        # The consumer's own pending count lags behind, so use the stream's count.
         ask = self._wire.api_if_there
         info, consumer = await asyncio.gather(
             ask(f"STREAM.INFO.{names.stream}", {"subjects_filter": names.subject}),
@@ -179,7 +183,7 @@ class Streams:
         return max(int(ready) - int(consumer["num_ack_pending"]), 0)
 
     async def put(self, batch: Sequence[Outgoing]) -> list[Refused]:
-        """Publish all, then await what JetStream says of each: those that it did not take."""
+        """Publish all messages, wait for JetStream's replies, and return the rejections."""
         questions: list[Question] = []
         places: list[int] = []
         refused: list[Refused] = []
@@ -212,7 +216,7 @@ class Streams:
         return refused
 
     async def _publish(self, questions: Sequence[Question], queues: Sequence[str]) -> list[Any]:
-        """The answers to what is published into queues; while one has no leader it is repeated."""
+        """Send publish requests and return the replies. Retry while a stream has no leader."""
         answers = await self._wire.ask(questions)
         for pause in PAUSES:
             silent = [at for at, each in enumerate(answers) if status_of(each) == NO_RESPONDERS]
@@ -240,14 +244,14 @@ class Streams:
             at = datetime.fromtimestamp(due / 1000, UTC).isoformat(timespec="milliseconds")
             headers["Nats-Schedule"] = f"@at {at.removesuffix('+00:00')}Z"
             headers["Nats-Schedule-Target"] = subject
-            subject = f"{stream.names.later}.{secrets.token_hex(12)}"  # each has one of its own
+            subject = f"{stream.names.later}.{secrets.token_hex(12)}"  # one subject per message
         if self.deduplicates and "message_id" in headers:
             name = name_of(outgoing.message)
-            if name == message_id:  # what comes back to a queue needs no name: nothing is like it
+            if name == message_id:  # a message that re-enters a queue needs no deduplication ID
                 headers[MESSAGE_ID] = name
         return subject, body, headers
 
     async def delete(self, queue: str) -> None:
-        """Delete the stream, with its consumer."""
+        """Delete the queue's stream and its consumer."""
         self.forget(queue)
         await self._wire.api_if_there(f"STREAM.DELETE.{names_of(queue, self._prefix).stream}")

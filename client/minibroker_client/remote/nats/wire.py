@@ -1,7 +1,7 @@
-"""A connection to NATS on which many questions are asked at once. Runs in an event loop.
+"""A NATS connection with pipelined requests. Runs in an event loop.
 
-The library's own requests are awaited one by one and do not notice that the connection is lost;
-here a whole batch is on its way at once, and ends with the connection.
+The library's own requests are awaited one at a time and do not detect a lost connection. This
+module sends a whole batch at once, and fails the batch as soon as the connection is lost.
 """
 
 from __future__ import annotations
@@ -19,36 +19,36 @@ from ..driver import DriverError
 from ..shared import needed
 
 Question: TypeAlias = "tuple[str, bytes, dict[str, str] | None]"
-"""A subject, a body, and headers."""
+"""A request: subject, body and headers."""
 
 
 T = TypeVar("T")
 PORT = 4222
 PATIENCE = 10.0
-"""Seconds without any answer after which the connection is taken for lost."""
+"""Seconds without any reply after which the connection counts as lost."""
 PING = 20
-"""Seconds between two looks whether the server is there."""
+"""Seconds between pings to the server."""
 NOT_THERE = 404
 OTHERWISE = frozenset({10058, 10148})
-"""The errors of a stream, or a consumer, that is there with other settings."""
+"""The error codes for a stream or consumer that already exists with different settings."""
 NO_RESPONDERS = "503"
-"""The status of the answer to what nobody listens to."""
+"""The status of the reply to a request that has no subscriber."""
 
 
 class APIError(DriverError):
-    """JetStream says no."""
+    """An error reply from the JetStream API."""
 
     def __init__(self, text: str, code: int, number: int) -> None:
         super().__init__(text)
         self.code = code
-        """As in HTTP: 404 is for what is not there."""
+        """The HTTP-style status, such as 404 for a missing stream."""
         self.number = number
-        """NATS's own code of the error."""
+        """The NATS-specific error code."""
 
 
 @dataclass(slots=True, eq=False)
 class PendingRequests:
-    """Questions of one batch that are on their way."""
+    """A batch of requests that is waiting for its replies."""
 
     answers: list[Any]
     left: int
@@ -57,30 +57,30 @@ class PendingRequests:
 
 
 class Wire:
-    """One connection. Once lost it stays lost. Not thread-safe: used in its loop alone."""
+    """One NATS connection. It never reconnects. Not thread-safe: use it only in its event loop."""
 
     def __init__(self, client: Any) -> None:
         self.client = client
-        """The library's."""
+        """The nats-py client."""
         self._errors: tuple[type[Exception], ...] = (needed("nats.errors", "nats").Error, OSError)
         self.lost: DriverError | None = None
         self.watchers: set[Callable[[], object]] = set()
-        """They are told when the connection is lost."""
+        """Callbacks to run when the connection is lost."""
         self._flights: dict[str, tuple[PendingRequests, int]] = {}
         self._number = 0
         self._inbox = ""
         self._complaint: Exception | None = None
 
     async def open(self, address: Address) -> None:
-        """Connect, and have a place for answers."""
+        """Connect, and subscribe to an inbox for replies."""
         seconds = address.connect_timeout or PATIENCE
         try:
             async with asyncio.timeout(seconds):
                 await self.client.connect(
                     **_servers(address),
-                    # What was on its way could not be told from what was not.
+                    # After a reconnect, it would be unknown which requests had arrived.
                     allow_reconnect=False,
-                    # That is about later; the first time it tries so often, and once more.
+                    # Meant for reconnects, but the first connect also retries this often.
                     max_reconnect_attempts=1,
                     reconnect_time_wait=0,
                     connect_timeout=seconds,
@@ -93,27 +93,27 @@ class Wire:
             raise DriverError(text) from None
         except self._errors as error:
             raise DriverError(f"NATS: {shown(address)}{_said(self._complaint or error)}") from error
-        # Not `closed_cb`, which the library leaves out when it cannot write what it still had.
+        # Not `closed_cb`: the library skips it if it cannot write its buffered data.
         self.client._reading_task.add_done_callback(self._closed)
         self._inbox = self.client.new_inbox()
-        # Nothing is ever dropped: as much comes as was asked for.
+        # No limits, so that no reply is dropped. There is at most one reply per request.
         await self.client.subscribe(
             f"{self._inbox}.*", cb=self._answered, pending_msgs_limit=0, pending_bytes_limit=0
         )
 
     async def _complained(self, error: Exception) -> None:
         self._complaint = error
-        if "permissions violation" in str(error).lower():  # then there will be no answer
+        if "permissions violation" in str(error).lower():  # the request will never get a reply
             self.lose(str(error))
 
     def _closed(self, reading: asyncio.Task[None]) -> None:
         if not reading.cancelled():
-            reading.exception()  # else asyncio reports it
+            reading.exception()  # otherwise asyncio logs it as never retrieved
         error = self.client.last_error or self._complaint
         self.lose(f"the connection is lost{_said(error)}")
 
     def lose(self, text: str) -> DriverError:
-        """The connection is lost: end all that waits. The error to raise."""
+        """Mark the connection as lost, wake all waiters, and return the error to raise."""
         if self.lost is None:
             self.lost = DriverError(f"NATS: {text}")
             for flight in {flight for flight, _ in self._flights.values()}:
@@ -124,12 +124,12 @@ class Wire:
         return self.lost
 
     def check(self) -> None:
-        """`DriverError` when the connection is lost."""
+        """Raise `DriverError` if the connection is lost."""
         if self.lost is not None:
             raise self.lost
 
     async def ask(self, questions: Sequence[Question]) -> list[Any]:
-        """Send all, and await all answers: the library's messages, in the same order."""
+        """Send all requests, and return the reply messages in the same order."""
         self.check()
         if not questions:
             return []
@@ -166,18 +166,18 @@ class Wire:
             flight.done.set_result(None)
 
     async def tell(self, subject: str, body: bytes) -> None:
-        """Send something that nobody answers."""
+        """Publish a message that expects no reply."""
         self.check()
         await self.client.publish(subject, body)
 
     async def api(self, subject: str, body: Mapping[str, Any] | None = None) -> dict[str, Any]:
-        """Ask JetStream's API; `APIError` when it says no."""
+        """Call the JetStream API and return its reply. Raises `APIError` for an error reply."""
         data = b"" if body is None else json.dumps(body).encode()
         [answer] = await self.ask([(f"$JS.API.{subject}", data, None)])
         return read(answer, subject)
 
     async def api_if_there(self, subject: str, body: Mapping[str, Any] | None = None) -> Any:
-        """As `api`, but None when the stream or consumer is not there."""
+        """Call the JetStream API. Returns `None` if the stream or consumer does not exist."""
         try:
             return await self.api(subject, body)
         except APIError as error:
@@ -186,7 +186,7 @@ class Wire:
             return None
 
     async def create(self, subject: str, body: Mapping[str, Any]) -> Any:
-        """As `api`, but None when the stream or consumer is there with other settings."""
+        """Create a stream or consumer. Returns `None` if it exists with different settings."""
         try:
             return await self.api(subject, body)
         except APIError as error:
@@ -195,7 +195,7 @@ class Wire:
             return None
 
     async def within(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        """What the library does, ended when the connection is lost."""
+        """Await a library coroutine, and raise `DriverError` on a timeout or a lost connection."""
         self.check()
         task = asyncio.ensure_future(coroutine)
         self.watchers.add(task.cancel)
@@ -210,21 +210,21 @@ class Wire:
             self.watchers.discard(task.cancel)
 
     async def close(self) -> None:
-        """End it."""
+        """Close the connection."""
         self.lose("the connection is closed")
         async with asyncio.timeout(PATIENCE / 2):
-            with suppress(AttributeError):  # nats-py 2.14 and older, where it never connected
+            with suppress(AttributeError):  # raised by nats-py 2.14 and older if it never connected
                 await self.client.close()
 
 
 def status_of(message: Any) -> str:
-    """The status of a message that is no message; else nothing."""
+    """Return the code of a status message, or an empty string for a regular message."""
     headers = message.headers
     return headers.get("Status", "") if headers and not message.reply else ""
 
 
 def read(answer: Any, what: str) -> dict[str, Any]:
-    """What JetStream answered; `APIError` when that is no."""
+    """Parse a JetStream reply. Raises `APIError` for an error reply."""
     if status_of(answer) == NO_RESPONDERS:
         raise APIError(f"NATS: {what}: nobody answers there, is JetStream on?", 503, 0)
     found: dict[str, Any] = json.loads(answer.data)

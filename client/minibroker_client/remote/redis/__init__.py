@@ -1,8 +1,8 @@
-"""`redis://`, `rediss://`, `sentinel://`: Redis, Valkey and what speaks like them.
+"""The transport for Redis, Valkey and compatible servers: `redis://`, `rediss://`, `sentinel://`.
 
-`layouts` says how queues lie in there: in streams, or in sorted sets where priorities or strict
-order are asked for. `scripts` are the steps that the server takes as one. `fact_hash` has what is
-declared.
+`layouts` defines how queues are stored: in streams, or in sorted sets if priorities or strict
+ordering are required. `scripts` has the Lua scripts that the server runs atomically.
+`topology_hash` stores the declarations.
 """
 
 from __future__ import annotations

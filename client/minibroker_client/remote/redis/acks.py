@@ -1,8 +1,9 @@
-"""Acks that are written without waiting for their answer, which is read before the next one.
+"""Pipelined acks: the reply to an ack is read only before the next ack is sent.
 
-Waiting for an answer takes longer than all the rest of an ack, and it says only which leases were
-lost. A connection that was lost is noticed before anything is written to it. At most one ack is
-without an answer: Redis forgets a client that it cannot answer, with what it has not read yet.
+Waiting for the reply takes longer than the rest of an ack, and the reply only lists the lost
+leases. A lost connection is detected before the next ack is written. At most one ack is
+outstanding, because Redis drops a client that it cannot reply to, along with that client's unread
+commands.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from .scripts import tokens_of
 
 
 class PendingAck(NamedTuple):
-    """An ack without an answer."""
+    """An ack whose reply has not been read yet."""
 
     script: Any
     keys: Sequence[str]
@@ -25,26 +26,26 @@ class PendingAck(NamedTuple):
 
 
 class AckConnection:
-    """The acks of one client, on a connection of their own. Thread-safe.
+    """A dedicated connection for one client's pipelined acks. Thread-safe.
 
-    Everything raises the library's errors.
+    All methods raise redis-py's exceptions.
     """
 
     def __init__(self, client: Any, unknown: type[Exception]) -> None:
-        """`unknown` is the error of a script that the server does not know."""
+        """Store the client. `no_script_error` is redis-py's exception for an unknown script."""
         self._client = client
         self._unknown = unknown
         self._connection: Any = None
         self._lock = threading.RLock()
         self._busy = False
         self._known: set[str] = set()
-        """The scripts that the server has."""
+        """The SHAs of the scripts that were loaded into the server."""
         self._lost: list[Leased] = []
         self.pending: PendingAck | None = None
 
     @contextmanager
     def _alone(self) -> Iterator[bool]:
-        """Whether it may be used: not by a signal handler that interrupts its use."""
+        """Lock the connection. Yields `False` in a signal handler that has interrupted its use."""
         with self._lock:
             if self._busy:
                 yield False
@@ -56,7 +57,7 @@ class AckConnection:
                 self._busy = False
 
     def write(self, script: Any, keys: Sequence[str], leases: Sequence[Leased]) -> bool:
-        """Ack leases of one queue by its script; False if that cannot be done here and now."""
+        """Send one queue's acks without waiting. Returns `False` if the connection is busy."""
         with self._alone() as alone:
             if not alone:
                 return False
@@ -74,7 +75,7 @@ class AckConnection:
             return True
 
     def finish(self) -> None:
-        """Read the answer that is outstanding."""
+        """Read the reply to the outstanding ack, if there is one."""
         with self._alone() as alone:
             if alone and self.pending:
                 self._read()
@@ -82,24 +83,25 @@ class AckConnection:
     def _read(self) -> None:
         pending = self.pending
         try:
-            places = self._connection.read_response()  # raises where the server has gone
-        except self._unknown:  # somebody emptied it
+            places = self._connection.read_response()  # raises if the server has disconnected
+        except self._unknown:  # the server's script cache was flushed
             assert pending is not None
             self._known.clear()
             places = pending.script(keys=pending.keys, args=[tokens_of(pending.leases)])
         finally:
-            self.pending = None  # after an error it gets no answer, and may come again
+            # after an error there is no reply, and the message may be redelivered
+            self.pending = None
         if pending is not None:
             self._lost += [pending.leases[place] for place in places]
 
     def take_lost(self) -> list[Leased]:
-        """What was acked after its lease had ended, once."""
+        """Return and clear the leases that were acked after they had expired."""
         lost, self._lost = self._lost, []
         return lost
 
 
 def _connection_of(pool: Any) -> Any:
-    """Before 5.3 redis-py wants the name of a command here; since then it warns of one."""
+    """Get a pooled connection. redis-py requires a command name before 5.3, and warns since."""
     try:
         return pool.get_connection()
     except TypeError:

@@ -1,7 +1,8 @@
-"""From an address to a client of redis-py: by host and port, by a socket file, or by Sentinel.
+"""Creation of redis-py clients for a host and port, a Unix socket, or Sentinel.
 
-In a cluster all keys of one prefix are in one slot, as steps need several of them at once. So they
-are on one server, and that is the one to talk to. Source: redis.io, "Redis cluster specification".
+In a cluster, all keys with the same prefix are in one slot, because the scripts use several keys at
+once. They are therefore on one server, and the driver connects to that server directly. Source:
+redis.io, "Redis cluster specification".
 """
 
 from __future__ import annotations
@@ -20,11 +21,14 @@ SOCKET_TIMEOUT = 10
 
 
 def client_for(redis: Any, address: Address) -> Any:
-    """A client that has not connected yet. `redis` is the library.
+    """Create a client for `address` that is not connected yet. `redis` is the redis-py module.
 
-    `sentinel://` asks there for the server that is written to, each time when it connects. Options:
-    `master_name`, which may be left out where there is one, `sentinel_kwargs` and
-    `min_other_sentinels`. Raises `DriverError` when no Sentinel answers.
+    With `sentinel://`, the client asks Sentinel for the current master each time it connects. The
+    options are `master_name` (optional if Sentinel monitors only one master), `sentinel_kwargs` and
+    `min_other_sentinels`.
+
+    Raises:
+        DriverError: Sentinel could not be reached to look up the master's name.
     """
     host = address.hostname or "localhost"
     settings = {
@@ -32,7 +36,7 @@ def client_for(redis: Any, address: Address) -> Any:
         "username": address.userid,
         "password": address.password,
         "socket_timeout": SOCKET_TIMEOUT,
-        # The client's own options say how often to try again; a put must not happen twice.
+        # Retries are controlled by the MiniBroker client's options. A put must not run twice.
         "retry": redis.retry.Retry(redis.backoff.NoBackoff(), 0),
     }
     if host.startswith("/"):
@@ -44,10 +48,10 @@ def client_for(redis: Any, address: Address) -> Any:
 
 
 def is_in_cluster(redis: Any, client: Any) -> bool:
-    """Ask a server whether it is one of a cluster."""
+    """Return whether the server is part of a Redis Cluster."""
     try:
         said = client.execute_command("HELLO")
-    except redis.ResponseError:  # not every server that speaks like Redis knows it
+    except redis.ResponseError:  # some Redis-compatible servers lack HELLO
         return False
     if not isinstance(said, dict):
         said = dict(zip(said[::2], said[1::2], strict=False))
@@ -55,19 +59,20 @@ def is_in_cluster(redis: Any, client: Any) -> bool:
 
 
 def in_one_slot(prefix: str) -> str:
-    """A prefix with a hash tag: that in its first braces, or all of it."""
+    """Return `prefix` unchanged if it has a hash tag, otherwise wrapped in braces."""
     if re.match(r"[^{]*\{[^}]+\}", prefix):
         return prefix
     return f"{{{prefix or 'minibroker'}}}"
 
 
 def owner_of(redis: Any, client: Any, key: str, address: Address) -> Address:
-    """The address of the server of a cluster that has a key, from that of any of them."""
+    """Return the address of the cluster node that owns `key`. `client` can be on any node."""
     try:
         client.get(key)
     except redis.exceptions.ResponseError as error:
         moved = error
-        if str(error).startswith("MOVED "):  # redis-py 5 has a class for it only in its clusters
+        # redis-py 5 raises MovedError only in its cluster client
+        if str(error).startswith("MOVED "):
             moved = redis.exceptions.MovedError(str(error).removeprefix("MOVED "))
         if not isinstance(moved, redis.exceptions.MovedError):
             raise
@@ -104,7 +109,7 @@ def _by_sentinel(redis: Any, address: Address, settings: dict[str, Any]) -> Any:
 
 
 def database(virtual_host: str) -> int:
-    """The number of a database, given as the name of a virtual host."""
+    """Parse the database number from a URL's virtual host."""
     name = virtual_host.strip("/")
     if not name:
         return 0

@@ -1,8 +1,9 @@
-"""Facts in Redis: a hash, a counter of its changes, which `put` reads along, and the last changes.
+"""Topology storage in Redis: a hash of entries, a change counter, and a stream of recent changes.
 
-Those are a stream with an entry for each: the counter, and the keys. A client that finds all there
-since it read last reads only these keys. Clients of earlier versions count and add no entry, and
-so do those whose ACL does not let them.
+`put` reads the counter along with each write. Each stream entry has the counter value and the
+changed keys. If the stream has every change since a client's last read, that client reloads only
+the changed keys. Clients of earlier versions, and clients whose ACL forbids the stream, increment
+the counter without adding an entry.
 """
 
 from __future__ import annotations
@@ -16,8 +17,11 @@ import msgpack
 from ..driver import DriverError
 
 LEAP = 10_000_000
-"""Versions that are further apart are of two counts: each begins at the time, in microseconds."""
-# KEYS: facts, counter. Not the changes: a script is refused whole for a key that an ACL forbids.
+"""Versions further apart than this come from different counters. Each counter starts at the current
+time in microseconds.
+"""
+# KEYS: topology hash, counter. The change stream is not listed, because Redis rejects the whole
+# script if an ACL forbids one of its declared keys.
 _COUNT = """
 local function count(keys)
     local number = redis.call('INCR', KEYS[2])
@@ -37,22 +41,22 @@ _REMOVE = """
 for _, key in ipairs(ARGV) do redis.call('HDEL', KEYS[1], key) end
 count(ARGV)
 """
-# KEYS: facts, and what is deleted.
+# KEYS: topology hash, then the keys to delete.
 _DELETE_UNLESS = """
 if redis.call('HEXISTS', KEYS[1], ARGV[1]) == 0 then redis.call('DEL', unpack(KEYS, 2)) end
 """
 
 
 class FactHash:
-    """The facts of one prefix. `ask` is the driver's way to call the client.
+    """The topology store for one prefix. `call` is the driver's wrapper for client calls.
 
-    Thread-safe, but one thread at a time loads.
+    Thread-safe, but only one thread at a time may call `load`.
     """
 
     def __init__(
         self, ask: Callable[..., Any], client: Any, prefix: str, refusal: type[Exception]
     ) -> None:
-        """`refusal` is the library's error for a command that the server does not take."""
+        """Create the store. `response_error` is redis-py's exception for a rejected command."""
         self._ask = ask
         self._client = client
         self._refusal = refusal
@@ -62,30 +66,30 @@ class FactHash:
         self._remove = client.register_script(_COUNT + _REMOVE)
         self._facts: dict[str, str] = {}
         self._last: Any = None
-        """The entry of the last change that was there before `_facts` were read."""
+        """The latest change-stream entry that existed before `_entries` was read."""
         self.known = b""
-        """The counter as it was read last."""
+        """The counter value that was last read."""
 
     def version(self) -> Any:
-        """The counter of changes."""
+        """Read and return the change counter."""
         self.known = self._ask(self._client.get, self.counter) or b""
         return self.known
 
     def is_counted(self, version: bytes | None) -> bool:
-        """Whether a version is of the count that is known: the server was not emptied between."""
+        """Return whether `version` continues the known counter, so the server was not emptied."""
         return bool(version and self.known and abs(int(version) - int(self.known)) < LEAP)
 
     def next_version(self, version: Any) -> object:
-        """The counter after one more change."""
+        """Return the counter value after one more change."""
         return b"%d" % (int(version or 0) + 1)
 
     def load(self) -> dict[str, str]:
-        """All facts."""
+        """Return all topology entries."""
         self._last = self._ask(self._catch_up)
         return dict(self._facts)
 
     def _catch_up(self) -> Any:
-        """Read what has changed, or else all; the entry of the last change before that."""
+        """Reload the changed entries, or else all of them. Returns the last change before that."""
         version = int(self.version() or 0)
         entries: list[Any] = []
         with suppress(self._refusal):
@@ -108,22 +112,25 @@ class FactHash:
                 self._facts[key] = value.decode()
 
     def add(self, key: str, value: str) -> str:
-        """HSETNX, and count."""
+        """Add an entry unless its key exists, count the change, and return the stored value."""
         there: bytes = self._ask(self._add, keys=self._keys, args=[key, value])
         if not self.known:
             self.version()
         return there.decode()
 
     def remove(self, keys: Sequence[str]) -> None:
-        """HDEL, and count."""
+        """Remove the entries with the given keys, and count the change."""
         self._ask(self._remove, keys=self._keys, args=keys)
 
     def delete_unless(self, fact: str, keys: Sequence[str]) -> None:
-        """Delete keys of Redis unless there is a fact, in one step. Who may not, does not."""
+        """Atomically delete Redis keys unless the topology entry `entry_key` exists.
+
+        Errors, such as a missing permission, are ignored.
+        """
         with suppress(DriverError):
             self._ask(self._client.eval, _DELETE_UNLESS, 1 + len(keys), self._hash, *keys, fact)
 
 
 def _are_all(numbers: list[int], version: int) -> bool:
-    """Whether changes of these numbers lead to a version, and none is missing."""
+    """Return whether the change numbers are consecutive and include `version`."""
     return version in numbers and numbers == list(range(numbers[0], numbers[0] + len(numbers)))

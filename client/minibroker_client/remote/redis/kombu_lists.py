@@ -1,8 +1,8 @@
-"""Queues that are Kombu's lists, shared with programs that use Kombu (option `envelope="kombu"`).
+"""Queues stored in Kombu's lists, shared with Kombu programs (option `envelope="kombu"`).
 
-What is ready lies in Kombu's lists under Kombu's names, one list for each step of priorities, and 0
-comes first. What is leased or delayed lies under keys of this client's own, out of Kombu's sight.
-Source: kombu 5.7, `kombu.transport.redis`, by running it.
+Ready messages are stored in Kombu's lists under Kombu's key names. There is one list per priority
+step, and step 0 is consumed first. Leased and delayed messages are stored under this client's own
+keys, which Kombu does not read. Source: observed behaviour of kombu 5.7, `kombu.transport.redis`.
 """
 
 from __future__ import annotations
@@ -17,24 +17,24 @@ from .layouts import Layout
 from .scripts import scripts_of
 
 PRIORITY_STEPS = (0, 3, 6, 9)
-"""Kombu's usual steps of priorities."""
+"""Kombu's default priority steps."""
 HIGHEST = 9
 SEPARATOR = "\x06\x16"
 
 
 class KombuNames(NamedTuple):
-    """What Kombu's own options say of the names of its keys."""
+    """The Kombu transport options that determine Kombu's key names."""
 
     prefix: str = ""
-    """`global_keyprefix`."""
+    """Kombu's `global_keyprefix` option."""
     separator: str = SEPARATOR
-    """`sep`."""
+    """Kombu's `sep` option."""
     steps: tuple[int, ...] = PRIORITY_STEPS
-    """`priority_steps`."""
+    """Kombu's `priority_steps` option."""
 
     @classmethod
     def of(cls, options: Mapping[str, Any]) -> KombuNames | None:
-        """Those of the transport options; None without `envelope="kombu"`."""
+        """Read the transport options. Returns `None` unless they contain `envelope="kombu"`."""
         if not is_asked_for(options):
             return None
         steps = tuple(sorted(int(step) for step in options.get("priority_steps", PRIORITY_STEPS)))
@@ -44,32 +44,34 @@ class KombuNames(NamedTuple):
         return cls(prefix, str(options.get("sep", SEPARATOR)), steps)
 
     def lists(self, queue: str) -> list[str]:
-        """The keys of a queue's lists, that which is taken from first in front."""
+        """Return the keys of a queue's lists, in the order in which they are consumed."""
         return [f"{self.prefix}{queue}{self.separator}{step}" if step else self.prefix + queue
                 for step in self.steps]  # fmt: skip
 
     def place(self, priority: int | None) -> int:
-        """Which of the lists a priority belongs to; Kombu takes those above 9 for 9."""
+        """Return the index of the list for a priority. As in Kombu, values above 9 count as 9."""
         return bisect(self.steps, min(priority or 0, HIGHEST)) - 1
 
     def sets(self, exchange: str) -> list[str]:
-        """The keys of its tables of an exchange: one is of what is not to expire."""
+        """Return the keys of Kombu's two binding tables for an exchange: regular and permanent."""
         prefix = f"{self.prefix}_kombu.binding"
         return [f"{prefix}.{exchange}", f"{prefix}_permanent.{exchange}"]
 
     def own(self, prefix: str) -> str:
-        """The prefix of this client's own keys: not that of its other layouts, whose queues are
-        other ones.
+        """Return the prefix for this client's own keys.
+
+        It differs from the prefix of the other layouts, because their queues are separate queues.
         """
         return f"{self.prefix}{prefix}-kombu"
 
 
-# KEYS: the lists, best priority first; leases and delayed (sorted sets); bodies (hash); seq.
-# Kombu pushes on the left and takes from the right. A lease is `list:first:number:consumer`: the
-# place of its list, the number that the message had when it was first leased, and its own. What was
-# put for later is `list:number:`. In a list a message is nothing but its text, so how often it was
-# leased and its first number are kept by the hash of the text. They expire after a day, as a
-# program of Kombu's that takes the message does not remove them.
+# KEYS: the lists, highest priority first; leases and delayed (sorted sets); bodies (hash); seq.
+# Kombu pushes on the left and pops from the right. A lease ID is `list:first:number:consumer`: the
+# index of its list, the number that the message got when it was first leased, and the number of
+# this lease. The ID of a message published with a delay is `list:number:`.
+# A list holds only the message text, so the delivery count and the first number are stored under
+# the hash of that text. These keys expire after a day, because a Kombu program that consumes the
+# message does not remove them.
 LIST_FUNCTIONS = """
 local lists = #KEYS - 4
 local leases, delayed = KEYS[lists + 1], KEYS[lists + 2]
@@ -197,7 +199,7 @@ LIST_STEPS = {
 
 
 class ListLayout(Layout):
-    """Kombu's lists, and sorted sets of what is leased and delayed."""
+    """A queue stored in Kombu's lists, with sorted sets for leased and delayed messages."""
 
     scripts = scripts_of(LIST_FUNCTIONS, LIST_STEPS)
     parts = (":leases", ":delayed", ":bodies", ":seq")
@@ -209,7 +211,7 @@ class ListLayout(Layout):
         self.counters = []
 
     def put(self, outgoing: Outgoing) -> tuple[str | None, list[Any]]:
-        """LPUSH, or a hash and a sorted set until it is due."""
+        """Return an LPUSH command, or the `hold` script call for a delayed message."""
         text = envelope_of(outgoing.message, outgoing.expires)
         place = self.names.place(outgoing.message.properties.priority)
         if outgoing.delay:
@@ -217,7 +219,7 @@ class ListLayout(Layout):
         return None, ["LPUSH", self.keys[place], text]
 
     def leased(self, answer: Any, consumer: str) -> list[Leased]:
-        """Of each lease its id, its text, and how often that was handed out."""
+        """Decode the reply of the `take` script: lease ID, text and earlier deliveries."""
         leased = []
         for token, text, count in answer:
             kind = "application/json" if text[:1] in {b"{", b"["} else None

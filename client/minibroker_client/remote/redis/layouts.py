@@ -1,7 +1,8 @@
-"""How a queue lies in Redis: its keys, and what is under them.
+"""The storage layouts of a queue in Redis: its keys and their contents.
 
-A stream with one consumer group is the default: it is the fastest, and `redis-cli` shows it. A
-sorted set keeps priorities and the exact order, also of what was given back.
+The default layout is a stream with one consumer group. It is the fastest and is easy to inspect
+with `redis-cli`. The sorted-set layout supports priorities and keeps the exact order, even for
+requeued messages.
 """
 
 from __future__ import annotations
@@ -20,10 +21,12 @@ from .scripts import SORTED_FUNCTIONS, SORTED_STEPS, STREAM_FUNCTIONS, STREAM_ST
 
 
 def layout_of(queue: QueueInfo, prefix: str) -> Layout:
-    """The layout that a queue's arguments ask for.
+    """Choose the layout for a queue from its arguments.
 
-    `x-max-priority` asks for sorted sets, and so does `x-redis-layout` "sorted"; ValueError for
-    another value of that than "stream".
+    `x-max-priority` or `x-redis-layout="sorted"` selects sorted sets. The default is a stream.
+
+    Raises:
+        ValueError: `x-redis-layout` is neither "stream" nor "sorted".
     """
     asked = queue.arguments.get("x-redis-layout")
     if asked not in {None, "stream", "sorted"}:
@@ -37,44 +40,50 @@ def layout_of(queue: QueueInfo, prefix: str) -> Layout:
 
 
 class Layout(ABC):
-    """One queue. `scripts` has its steps by name."""
+    """The keys and encoding of one queue. `scripts` has the Lua script for each operation."""
 
     scripts: ClassVar[dict[str, str]]
     parts: ClassVar[tuple[str, ...]]
 
     def __init__(self, queue: str, prefix: str) -> None:
         self.queue = queue
-        # The braces keep all keys of a queue in one slot of a cluster.
+        # The braces keep all keys of a queue in one cluster slot.
         base = f"{prefix}:{{{queue}}}"
         self.keys = [base + part for part in self.parts]
         self.counters = [f"{self.keys[0]}:held-ids", f"{self.keys[0]}:seq"]
         self.looked = 0.0
-        """When leases that have ended were last looked for, by the monotonic clock; 0: never."""
+        """The monotonic time of the last check for expired leases, or 0 before the first check."""
 
     @abstractmethod
     def put(self, outgoing: Outgoing) -> tuple[str | None, list[Any]]:
-        """A step and its arguments; without a step they are a command."""
+        """Return the script name and arguments that store a message.
+
+        If the name is `None`, the arguments are a plain Redis command.
+        """
 
     @abstractmethod
     def leased(self, answer: Any, consumer: str) -> list[Leased]:
-        """The messages that `take` answered with."""
+        """Decode the messages in the reply of the `take` script."""
 
 
 class StreamLayout(Layout):
-    """A stream with one group; pending entries are leases."""
+    """A queue stored as a stream with one consumer group. Pending entries are the leases."""
 
     scripts = scripts_of(STREAM_FUNCTIONS, STREAM_STEPS)
     parts = ("", ":returned", ":delayed", ":held", ":wake")
 
     def put(self, outgoing: Outgoing) -> tuple[str | None, list[Any]]:
-        """XADD, or a hash and a sorted set until it is due."""
+        """Return an XADD command, or the `hold` script call for a delayed message."""
         pairs = [part for pair in _fields(outgoing).items() for part in pair]
         if outgoing.delay:
             return "hold", [outgoing.delay, msgpack.packb(pairs, use_bin_type=False)]
         return None, ["XADD", self.keys[0], "*", *pairs]
 
     def leased(self, answer: Any, consumer: str) -> list[Leased]:
-        """Of each entry its id, its fields or only its body, and how often it was handed out."""
+        """Decode the reply of the `take` script: entry ID, fields and earlier deliveries.
+
+        An entry has only its body if its other fields equal the previous entry's.
+        """
         values = msgpack.unpackb(answer, raw=True) if isinstance(answer, bytes) else answer
         leased: list[Leased] = []
         for entry, fields, count in zip(values[::3], values[1::3], values[2::3], strict=True):
@@ -89,7 +98,7 @@ class StreamLayout(Layout):
 
 
 class SortedLayout(Layout):
-    """Sorted sets of what is ready and leased, and a hash of bodies."""
+    """A queue stored as sorted sets of ready and leased messages, with a hash of bodies."""
 
     scripts = scripts_of(SORTED_FUNCTIONS, SORTED_STEPS)
     parts = (":ready", ":leases", ":delayed", ":bodies", ":scores", ":counts", ":owners", ":wake")
@@ -99,13 +108,13 @@ class SortedLayout(Layout):
         self.highest = highest
 
     def put(self, outgoing: Outgoing) -> tuple[str | None, list[Any]]:
-        """By its priority, and behind those that have the same."""
+        """Return the `put` script call, which orders by priority and then by arrival."""
         priority = min(outgoing.message.properties.priority or 0, self.highest)
         fields = {name.encode(): value for name, value in _fields(outgoing).items()}
         return "put", [outgoing.delay, priority, msgpack.packb(fields)]
 
     def leased(self, answer: Any, consumer: str) -> list[Leased]:
-        """Of each message its number, packed fields, how often it was handed out, and its owner."""
+        """Decode the reply of the `take` script: number, fields, earlier deliveries and owner."""
         leased = []
         for number, packed, count, owner in answer:
             message, expires = _read(msgpack.unpackb(packed, raw=True), self.queue)
@@ -118,10 +127,10 @@ def _fields(outgoing: Outgoing) -> dict[str, str | bytes]:
 
 
 def _read(fields: dict[bytes, bytes], queue: str) -> tuple[Message, int | None]:
-    """The message of such fields, and when it expires."""
+    """Decode stored fields into a message and its expiry time."""
     body = fields.pop(b"body", None)
     texts = {_text(name): _text(value) for name, value in fields.items()}
-    if body is None:  # of another program
+    if body is None:  # written by another program
         return foreign(json.dumps(texts).encode(), queue, "application/json"), None
     return message_of(texts, body, queue), number_in(texts.get("expires"))
 

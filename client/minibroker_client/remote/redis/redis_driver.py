@@ -1,4 +1,4 @@
-"""The driver for Redis: one pool of connections, scripts by their hashes."""
+"""The Redis driver. It uses one connection pool and calls its Lua scripts by SHA."""
 
 from __future__ import annotations
 
@@ -27,29 +27,29 @@ FEATURES = Features(
     priority=True,
     strict_order=True,
     wake_up=True,
-    max_message_size=512 * MIB - 4096,  # a string of Redis, less the properties
+    max_message_size=512 * MIB - 4096,  # the Redis string limit, minus room for properties
     batch=250,
 )
-# In Kombu's lists a body is base64, and what is given back is only in front of what is there.
+# In Kombu's lists the body is base64, and a requeued message only moves to the front of the list.
 LIST_FEATURES = replace(FEATURES, strict_order=False, max_message_size=384 * MIB - 4096)
 PREFIX = "minibroker"
 FORGOTTEN = 600_000
-"""Milliseconds after which a consumer that has nothing and asks for nothing is deleted."""
+"""Milliseconds after which an idle group consumer without pending entries is deleted."""
 FULL = "Redis is full (maxmemory): it takes nothing until something is removed"
 LOOK = 100
-"""Milliseconds between two looks at Kombu's lists, of which only one can be waited for."""
+"""Milliseconds between polls of Kombu's lists. Only one list at a time can be waited on."""
 
 
 class RedisDriver:
-    """One client of a Redis server. Thread-safe."""
+    """A driver for one Redis server. Thread-safe."""
 
     features = FEATURES
 
     def __init__(self, address: Address) -> None:
-        """The virtual host is the number of the database.
+        """Connect to the database whose number is the address's virtual host.
 
-        Options: `lease`, `prefix`, `envelope`; with that also Kombu's `global_keyprefix`,
-        `priority_steps` and `sep`.
+        The transport options are `lease`, `prefix` and `envelope`. With `envelope`, Kombu's
+        `global_keyprefix`, `priority_steps` and `sep` also apply.
         """
         self.redis = needed("redis", "redis")
         self.lease_seconds = lease_of(address)
@@ -61,9 +61,9 @@ class RedisDriver:
         self.consumer = secrets.token_hex(8)
         self.layouts: dict[str, Layout] = {}
         self._awaited: list[bytes] = []
-        """The streams that `lease` waits for, to which any entry may be added."""
+        """The wake-up streams that `lease` is blocked on. Adding any entry to one wakes it."""
         self._unsure: dict[str, bytes | None] = {}
-        """The queues of the last `put` that found another version of the facts, with that."""
+        """The queues of the last `put` that found a changed topology, with the version it found."""
         self._turn = 0
         self.client = self._connected(address)
         self._script: Callable[[str], Any] = cache(self.client.register_script)
@@ -92,14 +92,14 @@ class RedisDriver:
         return client
 
     def _change_binding(self, row: Row, stands: bool) -> None:
-        """Add a row to Kombu's tables, or remove it."""
+        """Add a binding to Kombu's tables, or remove it."""
         assert self.names is not None
         change = self.client.sadd if stands else self.client.srem
         for key in self.names.sets(row.exchange):
             self._ask(change, key, self.names.separator.join(row[1:]))
 
     def _ask(self, function: Any, *arguments: Any, **named: Any) -> Any:
-        if self._acks.pending:  # it comes first
+        if self._acks.pending:  # the outstanding ack must complete first
             self._call(self._acks.finish)
         return self._call(function, *arguments, **named)
 
@@ -116,34 +116,35 @@ class RedisDriver:
         except DriverError as error:
             if "NOGROUP" not in str(error):
                 raise
-        self._ask(self._script(layout.scripts["declare"]), layout.keys)  # the server was emptied
+        self._ask(self._script(layout.scripts["declare"]), layout.keys)  # the server lost its data
         return self._ask(script, layout.keys, arguments)
 
-    # -- queues
+    # -- Queues
 
     def know(self, queue: QueueInfo) -> None:
-        """Choose its layout."""
+        """Choose the queue's layout."""
         if self.names is None:
             self.layouts[queue.name] = layout_of(queue, self.prefix)
         else:
             self.layouts[queue.name] = ListLayout(queue.name, self.prefix, self.names)
 
     def declare(self, queue: QueueInfo) -> None:
-        """Make the group of a stream."""
+        """Create the stream and its consumer group. Other layouts need no setup."""
         layout = self.layouts[queue.name]
         if isinstance(layout, StreamLayout):
             self._step(layout, "declare")
 
     def delete(self, queue: str) -> None:
-        """Delete its keys."""
+        """Delete the queue's keys."""
         layout = self.layouts.pop(queue, None)
         if layout is not None:
             self._ask(self.client.delete, *layout.keys, *layout.counters)
 
     def forget(self, queue: str) -> None:
-        """Forget its layout, and delete what was put from here when it was gone already.
+        """Drop the layout, and delete messages published here after the queue was deleted.
 
-        Not from Kombu's lists, whose consumers need no declaration of this client's.
+        Kombu's lists are left alone, because Kombu consumers read them without a declaration by
+        this client.
         """
         layout = self.layouts.pop(queue, None)
         was_put = self._hash.is_counted(self._unsure.pop(queue, None))
@@ -151,21 +152,21 @@ class RedisDriver:
             self._hash.delete_unless(key_of("q", queue), [*layout.keys, *layout.counters])
 
     def place_of(self, queue: str) -> str:
-        """The first key of its layout."""
+        """Return the first Redis key of the queue's layout."""
         return self.layouts[queue].keys[0]
 
     def size(self, queue: str) -> int:
-        """How many are ready."""
+        """Return the number of ready messages."""
         return int(self._step(self.layouts[queue], "size"))
 
     def purge(self, queue: str) -> int:
-        """Delete what is ready."""
+        """Delete the ready messages and return their number."""
         return int(self._step(self.layouts[queue], "purge"))
 
-    # -- messages
+    # -- Messages
 
     def put(self, batch: Sequence[Outgoing]) -> Put:
-        """All in one transaction, with the counter of changes."""
+        """Store all messages in one transaction, which also reads the topology version."""
         pipeline = self.client.pipeline(transaction=len(batch) > 1)
         for outgoing in batch:
             layout = self.layouts[outgoing.queue]
@@ -177,7 +178,7 @@ class RedisDriver:
         pipeline.get(self._hash.counter)
         try:
             *answers, version = self._ask(pipeline.execute, raise_on_error=False)
-        except DriverError as error:  # nothing was taken
+        except DriverError as error:  # no message was stored
             if not _is_full(error):
                 raise
             answers, version = [error] * len(batch), self._hash.known
@@ -191,14 +192,16 @@ class RedisDriver:
 
     def _note_change(self, batch: Sequence[Outgoing], version: bytes | None) -> None:
         if self._hash.known and not self._hash.is_counted(version):
-            # The pool connects again unnoticed. A client that does it itself declares again, too.
+            # The pool reconnects silently. Raise, so that the client reconnects and redeclares.
             raise DriverError("Redis has lost all that was declared: it was emptied or restarted")
         self._hash.known = version or b""
         self._unsure = {each.queue: version for each in batch}
 
     def lease(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:
-        """Take what is there; else sleep in the server until something may be, and return
-        nothing, as it may not be wanted any more by then.
+        """Lease ready messages, or block in the server until some may be ready.
+
+        After blocking, it returns an empty list, because the consumers' demand may have changed by
+        then.
         """
         leased: list[Leased] = []
         marks: dict[bytes, bytes] = {}
@@ -207,7 +210,7 @@ class RedisDriver:
             layout = self.layouts.get(queue)
             if layout is None:
                 continue
-            gets = wait <= 0  # for `basic.get`, which says what is left
+            gets = wait <= 0  # `basic.get` does not wait, and reports the remaining count
             taken, *rest = self._take(layout, most, gets)
             if taken:
                 leased += layout.leased(taken, self.consumer)
@@ -223,7 +226,7 @@ class RedisDriver:
         return leased
 
     def interrupt(self) -> None:
-        """Wake up whoever waits for the same queues: they look again."""
+        """Wake all clients that are blocked on the same queues, so that they check again."""
         if self._awaited:
             self._ask(self._script(WAKE), keys=self._awaited)
 
@@ -235,7 +238,7 @@ class RedisDriver:
             finally:
                 self._awaited = []
             return
-        # Moving a message to where it is waits for one and takes none.
+        # BLMOVE from the end of a list to the same end waits for a message without taking it.
         self._turn += 1
         key = list(marks)[self._turn % len(marks)]
         seconds = min(sleep, LOOK) / 1000
@@ -247,9 +250,9 @@ class RedisDriver:
             time.sleep(seconds)
 
     def _take(self, layout: Layout, most: int, counts: bool) -> Any:
-        """The step `take`; now and then it also looks for leases that have ended."""
+        """Run the `take` script. Periodically, it also reclaims expired leases."""
         if not layout.looked:
-            self._dismiss(layout, "", FORGOTTEN)  # such as this program's killed predecessors
+            self._dismiss(layout, "", FORGOTTEN)  # for example, left by killed processes
         lease = int(self.lease_seconds * 1000)
         now = time.monotonic()
         looks = not layout.looked or now - layout.looked > min(1.0, self.lease_seconds / 4)
@@ -258,7 +261,10 @@ class RedisDriver:
         return self._step(layout, "take", self.consumer, most, lease, int(looks), int(counts))
 
     def _dismiss(self, layout: Layout, consumer: str, idle: int) -> None:
-        """Delete a consumer of the group ("": any) that has nothing and was idle for so long."""
+        """Delete a group consumer that has no pending entries and was idle for `idle` ms.
+
+        An empty `consumer` deletes all such consumers.
+        """
         if isinstance(layout, StreamLayout):
             self._step(layout, "dismiss", consumer, idle)
 
@@ -266,12 +272,12 @@ class RedisDriver:
         return [layout for layout in list(self.layouts.values()) if layout.looked]
 
     def ack(self, leases: Sequence[Leased]) -> list[Leased]:
-        """Delete those that are still this one's."""
+        """Delete the messages that this client still holds, and return the lost leases."""
         self._call(self._acks.finish)
         return self._settle("ack", leases) + self._acks.take_lost()
 
     def write_ack(self, leases: Sequence[Leased]) -> list[Leased]:
-        """The same, without waiting for the answer."""
+        """Send an ack without waiting for the reply, and return the leases known to be lost."""
         layout = self.layouts.get(leases[0].queue)
         if layout is None or len(leases) > 1:
             return self.ack(leases)
@@ -281,23 +287,23 @@ class RedisDriver:
         return self._acks.take_lost()
 
     def nack(self, leases: Sequence[Leased], delay: int = 0) -> None:
-        """Give back those that are still this one's."""
+        """Requeue the messages that this client still holds, after `delay` milliseconds."""
         self._settle("nack", leases, delay)
 
     def abandon(self) -> None:
-        """Give back all that this client has leased."""
+        """Requeue all messages that this client has leased."""
         for layout in self._leased_from():
             self._step(layout, "abandon", self.consumer)
 
     def renew(self, leases: Sequence[Leased]) -> list[Leased]:
-        """Let the leases begin anew."""
+        """Extend the leases, and return the ones that were lost."""
         return self._settle("renew", leases, int(self.lease_seconds * 1000))
 
     def _settle(self, step: str, leases: Sequence[Leased], milliseconds: int = 0) -> list[Leased]:
         lost: list[Leased] = []
         for queue, mine in by_queue(leases).items():
             layout = self.layouts.get(queue)
-            if layout is None:  # deleted, with all that was in it
+            if layout is None:  # the queue was deleted with its messages
                 continue
             for some in in_batches(mine, 500):
                 places = self._step(layout, step, tokens_of(some), milliseconds)
@@ -305,7 +311,7 @@ class RedisDriver:
         return lost
 
     def close(self) -> None:
-        """Give the connections back."""
+        """Remove this client from the consumer groups, and close the connections."""
         with suppress(DriverError):
             self._call(self._acks.finish)
             for layout in self._leased_from():
@@ -314,7 +320,7 @@ class RedisDriver:
 
 
 def _is_full(error: Exception) -> bool:
-    """Whether Redis has as much as it may have, and evicts nothing."""
+    """Return whether `error` means that Redis has reached `maxmemory` and cannot evict keys."""
     return "used memory > 'maxmemory'" in str(error)
 
 

@@ -1,10 +1,11 @@
-"""The Lua scripts of streams and sorted sets: Redis runs each as one step.
+"""The Lua scripts for the stream and sorted-set layouts. Redis runs each script atomically.
 
-Times are the server's. Keys of a queue come in the order of `layouts`. Each needs Redis 6.2.
+The scripts require Redis 6.2 and use the server's clock. They receive a queue's keys in the order
+defined in `layouts`.
 
-A server that is full and evicts nothing refuses a script whose first write is by a command that may
-add something. So each step that does not put a message begins by removing: from a full server all
-can be taken and removed. Source: redis.io, "Scripting with Lua" and "OOM error".
+A server that is out of memory and cannot evict keys rejects a script whose first write could
+allocate memory. Every script that does not store a message therefore starts with a removal, so that
+a full server can still be drained. Source: redis.io, "Scripting with Lua" and "OOM error".
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ local clock = redis.call('TIME')
 local now = clock[1] * 1000 + math.floor(clock[2] / 1000)
 """
 
-# What the steps of all layouts use.
+# Functions shared by the scripts of all layouts.
 _COMMON = """
 -- An answer has no more bytes than that, and a few messages: the server takes seconds for 100 MiB.
 local room = 8388608
@@ -59,16 +60,17 @@ WAKE = _COMMON + "for _, key in ipairs(KEYS) do wake(key) end"
 
 
 def tokens_of(leases: Iterable[Leased]) -> bytes:
-    """Their tokens as one argument: writing an argument takes longer than Redis takes to ack."""
+    """Pack the lease tokens into one argument, as each argument costs more than an ack."""
     columns = list(zip(*[each.token for each in leases], strict=True))
     return cast("bytes", msgpack.packb(columns, use_bin_type=False))
 
 
 def scripts_of(functions: str, steps: dict[str, str]) -> dict[str, str]:
-    """The whole script of each step of a layout. All but `ack` can use `now`.
+    """Assemble the complete script for each operation of a layout. All but `ack` can use `now`.
 
-    `take` answers with messages and, if asked, how many are left; or with none, the milliseconds
-    until something is due, and the keys to wait for, each with its last id.
+    `take` replies with the messages and, on request, the remaining count. If there are no messages,
+    it replies with the milliseconds until the next one is due and the keys to wait on, each with
+    its last ID.
     """
     return {
         name: ("" if name == "ack" else _NOW) + _COMMON + functions + step
@@ -76,8 +78,9 @@ def scripts_of(functions: str, steps: dict[str, str]) -> dict[str, str]:
     }
 
 
-# KEYS: stream, returned (sorted set), delayed (sorted set), held (hash), wake (stream).
-# The owner '-' has what was given back; a delayed member is 'r:' and an id of that, or a new one.
+# KEYS: stream, requeued (sorted set), delayed (sorted set), held (hash), wake (stream).
+# The consumer '-' owns requeued entries. A member of the delayed set is either 'r:' plus the ID of
+# a requeued entry, or the ID of a new message in the held hash.
 STREAM_FUNCTIONS = """
 local group = 'minibroker'
 -- By the order of the stream. There are milliseconds and a number in an id, and 53 bits in a score.

@@ -1,7 +1,7 @@
-"""`azureservicebus://`: Azure Service Bus, and what speaks its AMQP 1.0.
+"""The `azureservicebus://` transport, for Azure Service Bus and compatible AMQP 1.0 servers.
 
-`messages` is how a message looks there, `fact_log` where what is declared is kept, `links` and
-`receiver` how queues are sent to and received from, `namespace` which of these there are.
+`messages` defines the message format, and `topology_log` stores the declarations. `links` and
+`receiver` send and receive messages. `namespace` manages the queues and their links.
 """
 
 from __future__ import annotations

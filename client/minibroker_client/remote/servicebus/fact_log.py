@@ -1,19 +1,21 @@
-"""Facts in Service Bus: a queue that is used as a log, for it keeps nothing but queues.
+"""Topology storage in Service Bus, which can only store queues: one queue serves as a log.
 
-Adding and removing is sending a message, reading is peeking, which needs the right to listen and
-changes nothing. A record is a JSON object, `{"add": KEY, "value": VALUE}` or
-`{"remove": [KEY, ...]}`; its place is its sequence number, or the number `at` for a copy of the
-record of that number. The facts are what the records make in the order of their places, and the
-first `add` of a key stands until it is removed. So copies change nothing, and the log is made
-shorter by receiving records from its head, sending those that count again as copies, and only then
-completing what was received.
+A client adds or removes an entry by sending a record. It reads the log by peeking, which needs the
+Listen right and changes nothing. A record is a JSON object, `{"add": KEY, "value": VALUE}` or
+`{"remove": [KEY, ...]}`. Its position is its sequence number; a copy has the original's position in
+the field `at`. The topology is the result of replaying the records by position, and the first `add`
+of a key wins until the key is removed.
 
-In the basic tier a message lives for 14 days at most. So whoever looks sends records again that
-are old, as copies. What expires all the same, as nobody looked for two weeks, lies among the dead
-letters of the queue, where nothing expires: who finds the log empty takes it from there. Source:
+Copies therefore have no effect on the result, which makes compaction safe. A client receives
+records from the head of the log, resends the live ones as copies, and only then completes the
+received messages.
+
+In the Basic tier, a message expires after at most 14 days, so every reader resends old records as
+copies. If no client connects for two weeks, the records expire into the dead-letter queue, where
+messages never expire. A client that finds the log empty restores them from there. Source:
 learn.microsoft.com, "Message expiration" and "Service Bus dead-letter queues".
 
-The queue must not be partitioned (its numbers would be in no order), or require sessions.
+The queue must not be partitioned (its sequence numbers would be unordered) or require sessions.
 """
 
 from __future__ import annotations
@@ -30,30 +32,30 @@ from .namespace import Namespace
 
 logger = logging.getLogger(__name__)
 RENEWED = 4 * 86_400
-"""Seconds after which a record is sent again."""
+"""The age in seconds at which a record is resent."""
 LATER = 3600
-"""Seconds after which that is tried again where it failed."""
+"""Seconds to wait before retrying a failed resend."""
 AT_ONCE = 250
-"""Messages in one peek; the service may return fewer, so only none is the end."""
+"""Messages per peek. The service may return fewer, so only an empty result marks the end."""
 SPARE = 100
-"""How many records that do not count are let be."""
+"""The number of obsolete records that is tolerated without compaction."""
 AT_MOST = 500
-"""Records that one pass makes shorter: all are locked meanwhile."""
+"""Records to compact in one pass. All of them are locked during the pass."""
 PATIENCE = 10.0
-"""Seconds in which what was sent must be seen."""
+"""Seconds to wait for a sent record to appear in the log."""
 
 
 class Record(NamedTuple):
-    """One change."""
+    """One topology change: an addition or a removal."""
 
     place: int
     key: str | None
-    """What is added; None when it is a removal."""
+    """The key that is added, or `None` for a removal."""
     value: str = ""
     removed: tuple[str, ...] = ()
 
     def text(self) -> str:
-        """Its JSON, as a copy unless its place is 0."""
+        """Encode the record as JSON. A position other than 0 marks it as a copy."""
         said: dict[str, Any] = {"at": self.place} if self.place else {}
         if self.key is None:
             return json.dumps({**said, "remove": self.removed})
@@ -61,30 +63,30 @@ class Record(NamedTuple):
 
 
 class FactLog:
-    """The facts of one prefix. Belongs to the thread that the driver's facts are asked from."""
+    """The topology store for one prefix. Not thread-safe: use it from one thread at a time."""
 
     def __init__(self, namespace: Namespace, queue: str) -> None:
-        """`queue` is the one where they are."""
+        """Create the store. `queue` is the name of the queue that holds the log."""
         self._namespace = namespace
         self._queue = queue
         self._records: dict[int, Record] = {}
-        """By place, as far as was read; also those that somebody has removed as unneeded."""
+        """The records read so far, by position, including any that another client has compacted."""
         self._last = 0
-        """The sequence number up to which was read."""
+        """The highest sequence number read so far."""
         self._spare = 0
-        """About how many messages lie there that do not count."""
+        """The approximate number of obsolete messages in the log."""
         self._facts: dict[str, str] = {}
         self._sent: dict[int, float] = {}
-        """When each record was sent last, by its place, in seconds since the epoch."""
+        """The time at which each record was last sent, by position, in seconds since the epoch."""
 
     def version(self) -> object:
-        """The number of the last change, after reading it."""
+        """Read new records, and return the sequence number of the last one."""
         self._read()
         self._renew()
         return self._last
 
     def load(self) -> dict[str, str]:
-        """All facts."""
+        """Return all topology entries, restoring or compacting the log if needed."""
         self._read()
         if not self._last:
             self._bring_back()
@@ -94,7 +96,7 @@ class FactLog:
         return dict(self._facts)
 
     def _renew(self) -> bool:
-        """Send the records again that are old; False when that failed."""
+        """Resend the records that are nearing expiry. Returns `False` if sending failed."""
         now = time.time()
         old = [each for place, each in self._records.items() if now - self._sent[place] > RENEWED]
         if not old:
@@ -102,13 +104,13 @@ class FactLog:
         self._sent |= dict.fromkeys((each.place for each in old), now - RENEWED + LATER)
         try:
             self._send(old)
-        except DriverError as error:  # others may have the right to send
+        except DriverError as error:  # another client may have the Send right
             logger.info("what is declared could not be sent again: %s", error)
             return False
         return True
 
     def _bring_back(self) -> None:
-        """Send again what has expired, if there is anything."""
+        """Restore expired records from the dead-letter queue, if there are any."""
         expired = self._namespace.receiver(self._queue, expired=True)
         held = self._ask(expired.take, AT_MOST)
         while more := held and self._ask(expired.take, AT_MOST):
@@ -120,7 +122,8 @@ class FactLog:
             self._sent = dict.fromkeys(self._records, 0.0)
             self._facts = fold(needed)
             if not self._renew():
-                return  # they come back from there when their locks end
+                # they stay in the dead-letter queue, and are available when their locks expire
+                return
         expired.complete(held)
 
     def _read(self) -> None:
@@ -129,7 +132,7 @@ class FactLog:
             self._last = number
             if record is not None:
                 self._sent[record.place] = max(sent, self._sent.get(record.place, 0.0))
-            # A copy of what was seen before and is not kept is of what does not count any more.
+            # A copy of a record that was read and discarded earlier is obsolete.
             late = record is not None and number != record.place <= before
             if record is None or late or record.place in self._records:
                 self._spare += 1
@@ -143,7 +146,7 @@ class FactLog:
             self._facts = fold(keep)
 
     def _peeked(self, first: int) -> Iterator[tuple[int, float, Record | None]]:
-        """Sequence numbers from one on, when that was sent, and what is there."""
+        """Yield the sequence number, send time and record of each message from `first` on."""
         while found := self._ask(self._namespace.receiver(self._queue).peek, first, AT_ONCE):
             for message in found:
                 number = int(message.sequence_number or 0)
@@ -152,7 +155,7 @@ class FactLog:
                 yield number, sent.timestamp() if sent else time.time(), _record(number, message)
 
     def add(self, key: str, value: str) -> str:
-        """Add a fact unless there is one of that key; the value that is there then."""
+        """Add an entry unless its key exists, and return the stored value."""
         self._read()
         if key not in self._facts:
             self._send([Record(0, key, value)])
@@ -166,7 +169,7 @@ class FactLog:
         return self._facts[key]
 
     def remove(self, keys: Sequence[str]) -> None:
-        """Remove facts; those that are not there are passed over."""
+        """Remove the entries with the given keys. Unknown keys are ignored."""
         self._read()
         there = tuple(key for key in keys if key in self._facts)
         if there:
@@ -191,7 +194,7 @@ class FactLog:
             ) from error
 
     def compact(self) -> None:
-        """Remove records from the head of the log that make no difference, and copy the others."""
+        """Remove a batch of records from the head of the log, after copying the live ones."""
         receiver = self._namespace.receiver(self._queue)
         held = receiver.take(AT_MOST)
         taken = {number: _record(number, each.message) for each in held
@@ -211,7 +214,7 @@ class FactLog:
 
 
 def fold(records: Iterable[Record]) -> dict[str, str]:
-    """The facts that records make."""
+    """Replay records in order of position, and return the resulting topology entries."""
     facts: dict[str, str] = {}
     for record in sorted(records):
         if record.key is not None:
@@ -222,9 +225,9 @@ def fold(records: Iterable[Record]) -> dict[str, str]:
 
 
 def needed_records(records: Iterable[Record]) -> list[Record]:
-    """Those that make the same facts as all, whatever older copies of the others come yet.
+    """Return the records needed to reproduce the topology, even if copies of the rest arrive.
 
-    A removal is needed as long as an addition before it is among the records.
+    A removal is needed as long as an earlier addition of its key is among the records.
     """
     standing: dict[str, Record] = {}
     over: dict[str, Record] = {}
@@ -238,7 +241,7 @@ def needed_records(records: Iterable[Record]) -> list[Record]:
 
 
 def _record(number: int, message: Any) -> Record | None:
-    """The record of a message, None when it is another's."""
+    """Parse a message as a record. Returns `None` for a message from another program."""
     try:
         said = json.loads(b"".join(message.body))
         place = int(said.get("at", number))

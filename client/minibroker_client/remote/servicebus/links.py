@@ -1,7 +1,7 @@
-"""Connections to queues of Service Bus by azure-servicebus, and sending.
+"""Links to Service Bus queues through azure-servicebus, and the sending side.
 
-The library is kept from waiting for ever and from sleeping; this needs parts of azure-servicebus
-7.15 that are not public. They are used here and in `receiver` only.
+This module keeps the library from sleeping and from blocking indefinitely. That requires private
+APIs of azure-servicebus 7.15, which are used only here and in `receiver`.
 """
 
 from __future__ import annotations
@@ -17,23 +17,24 @@ from ..driver import DriverError, Refused
 from ..shared import needed
 
 PATIENCE = 10.0
-"""Seconds for an answer."""
+"""Seconds to wait for a reply."""
 IDLE = 60.0
-"""Seconds after which a link is made anew: the service drops it after some minutes, silently."""
+"""Idle seconds after which a link is reopened. The service silently drops it after some minutes."""
 BUSY = (2.0, 4.0)
-"""Seconds before each further attempt: a service that throttles asks to be let alone for two
-(learn.microsoft.com, "Throttling operations on Azure Service Bus")."""
+"""Seconds to wait before each retry. A throttling service asks for a pause of two seconds
+(learn.microsoft.com, "Throttling operations on Azure Service Bus").
+"""
 OLDEST = (7, 15)
-"""The version of the library that awaits what became of settling."""
+"""The first library version that waits for the outcome of a settlement."""
 NOT_FOUND = 404
 
 
 class QueueGone(Exception):
-    """There is no such queue."""
+    """The queue does not exist."""
 
 
 class Azure:
-    """The library, imported when it is first needed."""
+    """The Azure SDK modules, imported when an instance is created."""
 
     def __init__(self) -> None:
         self.bus = needed("azure.servicebus", "azure")
@@ -48,7 +49,12 @@ class Azure:
         self.failures = (self.core.AzureError, self.amqp.AMQPException, OSError)
 
     def ask(self, function: Callable[..., Any], *arguments: Any, **named: Any) -> Any:
-        """Call the library, again when the service was busy. `QueueGone`, or `DriverError`."""
+        """Call a library function, retrying while the service is throttling.
+
+        Raises:
+            QueueGone: The queue does not exist.
+            DriverError: The call failed for another reason.
+        """
         try:
             for pause in BUSY:
                 with suppress(self.errors.ServiceBusServerBusyError):
@@ -66,22 +72,22 @@ class Azure:
 
 
 class Link:
-    """A sender or receiver of the library, and a connection of its own. Thread-safe."""
+    """A library sender or receiver with its own connection. Thread-safe."""
 
     def __init__(self, azure: Azure, make: Callable[[], Any]) -> None:
         self.azure = azure
         self._make = make
-        self._lock = threading.RLock()  # a signal handler may settle below whom it interrupts
+        self._lock = threading.RLock()  # a signal handler may settle while its thread holds it
         self._end: Any = None
         self._opening: Any = None
         self._transport: Any = None
-        """Its sockets have to be closed here when a connection breaks."""
+        """The library's transport. Its socket must be closed here if the connection breaks."""
         self._deadline = float("inf")
-        """By when the library must have its answer: there are some that it does not understand."""
+        """The deadline for the current reply. The library ignores some replies and would hang."""
         self.used = time.monotonic()
 
     def _opened(self) -> Any:
-        """The library's object, made anew when it was idle or is broken."""
+        """Return the library's sender or receiver, reopening it if it was idle or is broken."""
         now = time.monotonic()
         if self._end is not None and (now - self.used > IDLE or not self._is_well()):
             self._drop()
@@ -93,7 +99,7 @@ class Link:
     def _begun(self) -> Any:
         end = self._make()
         self._open_at_once(end)
-        # The library waits for ever for a server that accepts a connection and says nothing.
+        # The library waits forever for a server that accepts the connection and stays silent.
         timer = threading.Timer(PATIENCE, _cut, [end])
         timer.daemon = True
         timer.start()
@@ -110,15 +116,15 @@ class Link:
         return end
 
     def _open_at_once(self, end: Any) -> None:
-        """Let it open without a sleep after each of ten frames, which is 0.5 s."""
+        """Patch the library to skip its sleep after each of ten handshake frames (0.5 s in all)."""
         create = end._create_handler
 
         def create_handler(auth: Any) -> None:
             create(auth)
             handler = self._opening = end._handler
-            # No thread that reads frames beside us, which puts them out of order.
+            # Disable the keep-alive thread, whose concurrent reads would reorder frames.
             handler._keep_alive_interval = 0
-            is_ready = handler.client_ready  # which reads a frame
+            is_ready = handler.client_ready  # reads one frame
 
             def client_ready() -> bool:
                 deadline = min(time.monotonic() + PATIENCE, self._deadline)
@@ -144,25 +150,25 @@ class Link:
         try:
             end.close()
         except (*self.azure.failures, AttributeError, ValueError):
-            pass  # it was broken
+            pass  # already broken
         finally:
             _close_socket(self._transport)
 
     def close(self) -> None:
-        """End it. What was received and not settled stays locked. Raises nothing."""
+        """Close the link. Unsettled messages stay locked. Never raises."""
         with self._lock:
             self._drop()
 
 
 class Sender(Link):
-    """Sends to one queue."""
+    """A link that sends to one queue."""
 
     def send(self, messages: Sequence[Any]) -> list[Refused]:
-        """Send messages in order; those that were refused."""
+        """Send messages in order, and return the rejections."""
         refused: list[Refused] = []
         with self._lock:
             end = self._opened()
-            if len(messages) == 1:  # a batch costs as much again, here and there
+            if len(messages) == 1:  # a batch would double the cost, in both client and service
                 self._send(end, messages[0], range(1), refused)
                 return refused
             batch, first = None, 0
@@ -172,7 +178,7 @@ class Sender(Link):
                     batch = None
                 if batch is None:
                     batch, first = self.azure.ask(end.create_message_batch), place
-                    if not self._added(batch, message):  # larger than a batch may be
+                    if not self._added(batch, message):  # too large for a batch
                         self._send(end, message, range(place, place + 1), refused)
                         batch = None
             if batch is not None:
@@ -206,13 +212,13 @@ def _close_socket(transport: Any) -> None:
 
 
 def socket_of(end: Any) -> Any:
-    """The socket of a sender or receiver of the library; None where it has none."""
+    """Return the socket of a library sender or receiver, or `None` if it has none."""
     connection = end and end._handler and end._handler._connection
     return connection and connection._transport.sock
 
 
 def _cut(end: Any) -> None:
-    """Cut the connection of a sender or receiver, so that whoever waits for it wakes up."""
+    """Shut down the socket of a sender or receiver, which wakes any thread blocked on it."""
     sock = socket_of(end)
     if sock is not None:
         with suppress(OSError):

@@ -1,14 +1,15 @@
-"""A message as Service Bus carries it: the sections of AMQP 1.0.
+"""The Service Bus message format, based on AMQP 1.0 message sections.
 
-What AMQP 1.0 has itself is there: content type and encoding, correlation id, message id, reply-to
-and the type as subject. Headers are application properties where these can say the same again:
-texts, truth values, integers of 32 bits and floats. All other headers (tables, arrays, bytes,
-times and so on) are one JSON object in the application property `x-minibroker-headers`; the rest
-of AMQP 0-9-1 (exchange, routing key, priority and so on) is each one with that prefix.
-Source: OASIS AMQP 1.0 part 3; azure-servicebus 7.15.
+Content type, content encoding, correlation ID, message ID and reply-to use the native AMQP 1.0
+properties, and the type is sent as the subject. A header becomes an application property if it
+survives the round trip: strings, booleans, 32-bit integers and floats. All other headers (tables,
+arrays, bytes, timestamps and so on) share one JSON object in the application property
+`x-minibroker-headers`. Each remaining AMQP 0-9-1 field (exchange, routing key, priority and so on)
+is an application property with the prefix `x-minibroker-`. Source: OASIS AMQP 1.0 part 3;
+azure-servicebus 7.15.
 
-Kombu writes its envelope as the body, and nothing of what the service has itself. Source: kombu
-5.7, `kombu.transport.azureservicebus`, by running it.
+Kombu sends its envelope as the body and sets no native properties. Source: observed behaviour of
+kombu 5.7, `kombu.transport.azureservicebus`.
 """
 
 from __future__ import annotations
@@ -27,27 +28,28 @@ from ..fields import UNREADABLE, fields_of, foreign, message_of, number_in
 from ..kombu import envelope_in, envelope_of
 
 OWN = "x-minibroker-"
-"""How the names of application properties of this client begin."""
+"""The name prefix of this client's application properties."""
 NATIVE = ("content_type", "content_encoding", "correlation_id", "message_id", "reply_to")
-"""Properties of the same name in AMQP 1.0."""
+"""The properties that have the same name in AMQP 1.0."""
 LONGEST_TEXT = 128
-"""Characters of a property: longer ones are application properties (quotas of the service)."""
+"""The service's length limit for a native property. Longer values become application properties."""
 LONGEST_LIFE = 0xFFFF_FFFE
-"""Milliseconds; one more means for ever."""
+"""The longest TTL in milliseconds. The next higher value means no expiry."""
 USUAL_PRIORITY = 4
-"""What none means in AMQP 1.0."""
+"""The priority that AMQP 1.0 assumes if none is set."""
 SCHEDULED = b"x-opt-scheduled-enqueue-time"
 ENQUEUED = b"x-opt-enqueued-time"
 VALID = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._/-]{0,258}[A-Za-z0-9])?", re.ASCII)
 REPLACED = str.maketrans({each: "_" for each in string.punctuation if each not in "-_."})
-"""What Kombu makes of the characters that a name of Service Bus may not have."""
+"""Kombu's replacements for characters that are invalid in a Service Bus name."""
 
 
 def queue_name(name: str, prefix: str) -> str:
-    """The name of a queue in Service Bus: 260 letters, digits and `._-/` at most.
+    """Return the Service Bus name for a queue.
 
-    It begins and ends with a letter or digit. A name that does not fit is made to, with a part of
-    its SHA-256 so that no two become one. The service takes upper and lower case for the same.
+    A valid name has at most 260 letters, digits and `._-/`, and starts and ends with a letter or
+    digit. An invalid name is sanitized and gets part of its SHA-256 appended, to keep it unique.
+    The service treats names as case-insensitive.
     """
     full = prefix + name
     if VALID.fullmatch(full) and "//" not in full:
@@ -58,10 +60,10 @@ def queue_name(name: str, prefix: str) -> str:
 
 
 def message_in(outgoing: Outgoing, kind: Any, now: int, lives: bool, count: int = 0) -> Any:
-    """The message to send, of `kind` (ServiceBusMessage).
+    """Encode a message as an instance of `message_class` (`ServiceBusMessage`).
 
-    With `lives` the service itself lets it expire. `count` is how often it was handed out before,
-    for one that is sent again.
+    With `native_ttl`, the service expires the message. `count` is the number of earlier deliveries
+    of a message that is being resent.
     """
     texts = fields_of(outgoing)
     texts.pop("headers", None)
@@ -78,10 +80,12 @@ def message_in(outgoing: Outgoing, kind: Any, now: int, lives: bool, count: int 
     raw.header.durable = True
     raw.header.priority = outgoing.message.properties.priority
     raw.properties.content_encoding = encoding
-    raw.properties.message_id = native.get("message_id")  # it makes one up where none is given
+    # the library generates one if none is given
+    raw.properties.message_id = native.get("message_id")
     if lives and outgoing.expires is not None:
-        # Not by `time_to_live`, which knows whole seconds only. The service counts from when a
-        # scheduled message is due: that one lives longer there than whoever leases it allows.
+        # Not the `time_to_live` argument, which only supports whole seconds. The service starts a
+        # scheduled message's TTL when it is due, so it keeps the message longer than the leasing
+        # client allows.
         raw.header.time_to_live = min(max(outgoing.expires - now, 1), LONGEST_LIFE)
     if outgoing.delay:
         due = datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=now + outgoing.delay)
@@ -90,7 +94,7 @@ def message_in(outgoing: Outgoing, kind: Any, now: int, lives: bool, count: int 
 
 
 def _headers_out(headers: Mapping[str, Any]) -> dict[str, Any]:
-    """Headers as application properties."""
+    """Encode headers as application properties."""
     properties: dict[str, Any] = {}
     others: dict[str, Any] = {}
     for name, value in headers.items():
@@ -104,14 +108,14 @@ def _headers_out(headers: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _is_plain(value: Any) -> bool:
-    """Whether an application property can carry a header so that it can be told what it was."""
+    """Return whether a header value keeps its type as an application property."""
     if type(value) is int:
         return -(1 << 31) <= value < 1 << 31
     return type(value) in {bool, str, float}
 
 
 def leased_of(received: Any, queue: str, token: Any = None) -> Leased:
-    """What a received message (ServiceBusReceivedMessage) says; it may be another program's."""
+    """Decode a `ServiceBusReceivedMessage`, which may come from another program."""
     raw = received.raw_amqp_message
     given = {_text(name): value for name, value in (raw.application_properties or {}).items()}
     fields = {name[len(OWN) :]: _text(given.pop(name)) for name in list(given)
@@ -129,7 +133,7 @@ def leased_of(received: Any, queue: str, token: Any = None) -> Leased:
 
 
 def _read_native(raw: Any, fields: dict[str, str]) -> None:
-    """Add what AMQP 1.0 has itself."""
+    """Copy the native AMQP 1.0 properties into `fields`."""
     is_foreign = "routing_key" not in fields
     given = raw.properties
     if given is not None:
@@ -158,14 +162,14 @@ def _headers_in(text: str | None) -> dict[str, Any]:
 
 
 def _end_of(raw: Any) -> int | None:
-    """When a message expires that says how long it lives."""
+    """Return the expiry time of a message with a native TTL, or else `None`."""
     life = raw.header.time_to_live if raw.header else None
     enqueued = (raw.annotations or {}).get(ENQUEUED)
     return None if not life or enqueued is None else int(enqueued) + int(life)
 
 
 def _body_of(raw: Any) -> bytes:
-    """The bytes of a body, of whatever kind; what is no bytes and no text becomes JSON."""
+    """Return a body of any AMQP 1.0 type as bytes. Structured values are encoded as JSON."""
     kind = raw.body_type.value
     if kind == "data":
         return b"".join(raw.body)
@@ -178,7 +182,7 @@ def _body_of(raw: Any) -> bytes:
 
 
 def _plain(value: Any) -> Any:
-    """A value of AMQP 1.0 as one of a field table."""
+    """Convert an AMQP 1.0 value to an AMQP 0-9-1 field table value."""
     if isinstance(value, bytes):
         try:
             return value.decode()
@@ -196,18 +200,18 @@ def _text(value: Any) -> str:
 
 
 def entity_name(name: str, prefix: str) -> str:
-    """The name that Kombu gives a queue; `prefix` is its option `queue_name_prefix`."""
+    """Return the name that Kombu uses for a queue. `prefix` is its `queue_name_prefix` option."""
     return (prefix + name).translate(REPLACED)
 
 
 def wrapped(outgoing: Outgoing) -> Outgoing:
-    """The same message on its way with its envelope as the body."""
+    """Return a copy of `outgoing` whose body is the message's Kombu envelope."""
     body = envelope_of(outgoing.message, outgoing.expires).encode()
     return outgoing._replace(message=foreign(body, outgoing.queue, "application/json"))
 
 
 def unwrapped(found: Leased) -> Leased:
-    """What was received, or what it means if its body is an envelope."""
+    """Return the message inside a lease's Kombu envelope, or the lease itself if it has none."""
     envelope = envelope_in(found.message.body, found.queue, found.token, found.deliveries)
     if envelope is None:
         return found

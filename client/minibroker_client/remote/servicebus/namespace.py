@@ -1,7 +1,8 @@
-"""A namespace of Service Bus: its queues, and the connections to those that are used.
+"""A Service Bus namespace: its queues, and the links to the queues in use.
 
-Queues are made and deleted over HTTPS, which emulators do not have and for which a policy needs the
-right to manage. Without it they have to be there; in an emulator they may come by themselves.
+Queues are created and deleted through the HTTPS management API. It requires a policy with the
+Manage right, and emulators do not provide it. Without it, the queues must already exist, although
+an emulator may create them on demand.
 """
 
 from __future__ import annotations
@@ -25,19 +26,19 @@ from .receiver import Receiver
 L = TypeVar("L", bound=Link)
 logger = logging.getLogger(__name__)
 SHORTEST_LOCK = 5.0
-"""Seconds for which the service locks a message at least."""
+"""The shortest lock duration that the service accepts, in seconds."""
 MOST_DELIVERIES = 2000
-"""As many as the service can have: how many are too many is for `x-delivery-limit` to say."""
+"""The service's maximum, so that `x-delivery-limit` decides when to stop redelivering."""
 PEEKED = 1000
-"""Messages that are counted at most where only peeking can count them."""
+"""The maximum number of messages to count when counting requires peeking."""
 UNUSED = 120.0
-"""Seconds after which the links of a queue that is not used are closed."""
+"""Seconds after which the links of an unused queue are closed."""
 DEAD = "/$DeadLetterQueue"
 IDENTITY = "DefaultAzureCredential"
 
 
 class Namespace:
-    """One client of a namespace. Thread-safe."""
+    """A client for one namespace. Thread-safe."""
 
     def __init__(
         self,
@@ -47,9 +48,10 @@ class Namespace:
         lock_seconds: float,
         named: Callable[[str, str], str] = queue_name,
     ) -> None:
-        """Queues that are made here are locked for so long, or for the service's shortest time.
+        """Create the clients for the namespace.
 
-        `named` gives the name of a queue there, from its own and the prefix.
+        New queues get a lock duration of `lock_seconds`, or the service's minimum if that is
+        longer. `map_name` returns the Service Bus name for a queue name and a prefix.
         """
         self.azure = Azure()
         self.prefix = prefix
@@ -61,22 +63,22 @@ class Namespace:
         self._lock = threading.Lock()
 
     def name(self, queue: str) -> str:
-        """What a queue is called there."""
+        """Return the Service Bus name of a queue."""
         return self._named(queue, self.prefix)
 
     def sender(self, queue: str) -> Sender:
-        """The one that sends to a queue."""
+        """Return the cached sender for a queue."""
         get = self.client.get_queue_sender
         return self._link(self._senders, queue, Sender, partial(self._open, get, queue))
 
     def receiver(self, queue: str, expired: bool = False) -> Receiver:
-        """The one that receives from a queue, or from where the service puts what expired there."""
+        """Return the cached receiver for a queue, or with `expired` for its dead-letter queue."""
         place = {"sub_queue": "deadletter"} if expired else {}
         make = partial(self._open, self.client.get_queue_receiver, queue, **place)
         return self._link(self._receivers, queue + DEAD * expired, Receiver, make)
 
     def _open(self, get: Callable[..., Any], queue: str, **place: str) -> Any:
-        # Only what is known to come is waited for. It is also how long a write may take.
+        # Reads only wait for data that is known to be coming. The timeout also limits writes.
         return get(self.name(queue), socket_timeout=1, **place)
 
     def _link(self, links: dict[str, L], queue: str, kind: type[L], make: Callable[[], Any]) -> L:
@@ -85,7 +87,7 @@ class Namespace:
             link = links.get(queue)
             if link is None:
                 now = time.monotonic()
-                # Each is a connection.
+                # Close unused links, because each has its own connection.
                 unused = [name for name, each in links.items() if now - each.used > UNUSED]
                 old = [links.pop(name) for name in unused]
                 link = links[queue] = kind(self.azure, make)
@@ -94,7 +96,7 @@ class Namespace:
         return link
 
     def create(self, queue: str, keeps_expired: bool = False) -> None:
-        """Create a queue if that is allowed. Of one that is there only `keeps_expired` is set."""
+        """Create a queue if permitted. For an existing queue, only apply `dead_letter_expired`."""
         if self.admin is None:
             return
         name = self.name(queue)
@@ -117,7 +119,7 @@ class Namespace:
             self.admin = None
 
     def delete(self, queue: str) -> bool:
-        """Delete a queue; whether that can be done."""
+        """Delete a queue. Returns `False` if the management API is not available."""
         if self.admin is None:
             return False
         try:
@@ -129,9 +131,12 @@ class Namespace:
         return True
 
     def size(self, queue: str) -> int:
-        """How many messages are ready or leased by anybody. `QueueGone` when there is no queue.
+        """Return the number of messages that are ready or leased by any client.
 
-        Without the right to manage at most `PEEKED` are counted.
+        Without the Manage right, counting stops at `MAX_PEEK_COUNT`.
+
+        Raises:
+            QueueGone: The queue does not exist.
         """
         if self.admin is not None:
             properties: Any = self.azure.ask(
@@ -146,7 +151,7 @@ class Namespace:
         return count
 
     def close_links(self, queue: str) -> None:
-        """Close what leads to a queue, which is deleted."""
+        """Close the sender and receiver of a deleted queue."""
         with self._lock:
             links = [self._senders.pop(queue, None), self._receivers.pop(queue, None)]
         for link in links:
@@ -154,7 +159,7 @@ class Namespace:
                 link.close()
 
     def close(self) -> None:
-        """End all connections."""
+        """Close all links and the management client."""
         with self._lock:
             links = [*self._senders.values(), *self._receivers.values()]
             self._senders, self._receivers = {}, {}
@@ -165,7 +170,7 @@ class Namespace:
 
 
 def _keep_expired(admin: Any, name: str) -> None:
-    """Let the service put what expires in a queue among its dead letters."""
+    """Configure an existing queue to dead-letter its expired messages."""
     properties = admin.get_queue(name)
     if not properties.dead_lettering_on_message_expiration:
         properties.dead_lettering_on_message_expiration = True
@@ -173,7 +178,7 @@ def _keep_expired(admin: Any, name: str) -> None:
 
 
 def _is_active(message: Any) -> bool:
-    """Whether a peeked message is neither scheduled nor deferred."""
+    """Return whether a peeked message is neither scheduled nor deferred."""
     if message.state.value:
         return False
     due = (message.raw_amqp_message.annotations or {}).get(SCHEDULED)
@@ -181,9 +186,9 @@ def _is_active(message: Any) -> bool:
 
 
 def _connected(azure: Azure, address: Address, creates: bool) -> tuple[Any, Any]:
-    """The library's client, and the one for management, where it can be used."""
+    """Create the Service Bus client and the management client (`None` if it cannot be used)."""
     settings = {
-        # The client's own options say how often to try again; a put must not happen twice.
+        # Retries are controlled by the MiniBroker client's options. A put must not run twice.
         "retry_total": 0,
         "try_timeout": address.connect_timeout or 10,
         **for_azure(address),
@@ -205,7 +210,7 @@ def _connected(azure: Azure, address: Address, creates: bool) -> tuple[Any, Any]
 
 
 def for_azure(address: Address) -> dict[str, Any]:
-    """Arguments of `ServiceBusClient`."""
+    """Convert the address's TLS options to `ServiceBusClient` arguments."""
     given = tls_options(address)
     if given.get("certfile"):
         raise ValueError("ssl: Service Bus knows no certificates of clients (certfile)")
@@ -213,7 +218,7 @@ def for_azure(address: Address) -> dict[str, Any]:
 
 
 def _connection_string(address: Address) -> tuple[str, bool]:
-    """That of the library, and whether it is for an emulator, which has no management."""
+    """Return the connection string, and whether it is for an emulator (no management API)."""
     given = {name.lower(): value for name, value in parse_qsl(address.query)}
     is_emulator = given.get("usedevelopmentemulator", "").lower() == "true"
     port = f":{address.port}" if address.port else ""

@@ -1,9 +1,9 @@
-"""Receiving from one queue of Service Bus, and settling.
+"""Receiving and settling messages of one Service Bus queue.
 
-The library's `receive_messages` leaves credit on the link that it did not use: messages then come
-to somebody who does not look, and it waits 0.2 s for a second one. Here all credit is taken back
-(AMQP 1.0 2.6.10, drain) before `collect` returns, so that nothing is locked for nobody, and it is
-known at once that a queue is empty. Settling sends all outcomes and then awaits them all.
+The library's `receive_messages` leaves unused credit on the link, so messages keep arriving while
+no caller reads them. It also waits 0.2 s for a second message. This module drains all credit (AMQP
+1.0, 2.6.10) before `collect` returns. No message is then locked without a consumer, and an empty
+queue is detected immediately. Settling sends all outcomes first and then waits for all replies.
 """
 
 from __future__ import annotations
@@ -20,49 +20,49 @@ from . import links
 from .links import Link
 
 AT_ONCE = 250
-"""How many messages are settled before the answers are read."""
+"""The number of settlements to send before reading the replies."""
 LOCK_LOST = b"com.microsoft:message-lock-lost"
 
 
 class LockedMessage(NamedTuple):
-    """A message that was received, and the link it came by."""
+    """A received message and the link on which it arrived."""
 
     message: Any
     link: Any
 
 
 class Receiver(Link):
-    """Receives from one queue: `offer`, `withdraw` and `collect` in this order."""
+    """A link that receives from one queue. Call `grant_credit`, `drain_credit`, then `collect`."""
 
     def _opened(self) -> Any:
         fresh = self._end
         end = super()._opened()
         if end is not fresh:
-            # What comes is kept for `collect`, whoever reads it.
+            # Keep incoming messages for `collect`, no matter which call reads the socket.
             end._receive_context.set()
             _follow_drain(end._handler._link)
         return end
 
     def _handler(self) -> Any:
-        """What is open; another thread may have found that it is not."""
+        """Return the open link handler. Raises `DriverError` if another thread has dropped it."""
         handler = self._end and self._end._handler
         if handler is None or handler._connection is None or handler._link is None:
             raise DriverError("Service Bus: the connection was lost")
         return handler
 
     def offer(self, most: int) -> None:
-        """Ask for up to so many messages."""
+        """Give the service credit for up to `limit` messages."""
         with self._lock:
             link = self._opened()._handler._link
             self.azure.ask(link.flow, link_credit=most)
 
     @property
     def sock(self) -> Any:
-        """What can be waited for between `offer` and `withdraw`; None when it is broken."""
+        """The socket to wait on between `grant_credit` and `drain_credit`; `None` if broken."""
         return links.socket_of(self._end)
 
     def look(self) -> bool:
-        """Read what has come, without waiting; whether there is a message."""
+        """Read available data without blocking, and return whether a message has arrived."""
         with self._lock:
             handler = self._handler()
             while readable([self], 0):
@@ -72,14 +72,14 @@ class Receiver(Link):
             return not handler._received_messages.empty()
 
     def withdraw(self) -> None:
-        """Begin to take back what was offered and not used."""
+        """Ask the service to drain the unused credit. `collect` waits for the result."""
         with self._lock:
             link = self._handler()._link
             if link.current_link_credit > 0:
                 self.azure.ask(link.flow, link_credit=link.current_link_credit, drain=True)
 
     def collect(self) -> list[LockedMessage]:
-        """All that has come, once nothing more will."""
+        """Wait until the link has no credit left, and return all received messages."""
         with self._lock:
             handler, end = self._handler(), self._end
             link, queue = handler._link, handler._received_messages
@@ -105,17 +105,17 @@ class Receiver(Link):
         handler._link.get_state()
 
     def take(self, most: int) -> list[LockedMessage]:
-        """What is there now, up to so many."""
+        """Receive up to `limit` messages that are ready now."""
         self.offer(most)
         self.withdraw()
         return self.collect()
 
     def complete(self, held: Sequence[LockedMessage]) -> list[bool]:
-        """Remove messages; for each whether its lock was still there."""
+        """Delete messages, and return for each one whether its lock was still valid."""
         return self._settle_all(held, self.azure.outcomes.Accepted(), "complete_message")
 
     def abandon(self, held: Sequence[LockedMessage]) -> list[bool]:
-        """Give messages back; for each whether its lock was still there."""
+        """Requeue messages, and return for each one whether its lock was still valid."""
         outcome = self.azure.outcomes.Modified(delivery_failed=True, undeliverable_here=False)
         return self._settle_all(held, outcome, "abandon_message")
 
@@ -138,11 +138,11 @@ class Receiver(Link):
             number, tag = each.message._delivery_id, each.message._delivery_tag
             if each.link is link and tag in link._received_delivery_tags:
                 pending[number] = {"settled": False, "outcome": None}
-                # The outcomes are told one by one: of a range it would not be said which failed.
+                # Settle one by one: the reply for a range would not show which message failed.
                 self.azure.ask(link._outgoing_disposition,
                                number, None, tag, False, outcome, None)  # fmt: skip
                 going[place] = number
-            else:  # it came by a link that is no more
+            else:  # received on a link that has since been closed
                 done[place] = self._while_locked(getattr(end, otherwise), each.message)
         self._until(lambda: all(pending[number]["settled"] for number in going.values()))
         for place, number in going.items():
@@ -150,7 +150,7 @@ class Receiver(Link):
         return done
 
     def _while_locked(self, function: Callable[..., None], *arguments: Any) -> bool:
-        """Ask for something that needs locks; whether they were still there."""
+        """Call a function that needs message locks, and return whether they were still valid."""
         errors = self.azure.errors
         try:
             self.azure.ask(function, *arguments)
@@ -163,7 +163,7 @@ class Receiver(Link):
         return True
 
     def renew(self, held: Sequence[LockedMessage]) -> list[bool]:
-        """Let the locks begin anew; for each whether it was still there."""
+        """Renew locks, and return for each message whether its lock was still valid."""
         done: list[bool] = []
         for some in in_batches(held, AT_ONCE):
             with self._lock:
@@ -171,12 +171,12 @@ class Receiver(Link):
                 tokens = [each.message.lock_token for each in some]
                 if self._while_locked(renew, *tokens):
                     done += [True] * len(some)
-                else:  # one of them, which is not said
+                else:  # the service does not report which lock was lost
                     done += [self._while_locked(renew, token) for token in tokens]
         return done
 
     def peek(self, first: int, most: int) -> list[Any]:
-        """Messages from a sequence number on, in order, without receiving them."""
+        """Return up to `limit` messages from sequence number `first` on, without locking them."""
         with self._lock:
             end = self._opened()
             found: list[Any] = self.azure.ask(
@@ -186,7 +186,7 @@ class Receiver(Link):
 
 
 def _was_applied(outcome: Any) -> bool:
-    """Whether an outcome is not the word that the lock was lost."""
+    """Return `False` if a settlement failed because the lock was lost. Other failures raise."""
     error = (outcome or {}).get("rejected")
     if not error or not error[0]:
         return True
@@ -197,13 +197,13 @@ def _was_applied(outcome: Any) -> bool:
 
 
 def _follow_drain(link: Any) -> None:
-    """Let a link know what the service says of its credit, which the library passes over.
+    """Patch a link to apply the service's drain replies, which the library ignores.
 
-    Without it the next credit would be short by what was drained (AMQP 1.0 2.6.7).
+    Otherwise the next credit would be short by the drained amount (AMQP 1.0, 2.6.7).
     """
 
     def incoming_flow(frame: Any) -> None:
-        if frame[8]:  # drain
+        if frame[8]:  # the drain flag
             link.delivery_count = frame[5]
             link.current_link_credit = frame[6] or 0
 
@@ -211,7 +211,7 @@ def _follow_drain(link: Any) -> None:
 
 
 def readable(receivers: Sequence[Receiver], wait: float) -> list[Receiver]:
-    """Those of which something can be read, waiting up to so many seconds for the first."""
+    """Return the receivers that have data to read, waiting up to `wait` seconds for one."""
     ready = []
     with selectors.DefaultSelector() as selector:
         for receiver in receivers:
@@ -226,6 +226,6 @@ def readable(receivers: Sequence[Receiver], wait: float) -> list[Receiver]:
 
 
 def _has_read(sock: Any) -> bool:
-    """Whether TLS has decoded more than was asked for."""
+    """Return whether the TLS layer has decrypted data that has not been read yet."""
     pending = getattr(sock, "pending", None)
     return bool(pending and pending())

@@ -1,10 +1,10 @@
-"""The driver for Azure Service Bus: a sender and a receiver for each queue that is used.
+"""The Azure Service Bus driver. It has one sender and one receiver per queue in use.
 
-What the service does by itself and cannot be told otherwise from here: a message that was handed
-out as often as the queue's MaxDeliveryCount says (2000 where it was created here, 10 if nothing was
-said) goes to its `$DeadLetterQueue`, past `x-delivery-limit` and `x-dead-letter-exchange`. So does
-or is deleted a message that expires, unless the queue was declared with `x-dead-letter-exchange`:
-then its messages are not told to the service to expire, and whoever leases one sees to it.
+The service has two behaviours that this driver cannot disable. First, a message that reaches the
+queue's MaxDeliveryCount (2000 for queues created here, 10 by default) moves to `$DeadLetterQueue`,
+regardless of `x-delivery-limit` and `x-dead-letter-exchange`. Second, the service deletes an
+expired message or moves it there. For a queue with `x-dead-letter-exchange`, the driver therefore
+sets no native TTL, and the client that leases an expired message dead-letters it.
 """
 
 from __future__ import annotations
@@ -30,34 +30,36 @@ logger = logging.getLogger(__name__)
 FEATURES = Features(
     wake_up=True,
     longest_wait=2.0,
-    max_message_size=100 * MIB,  # premium; the standard tier refuses what is over 256 KiB
+    max_message_size=100 * MIB,  # the Premium tier's limit; Standard rejects over 256 KiB
     batch=250,
     refresh=5.0,
 )
 LEASE = 30.0
 KOMBUS_LOCK = 60.0
-"""Seconds for which Kombu lets a queue lock messages that it makes; it renews no lock by itself."""
+"""The lock duration, in seconds, of queues that Kombu creates. Kombu does not renew
+locks itself.
+"""
 LONGEST_LOCK = 300.0
-"""Seconds for which the service locks a message at most."""
+"""The longest lock duration that the service accepts, in seconds."""
 SLICE = 0.2
-"""Seconds after which `lease` looks whether another thread has read what it waits for."""
+"""Seconds between checks in `lease` for messages that another thread has read from the socket."""
 PURGED = 250
-"""Messages that are received and deleted at once."""
+"""Messages that a purge receives and deletes per batch."""
 FACTS = "minibroker-facts"
 
 
 class ServiceBusDriver:
-    """One client of a namespace. Thread-safe, but for the facts."""
+    """A driver for one Service Bus namespace. Thread-safe, except for its topology store."""
 
     features = FEATURES
 
     def __init__(self, address: Address) -> None:
-        """User and password are the name and key of a policy; the host is the namespace.
+        """Connect to the namespace named by the host, with a policy's name and key as credentials.
 
-        Options: `lease` (what the queues' lock duration is expected to be), `prefix` (of the names
-        of queues), `create` (False: no queue is made or deleted, and what is declared is known
-        to this process only), `envelope`; with that also Kombu's `queue_name_prefix` and, for
-        `lease`, `peek_lock_seconds`.
+        The transport options are `lease` (the expected lock duration of the queues), `prefix` (for
+        queue names), `create` and `envelope`. With `create=False`, no queue is created or deleted,
+        and declarations are local to this process. With `envelope`, Kombu's `queue_name_prefix` and
+        `peek_lock_seconds` (the default for `lease`) also apply.
         """
         options = address.options
         self.wraps = is_asked_for(options)
@@ -70,31 +72,31 @@ class ServiceBusDriver:
         named = entity_name if self.wraps else queue_name
         self.namespace = Namespace(address, prefix, creates, self.lease_seconds, named)
         self._keeps_dead: set[str] = set()
-        """Queues whose expired messages go to an exchange of AMQP: the service must keep them."""
+        """Queues with a dead-letter exchange, whose messages the service must not expire."""
         self._claims: dict[str, str] = {}
-        """Queues by their names there in lower case."""
+        """The queue that uses each lower-cased Service Bus name."""
         self._interrupted = False
         self._held: dict[str, int] = {}
-        """How many messages of each queue are leased here."""
+        """The number of messages that this driver has leased from each queue."""
         self.facts: Any = LocalFacts.of((address.hostname, address.port, prefix))
         if creates:
             self.namespace.create(FACTS, keeps_expired=True)
             self.facts = FactLog(self.namespace, FACTS)
 
-    # -- queues
+    # -- Queues
 
     def know(self, queue: QueueInfo) -> None:
-        """Whether the service itself may let messages of the queue expire."""
+        """Reserve the queue's name, and record whether the service may expire its messages."""
         self._claim(queue.name)
         if "x-dead-letter-exchange" in queue.arguments:
             self._keeps_dead.add(queue.name)
 
     def _claim(self, queue: str) -> str:
-        """Let a queue have its name there; which one has it, as case makes no difference there."""
+        """Reserve a queue's case-insensitive Service Bus name, and return the queue that has it."""
         return self._claims.setdefault(self.namespace.name(queue).lower(), queue)
 
     def declare(self, queue: QueueInfo) -> None:
-        """Create the queue where that can be done; one that is there stays as it is."""
+        """Create the queue if permitted. An existing queue is not changed."""
         other = self._claim(queue.name)
         if other != queue.name:
             text = "Service Bus takes queue {!r} for {!r}: it knows no upper and lower case"
@@ -102,20 +104,20 @@ class ServiceBusDriver:
         self.namespace.create(queue.name)
 
     def delete(self, queue: str) -> None:
-        """Delete the queue, or where that cannot be done what is ready in it."""
+        """Delete the queue, or purge it if the management API is not available."""
         if not self.namespace.delete(queue):
             self.purge(queue)
         self.namespace.close_links(queue)
         self.forget(queue)
 
     def forget(self, queue: str) -> None:
-        """Let another queue have its name. Links to it are closed when they have been unused."""
+        """Release the queue's name and state. Its links are closed after the idle timeout."""
         self._claims.pop(self.namespace.name(queue).lower(), None)
         self._keeps_dead.discard(queue)
         self._held.pop(queue, None)
 
     def size(self, queue: str) -> int:
-        """How many are ready, or leased by other clients, which is not told apart."""
+        """Return the number of ready messages, including messages leased by other clients."""
         try:
             count = self.namespace.size(queue)
         except QueueGone:
@@ -123,13 +125,13 @@ class ServiceBusDriver:
         return max(count - self._held.get(queue, 0), 0)
 
     def purge(self, queue: str) -> int:
-        """Receive and complete what is ready."""
+        """Receive and complete all ready messages, and return their number."""
         return purge_by_leasing(self, queue, PURGED)
 
-    # -- messages
+    # -- Messages
 
     def put(self, batch: Sequence[Outgoing]) -> Put:
-        """In batches, for each queue in order."""
+        """Send the messages in batches, in order within each queue."""
         answer = Put()
         for queue, places in grouped(range(len(batch)), lambda place: batch[place].queue).items():
             refused = self._send(queue, [(batch[place], 0) for place in places])
@@ -137,7 +139,7 @@ class ServiceBusDriver:
         return answer
 
     def _send(self, queue: str, going: Iterable[tuple[Outgoing, int]]) -> list[Refused]:
-        """Send messages with their counts of deliveries; those that were refused."""
+        """Send messages, each with its count of earlier deliveries, and return the rejections."""
         kind = self.namespace.azure.bus.ServiceBusMessage
         now = wall_clock()
         lives = queue not in self._keeps_dead
@@ -152,7 +154,7 @@ class ServiceBusDriver:
             return [Refused(place, text) for place in range(len(messages))]
 
     def lease(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:
-        """Offer credit on all links, wait until something comes, take back what was not used."""
+        """Grant credit on all links, wait for a message, then drain the unused credit."""
         self._interrupted = False
         end = time.monotonic() + wait
         asked: list[tuple[str, Receiver]] = []
@@ -166,7 +168,8 @@ class ServiceBusDriver:
         receivers = [receiver for _, receiver in asked]
         while receivers and not self._interrupted and (left := end - time.monotonic()) > 0:
             readable(receivers, min(left, SLICE))
-            if sum(receiver.look() for receiver in receivers):  # all: they may be lost
+            # not `any`: poll all, to detect lost links
+            if sum(receiver.look() for receiver in receivers):
                 break
         for receiver in receivers:
             receiver.withdraw()
@@ -176,7 +179,7 @@ class ServiceBusDriver:
                 for held in receiver.collect()]  # fmt: skip
 
     def interrupt(self) -> None:
-        """Let a `lease` that waits take back its credit and return."""
+        """Make a waiting `lease` call drain its credit and return."""
         self._interrupted = True
 
     def _leased(self, queue: str, held: LockedMessage) -> Leased:
@@ -185,7 +188,7 @@ class ServiceBusDriver:
         until = held.message.locked_until_utc
         if until is not None and self.lease_seconds > SHORTEST_LOCK:
             seconds = until.timestamp() - time.time()
-            if seconds < self.lease_seconds * 0.8:  # the queue is believed rather than the option
+            if seconds < self.lease_seconds * 0.8:  # trust the queue's actual lock over the option
                 shorter = max(seconds, SHORTEST_LOCK)
                 text = "queue %r locks for %.0f s, so leases are renewed as for lease=%.0f, not %g"
                 logger.info(text, queue, shorter, shorter, self.lease_seconds)
@@ -193,11 +196,11 @@ class ServiceBusDriver:
         return unwrapped(found) if self.wraps else found
 
     def ack(self, leases: Sequence[Leased]) -> list[Leased]:
-        """Complete messages."""
+        """Complete the messages, and return the lost leases."""
         return self._settle(leases, Receiver.complete)
 
     def nack(self, leases: Sequence[Leased], delay: int = 0) -> None:
-        """Abandon messages; with a delay, send them again as scheduled ones and complete these."""
+        """Abandon the messages. With a delay, send scheduled copies and complete the originals."""
         if delay <= 0:
             self._settle(leases, Receiver.abandon)
             return
@@ -210,11 +213,11 @@ class ServiceBusDriver:
             self._settle([mine[place] for place in refused], Receiver.abandon)
 
     def renew(self, leases: Sequence[Leased]) -> list[Leased]:
-        """Renew locks."""
+        """Renew the message locks, and return the lost leases."""
         return self._settle(leases, Receiver.renew, ends=False)
 
     def _settle(self, leases: Sequence[Leased], how: Any, ends: bool = True) -> list[Leased]:
-        """Do something with messages, for each queue; those whose lock was lost."""
+        """Apply a `Receiver` operation to the leases of each queue, and return the lost leases."""
         lost: list[Leased] = []
         for queue, mine in by_queue(leases).items():
             try:
@@ -227,7 +230,7 @@ class ServiceBusDriver:
         return lost
 
     def close(self) -> None:
-        """End all connections. What is leased stays locked until its lock ends."""
+        """Close all connections. Leased messages stay locked until their locks expire."""
         self.namespace.close()
 
 

@@ -1,6 +1,6 @@
-"""`sqs://`: Amazon SQS, and what speaks its protocol.
+"""The `sqs://` transport, for Amazon SQS and compatible servers.
 
-`messages` is how a message looks there, `tags` where the facts are kept.
+`messages` defines the message format, and `tags` stores the declarations.
 """
 
 from __future__ import annotations

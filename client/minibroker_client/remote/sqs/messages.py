@@ -1,13 +1,13 @@
-"""A message as SQS carries it: a text, and up to ten attributes.
+"""The SQS message format: a text body and up to ten attributes.
 
-A body of text that XML can carry stays as it is, so that others read it; another one is base64.
-Source: Amazon SQS Developer Guide, "message metadata"; API reference of SendMessage. Kombu writes
-its envelope as base64 unless it is told not to, and no attributes. Source: kombu 5.7,
-`kombu.transport.SQS`, by running it.
+A body that is valid XML text is sent unchanged, so that other programs can read it. Any other body
+is base64-encoded. Source: Amazon SQS Developer Guide, "message metadata"; API reference for
+SendMessage. Kombu sends its envelope as base64 by default, without attributes. Source: observed
+behaviour of kombu 5.7, `kombu.transport.SQS`.
 
-SQS hides a message for 12 hours from when it was received, however often that is changed; a longer
-time than is left is an error there, not a shorter time. Source: the guide, "visibility timeout";
-API reference of ChangeMessageVisibility.
+SQS hides a message for at most 12 hours after it was received, however often the visibility timeout
+is changed. Requesting more than the remaining time is an error; SQS does not shorten the request.
+Source: the developer guide, "visibility timeout"; API reference for ChangeMessageVisibility.
 """
 
 from __future__ import annotations
@@ -31,31 +31,31 @@ OWN = (
     "content_type", "content_encoding", "correlation_id", "reply_to", "message_id", "type",
     "headers",
 )  # fmt: skip
-"""Properties with attributes of their own; the rare ones share one, as there may be ten at most."""
+"""Properties that get their own attribute. The rest share one, because SQS allows only ten."""
 REST = "properties"
 LONGEST_DELAY = 900
-"""Seconds (API reference, SendMessage)."""
+"""The longest native delay, in seconds (API reference, SendMessage)."""
 FIFO_ID = re.compile("[!-~]{1,128}")
 VALID = re.compile(r"[A-Za-z0-9_-]{1,80}|[A-Za-z0-9_-]{1,75}\.fifo")
 LONGEST_LEASE = 43_200
-"""Seconds."""
+"""The longest time for which SQS hides a received message, in seconds."""
 MARGIN = 10
-"""Seconds by which requests may take longer than the one that received the message."""
+"""Seconds by which a later request may take longer than the request that received the message."""
 FIFO = ".fifo"
 GROUP = "default"
-"""That of all of Kombu's messages in a queue that keeps the order."""
+"""The message group that Kombu uses for all messages in a FIFO queue."""
 VISIBILITY = 1800
-"""Seconds that Kombu asks for unless it is told otherwise."""
+"""Kombu's default visibility timeout, in seconds."""
 REPLACED = str.maketrans(
     {each: "-" if each == "." else "_" for each in string.punctuation if each not in "-_"}
 )
-"""What Kombu makes of the characters that a name of SQS may not have."""
+"""Kombu's replacements for characters that are invalid in an SQS name."""
 
 
 def queue_name(name: str, prefix: str) -> str:
-    """The name of a queue in SQS: letters, digits, hyphens and underscores, 80 at most.
+    """Return the SQS name for a queue: at most 80 letters, digits, hyphens and underscores.
 
-    A name that does not fit is made to, with a part of its SHA-256 so that no two become one.
+    An invalid name is sanitized and gets part of its SHA-256 appended, to keep it unique.
     """
     full = prefix + name
     if VALID.fullmatch(full):
@@ -67,9 +67,9 @@ def queue_name(name: str, prefix: str) -> str:
 
 
 def fifo_id(text: str) -> str:
-    """A text as SQS takes it for a group or a deduplication id; what does not fit is its SHA-256.
+    """Return `text` if it is a valid group or deduplication ID, and otherwise its SHA-256.
 
-    Up to 128 letters, digits and punctuation (API reference, SendMessage).
+    A valid ID has up to 128 letters, digits and punctuation marks (API reference, SendMessage).
     """
     if FIFO_ID.fullmatch(text):
         return text
@@ -77,7 +77,7 @@ def fifo_id(text: str) -> str:
 
 
 def entry_of(outgoing: Outgoing, now: int) -> dict[str, Any]:
-    """What SendMessageBatch takes for a message, without its id."""
+    """Encode a message as a SendMessageBatch entry, without the `Id`."""
     due, timing = _timing(outgoing, now, outgoing.message.routing_key or "minibroker")
     fields = fields_of(outgoing, due)
     body, encoding = _text_of(outgoing.message.body)
@@ -91,13 +91,14 @@ def entry_of(outgoing: Outgoing, now: int) -> dict[str, Any]:
 
 
 def _timing(outgoing: Outgoing, now: int, group: str) -> tuple[int | None, dict[str, Any]]:
-    """When a message is due if SQS cannot hold it back until then, and its delay or FIFO group.
+    """Return the due time that the client must enforce, and the entry's delay or FIFO group.
 
-    Such a message comes too early, and this client hides it again.
+    The due time is `None` if SQS can apply the whole delay. Otherwise the message is received early
+    and this client hides it again.
     """
     due = now + outgoing.delay
-    if outgoing.queue.endswith(FIFO):  # which has no delay for a single message
-        if outgoing.delay:  # others of its group would wait for it
+    if outgoing.queue.endswith(FIFO):  # FIFO queues have no per-message delay
+        if outgoing.delay:  # use its own group, so that it does not block other messages
             return due, {"MessageGroupId": secrets.token_hex(16)}
         return None, {"MessageGroupId": fifo_id(group)}
     seconds = -(-outgoing.delay // 1000)
@@ -107,7 +108,7 @@ def _timing(outgoing: Outgoing, now: int, group: str) -> tuple[int | None, dict[
 
 
 def _text_of(body: bytes) -> tuple[str, str]:
-    """A body as text, and how that was made of it."""
+    """Return a body as SQS text, and the name of the encoding used (empty if unchanged)."""
     with suppress(UnicodeDecodeError):
         text = body.decode()
         if not NOT_XML.search(text):
@@ -116,7 +117,7 @@ def _text_of(body: bytes) -> tuple[str, str]:
 
 
 def leased_of(queue: str, found: dict[str, Any]) -> Leased:
-    """What ReceiveMessage answered for a message."""
+    """Decode one message from a ReceiveMessage response."""
     attributes = {
         name: value.get("StringValue", value.get("BinaryValue", ""))
         for name, value in found.get("MessageAttributes", {}).items()
@@ -126,7 +127,7 @@ def leased_of(queue: str, found: dict[str, Any]) -> Leased:
     first = number_in(said.get("ApproximateFirstReceiveTimestamp"))
     token, text = found["ReceiptHandle"], found["Body"]
     fields = _fields(attributes.pop(REST, ""))
-    if fields is None:  # of another program
+    if fields is None:  # written by another program
         envelope = envelope_at(text, queue)
         if envelope is not None:
             count = max(count - looks_before(envelope.due, first), envelope.deliveries)
@@ -138,7 +139,7 @@ def leased_of(queue: str, found: dict[str, Any]) -> Leased:
     encoding = fields.pop("body_encoding", "")
     body = b"" if encoding == "empty" else text.encode()
     if encoding == "base64":
-        with suppress(ValueError):  # it is another program's that only says so
+        with suppress(ValueError):  # another program may have mislabeled the body
             body = base64.b64decode(body, validate=True)
     expires, due = number_in(fields.pop("expires", None)), number_in(fields.pop("due", None))
     count = max(count - looks_before(due, first), 0)
@@ -155,26 +156,26 @@ def _fields(text: str) -> dict[str, str] | None:
 
 
 class Receipt(NamedTuple):
-    """What a lease is settled by."""
+    """The data needed to settle an SQS lease."""
 
     handle: str
     ends: float
-    """When it can be renewed no more, by this process' monotonic clock."""
+    """The monotonic time after which the lease can no longer be renewed."""
 
     @classmethod
     def of(cls, handle: str, received: float) -> Receipt:
-        """That of a message which was asked for at that time."""
+        """Create the receipt for a message requested at the monotonic time `received`."""
         return cls(handle, received + LONGEST_LEASE - MARGIN)
 
     def seconds(self, wanted: float, now: float) -> int:
-        """For how many of the wanted seconds the message can be hidden."""
+        """Return the `wanted` visibility timeout, capped at the time that SQS still allows."""
         return max(int(min(wanted, self.ends - now)), 0)
 
 
 def looks_before(due: int | None, first: int | None) -> int:
-    """How often a message was received only to be hidden again, as it was not due.
+    """Estimate how often a message was received before it was due, and hidden again.
 
-    `first` is when it was received first. Times are milliseconds since the epoch.
+    `first` is the time of the first receive. Times are in milliseconds since the epoch.
     """
     if due is None or first is None or first >= due:
         return 0
@@ -182,9 +183,9 @@ def looks_before(due: int | None, first: int | None) -> int:
 
 
 def envelope_at(text: str, queue: str) -> Leased | None:
-    """The envelope that a text of a message is, as base64 or as it is; None where it is none."""
+    """Decode a body as a plain or base64 Kombu envelope. Returns `None` if it is neither."""
     found = envelope_in(text, queue)
-    if found is not None or not text.startswith("ey"):  # which is how base64 of `{"` begins
+    if found is not None or not text.startswith("ey"):  # "ey" starts the base64 of `{"`
         return found
     try:
         return envelope_in(base64.b64decode(text, validate=True), queue)
@@ -193,29 +194,30 @@ def envelope_at(text: str, queue: str) -> Leased | None:
 
 
 class KombuForm(NamedTuple):
-    """How messages are written and queues are named with `envelope="kombu"`."""
+    """The message format and queue naming used with `envelope="kombu"`."""
 
     as_base64: bool = True
-    """Kombu's option `sqs_base64_encoding`."""
+    """Kombu's `sqs_base64_encoding` option."""
     visibility: int = VISIBILITY
-    """Seconds for which a queue that is made hides what a program of Kombu's has received, which
-    renews nothing: Kombu's option `visibility_timeout`."""
+    """The visibility timeout of new queues, in seconds: Kombu's `visibility_timeout` option. It
+    applies to Kombu consumers, which do not renew it.
+    """
 
     @classmethod
     def of(cls, options: Mapping[str, Any]) -> KombuForm | None:
-        """That of the transport options; None without `envelope="kombu"`."""
+        """Read the transport options. Returns `None` unless they contain `envelope="kombu"`."""
         if not is_asked_for(options):
             return None
         visibility = int(options.get("visibility_timeout") or VISIBILITY)
         return cls(bool(options.get("sqs_base64_encoding", True)), visibility)
 
     def queue_name(self, name: str, prefix: str) -> str:
-        """The name that Kombu gives a queue; SQS says so if it is no good one."""
+        """Return the name that Kombu uses for a queue. SQS rejects it if it is invalid."""
         stem = name.removesuffix(FIFO)
         return (prefix + stem).translate(REPLACED) + name[len(stem) :]
 
     def entry_of(self, outgoing: Outgoing, now: int) -> dict[str, Any]:
-        """What SendMessageBatch takes for a message, without its id."""
+        """Encode a message as a SendMessageBatch entry in Kombu's format, without the `Id`."""
         due, timing = _timing(outgoing, now, GROUP)
         text = envelope_of(outgoing.message, outgoing.expires, due)
         body = base64.b64encode(text.encode()).decode() if self.as_base64 else text

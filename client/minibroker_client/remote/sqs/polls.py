@@ -1,7 +1,8 @@
-"""Long polls of SQS whose caller can be interrupted.
+"""Interruptible SQS long polls.
 
-A poll cannot be broken off: SQS answers it within 20 seconds, and leases what it answers. So each
-is made in a thread of its own, and what comes for nobody is given back.
+A long poll cannot be cancelled: SQS replies within 20 seconds and leases the messages in its reply.
+Each poll therefore runs in its own thread. If its caller has stopped waiting, the received messages
+are requeued.
 """
 
 from __future__ import annotations
@@ -14,32 +15,32 @@ from queue import Empty, SimpleQueue
 from ..driver import Leased
 
 PATIENCE = 1.0
-"""Seconds that are waited for polls to answer with what was given back."""
+"""Seconds to wait for an abandoned poll to return with messages that were just requeued."""
 
 
 class Poll:
-    """One poll. Its caller gets the answer, or None when it is interrupted."""
+    """One long poll. `results` receives the outcome, or `None` if the caller is interrupted."""
 
     def __init__(self) -> None:
         self.answers: SimpleQueue[list[Leased] | BaseException | None] = SimpleQueue()
         self.left = False
-        """Whether nobody waits for the answer."""
+        """Whether the caller has stopped waiting for the result."""
         self.awaited = False
-        """Whether its end was waited for."""
+        """Whether `wait_for_abandoned` has already waited for this poll."""
         self.over = threading.Event()
 
 
 class Polls:
-    """The long polls of one connection. Thread-safe, also for a signal handler."""
+    """The long polls of one connection. Thread-safe, and safe to call from a signal handler."""
 
     def __init__(self, give_back: Callable[[list[Leased]], object]) -> None:
-        """`give_back` gets what came for nobody."""
+        """Store `requeue`, which is called with the messages that an abandoned poll receives."""
         self._give_back = give_back
         self._lock = threading.RLock()
         self._polls: list[Poll] = []
 
     def ask(self, receive: Callable[[], list[Leased]]) -> list[Leased]:
-        """Make a poll, and wait for its answer; nothing when it is interrupted."""
+        """Run `receive` in a thread and return its messages, or an empty list if interrupted."""
         poll = Poll()
         self._polls.append(poll)
         thread = threading.Thread(
@@ -60,7 +61,7 @@ class Polls:
         answer: list[Leased] | BaseException
         try:
             answer = receive()
-        except BaseException as error:  # noqa: BLE001 -- raised by who waits
+        except BaseException as error:  # noqa: BLE001 -- re-raised in the waiting thread
             answer = error
         with self._lock:
             poll.answers.put(answer)
@@ -76,7 +77,7 @@ class Polls:
         self._return(poll)
 
     def _return(self, poll: Poll) -> None:
-        """Give back what a poll brought that nobody waits for."""
+        """Requeue the messages that an abandoned poll has received."""
         with suppress(Empty):
             while True:
                 answer = poll.answers.get_nowait()
@@ -84,13 +85,13 @@ class Polls:
                     self._give_back(answer)
 
     def interrupt(self) -> None:
-        """Let all callers that wait return, with nothing."""
+        """Make all waiting callers return an empty list."""
         for poll in list(self._polls):
             poll.answers.put(None)
 
     def settle(self) -> None:
-        """After giving something back: wait until no abandoned poll holds it."""
+        """Wait briefly for abandoned polls, which may have received a message just requeued."""
         for poll in list(self._polls):
             if poll.left and not poll.awaited:
-                poll.awaited = True  # once: what it brings later it gives back as well
+                poll.awaited = True  # wait only once: the poll also requeues later messages
                 poll.over.wait(PATIENCE)

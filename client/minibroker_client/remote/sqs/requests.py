@@ -1,7 +1,7 @@
-"""Requests to SQS: what its errors mean, and which requests are made again.
+"""SQS requests, with error classification and retries.
 
-Source: API reference of SQS, version 2012-11-05: CreateQueue (a new queue can be used after a
-second), ReceiveMessage (OverLimit), BatchResultErrorEntry (SenderFault).
+Source: SQS API reference, version 2012-11-05: CreateQueue (a new queue is usable after one second),
+ReceiveMessage (OverLimit), BatchResultErrorEntry (SenderFault).
 """
 
 from __future__ import annotations
@@ -16,39 +16,41 @@ GONE = frozenset({"AWS.SimpleQueueService.NonExistentQueue", "QueueDoesNotExist"
 BUSY = frozenset({"OverLimit", "RequestThrottled", "ThrottlingException", "KmsThrottled"})
 FORBIDDEN = frozenset({"AccessDenied", "AccessDeniedException"})
 PAUSES = (0.05, 0.1, 0.2, 0.4, 0.8, 1.6)
-"""Seconds before each further attempt."""
+"""Seconds to wait before each retry."""
 NEW = 2.0
-"""Seconds for which a queue that is not there may be one that is being made."""
+"""Seconds for which a missing queue is assumed to be still under creation."""
 
 
 class QueueGone(Exception):
-    """There is no such queue."""
+    """The queue does not exist."""
 
 
 class Forbidden(DriverError):
-    """The user may not make the request."""
+    """The user lacks permission for the request."""
 
 
 class Requests:
-    """One driver's requests. Thread-safe. Raises `DriverError` for what is no use to repeat."""
+    """Makes one driver's requests. Thread-safe. Raises `DriverError` for errors it cannot retry."""
 
     def __init__(self, errors: Any) -> None:
-        """`errors` is the module `botocore.exceptions`."""
+        """Store `errors`, which is the module `botocore.exceptions`."""
         self._errors = errors
         self._new: dict[str, float] = {}
 
     def expect(self, name: str) -> None:
-        """Somebody has just made a queue of this name in SQS."""
+        """Record that a queue may have just been created, so that "not found" is retried."""
         self._new[name] = time.monotonic() + NEW
 
     def expect_no_more(self, name: str) -> None:
-        """If there is no queue of this name, none is being made."""
+        """Stop treating a queue as new, so that "not found" is final."""
         self._new.pop(name, None)
 
     def ask(self, function: Callable[..., Any], **arguments: Any) -> Any:
-        """Make a request, again when SQS is busy or a new queue is not there yet.
+        """Make a request, retrying while SQS is throttling or a new queue is not available yet.
 
-        `QueueGone` when its queue is not there.
+        Raises:
+            QueueGone: The queue does not exist.
+            DriverError: The request failed for another reason.
         """
         pauses = iter(PAUSES)
         while True:
@@ -73,9 +75,9 @@ class Requests:
     def ask_for_each(
         self, function: Callable[..., Any], url: str, entries: Sequence[dict[str, Any]]
     ) -> list[dict[str, Any]]:
-        """Make a request with entries, again with those that failed by a fault of SQS.
+        """Make a batch request, retrying the entries that failed through a fault of SQS.
 
-        What SQS says of the others that failed.
+        Returns the failure records of the entries that failed through the sender's fault.
         """
         failed: list[dict[str, Any]] = []
         for pause in (*PAUSES, None):
@@ -93,5 +95,5 @@ class Requests:
 
 
 def reason_of(failure: dict[str, Any]) -> str:
-    """What SQS says of an entry that failed."""
+    """Format the failure record of a batch entry as an error message."""
     return f"SQS: {failure.get('Code')}: {failure.get('Message')}"

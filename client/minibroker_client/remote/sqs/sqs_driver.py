@@ -1,4 +1,4 @@
-"""The driver for SQS: boto3's client, ten messages a request. Thread-safe, as that is."""
+"""The SQS driver. It uses boto3 with ten messages per request. Thread-safe, like boto3's client."""
 
 from __future__ import annotations
 
@@ -40,15 +40,15 @@ from .requests import Forbidden, QueueGone, Requests, reason_of
 from .tags import Tags
 
 AT_ONCE = 10
-"""Messages in one request."""
+"""The maximum number of messages per request."""
 RETENTION = 1_209_600
-"""Seconds that SQS keeps a message: 14 days, the most that it can."""
+"""The retention period of new queues, in seconds: 14 days, the SQS maximum."""
 SHORTEST_RETENTION = 60
-"""The same of a queue that somebody else has made, at least."""
+"""The shortest retention period that a queue created elsewhere can have, in seconds."""
 ANSWER = 10
-"""Seconds that an answer may take, besides those of a long poll."""
+"""Seconds to wait for a reply, in addition to the duration of a long poll."""
 MOST_BYTES = MIB
-"""Of the messages of one request together."""
+"""The maximum total size of the messages in one request, in bytes."""
 FEATURES = Features(
     fenced=False,
     wake_up=True,
@@ -61,18 +61,22 @@ SYSTEM = ["ApproximateReceiveCount", "ApproximateFirstReceiveTimestamp"]
 
 
 class SQSDriver:
-    """One client of SQS."""
+    """A driver for one SQS endpoint."""
 
     features = FEATURES
 
     def __init__(self, address: Address) -> None:
-        """Host and port are an endpoint other than Amazon's, user and password its keys.
+        """Create the boto3 client. Host and port select a custom endpoint.
 
-        Options: `lease`, `region`, `prefix` (of the names of queues), `create` (False: nothing is
-        made or deleted in SQS, and what is declared is known to this process only), `deduplicate`
-        (False: in queues for which SQS drops a second message of one name, each has its own),
-        `predefined_queues` (the same, with the place of each queue by its name), `envelope`; with
-        that also Kombu's `queue_name_prefix`, `sqs_base64_encoding` and `visibility_timeout`.
+        The user and password are the access keys. The transport options are:
+
+        - `lease`, `region`, and `prefix` (for queue names).
+        - `create`: if false, nothing is created or deleted in SQS, and declarations are local to
+          this process.
+        - `deduplicate`: if false, every message to a FIFO queue gets a unique deduplication ID.
+        - `predefined_queues`: the URL of each queue by name. It makes `create` default to false.
+        - `envelope`, and with it Kombu's `queue_name_prefix`, `sqs_base64_encoding` and
+          `visibility_timeout`.
         """
         boto3 = needed("boto3", "sqs")
         errors = needed("botocore.exceptions", "sqs")
@@ -85,13 +89,13 @@ class SQSDriver:
         self.prefix = prefix_of_names(address)
         predefined = options.get("predefined_queues") or {}
         self.places = {name: each["url"] for name, each in predefined.items() if "url" in each}
-        """Where queues are that need not be looked for."""
+        """The URLs of predefined queues, which need no lookup."""
         known: dict[str, Any] = next(iter(predefined.values()), {})
         self.creates = bool(options.get("create", not predefined))
         self.deduplicates = bool(options.get("deduplicate", True))
         self.urls: dict[str, str] = {}
         self._retention: dict[str, int] = {}
-        """For how many seconds SQS keeps the messages of a queue, where that was asked."""
+        """The cached retention period of each queue, in seconds."""
         self._turn = 0
         self._polls = Polls(self._return)
         endpoint = _endpoint(address)
@@ -124,19 +128,19 @@ class SQSDriver:
 
     @cached_property
     def _polling(self) -> Any:
-        """Another client for long polls, whose answers come later."""
+        """A second client for long polls, with a longer read timeout."""
         waits = type(self._config)(read_timeout=FEATURES.longest_wait + ANSWER)
         return self._new_client(config=self._config.merge(waits))
 
     def _ask_of(self, queue: str, function: Any, **arguments: Any) -> Any:
-        """Make a request about a queue; None where that is not there any more."""
+        """Make a request for a queue. Returns `None` if the queue no longer exists."""
         try:
             return self._requests.ask(function, QueueUrl=self._url(queue), **arguments)
         except QueueGone:
             self.urls.pop(queue, None)
             return None
 
-    # -- queues
+    # -- Queues
 
     def _name(self, queue: str) -> str:
         if self.kombu is not None:
@@ -144,11 +148,11 @@ class SQSDriver:
         return queue_name(queue, self.prefix)
 
     def know(self, queue: QueueInfo) -> None:
-        """It may have been made a moment ago."""
+        """Mark the queue as possibly new, because SQS needs a moment to make it available."""
         self._requests.expect(self._name(queue.name))
 
     def declare(self, queue: QueueInfo) -> None:
-        """Create the queue; one that is there stays as it is."""
+        """Create the queue. An existing queue is not changed."""
         if not self.creates:
             return
         name = self._name(queue.name)
@@ -169,7 +173,7 @@ class SQSDriver:
             self._requests.expect(name)
 
     def _url(self, queue: str) -> str:
-        """Where a queue is; `QueueGone` where it is not."""
+        """Return a queue's URL. Raises `QueueGone` if the queue does not exist."""
         url: str | None = self.urls.get(queue) or self.places.get(queue)
         if url is None:
             found = self._requests.ask(self.client.get_queue_url, QueueName=self._name(queue))
@@ -177,34 +181,34 @@ class SQSDriver:
         return url
 
     def delete(self, queue: str) -> None:
-        """Delete the queue. SQS takes up to a minute, in which it cannot be made again."""
+        """Delete the queue. SQS takes up to a minute, during which it cannot be recreated."""
         if self.creates:
             self._ask_of(queue, self.client.delete_queue)
         self.forget(queue)
 
     def forget(self, queue: str) -> None:
-        """Forget where it was."""
+        """Drop the queue's cached URL and retention period."""
         self._requests.expect_no_more(self._name(queue))
         self.urls.pop(queue, None)
         self._retention.pop(queue, None)
 
     def size(self, queue: str) -> int:
-        """About how many are ready (ApproximateNumberOfMessages)."""
+        """Return the approximate number of ready messages (ApproximateNumberOfMessages)."""
         return self._attribute(queue, "ApproximateNumberOfMessages")
 
     def _attribute(self, queue: str, name: str) -> int:
-        """What SQS says of a queue; 0 where that is not there."""
+        """Return a numeric queue attribute, or 0 if the queue does not exist."""
         found = self._ask_of(queue, self.client.get_queue_attributes, AttributeNames=[name])
         return 0 if found is None else int(found["Attributes"][name])
 
     def purge(self, queue: str) -> int:
-        """Receive and delete what is ready: PurgeQueue would also delete what others have."""
+        """Receive and delete the ready messages. PurgeQueue would also delete leased ones."""
         return purge_by_leasing(self, queue, AT_ONCE)
 
-    # -- messages
+    # -- Messages
 
     def put(self, batch: Sequence[Outgoing]) -> Put:
-        """SendMessageBatch, for each queue in order."""
+        """Send the messages with SendMessageBatch, in order within each queue."""
         refused: list[Refused] = []
         now = wall_clock()
         for queue, places in grouped(range(len(batch)), lambda place: batch[place].queue).items():
@@ -224,13 +228,13 @@ class SQSDriver:
 
     def _entry_of(self, outgoing: Outgoing, now: int) -> dict[str, Any]:
         entry = (entry_of if self.kombu is None else self.kombu.entry_of)(outgoing, now)
-        if outgoing.queue.endswith(FIFO):  # SQS takes one message of a name in five minutes
+        if outgoing.queue.endswith(FIFO):  # SQS drops a repeated ID within five minutes
             name = name_of(outgoing.message) if self.deduplicates else secrets.token_hex(16)
             entry["MessageDeduplicationId"] = fifo_id(name)
         return entry
 
     def _why_no_delay(self, queue: str, seconds: int) -> str | None:
-        """Why SQS cannot hold a message back for so long: it would delete it before."""
+        """Return an error message if a delay would outlast the queue's retention, else `None`."""
         if seconds < SHORTEST_RETENTION:
             return None
         if queue not in self._retention:
@@ -254,7 +258,7 @@ class SQSDriver:
     def _ask_for_each(
         self, queue: str, function: Any, entries: list[dict[str, Any]]
     ) -> list[dict[str, Any]] | None:
-        """Which of the entries of a request failed; None where the queue is not there."""
+        """Make a batch request and return its failures, or `None` if the queue does not exist."""
         try:
             return self._requests.ask_for_each(function, self._url(queue), entries)
         except QueueGone:
@@ -262,7 +266,7 @@ class SQSDriver:
             return None
 
     def lease(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:
-        """ReceiveMessage: of each queue without waiting, then of one in turn with a long poll."""
+        """Short-poll every queue. If all are empty, long-poll one, chosen round-robin."""
         if wait <= 0:
             return [each for queue, most in wanted for each in self._receive_surely(queue, most)]
         single = len(wanted) == 1 and wait >= 1
@@ -270,7 +274,7 @@ class SQSDriver:
             leased = [each for queue, most in wanted for each in self._receive(queue, most, 0)]
             if leased:
                 return leased
-        if wait < 1:  # the shortest long poll
+        if wait < 1:  # a long poll takes at least one second
             time.sleep(min(wait, 0.05))
             return []
         self._turn += 1
@@ -279,11 +283,14 @@ class SQSDriver:
         return self._polls.ask(lambda: self._receive(queue, most, seconds))
 
     def interrupt(self) -> None:
-        """Let a `lease` that waits for a long poll return."""
+        """Make a `lease` call that is waiting for a long poll return."""
         self._polls.interrupt()
 
     def _receive_surely(self, queue: str, most: int) -> list[Leased]:
-        """What is there. Without a long poll SQS asks some of its servers only."""
+        """Receive ready messages, and use a long poll if the queue is not really empty.
+
+        A short poll only samples some of the SQS servers.
+        """
         found = self._receive(queue, most, 0)
         with suppress(Forbidden):
             if not found and self.size(queue):
@@ -314,11 +321,11 @@ class SQSDriver:
         return leased
 
     def ack(self, leases: Sequence[Leased]) -> list[Leased]:
-        """DeleteMessageBatch; what fails is lost."""
+        """Delete the messages with DeleteMessageBatch. Failed entries count as lost leases."""
         return self._settle(self.client.delete_message_batch, leases)
 
     def nack(self, leases: Sequence[Leased], delay: int = 0) -> None:
-        """ChangeMessageVisibilityBatch to nothing, or the delay."""
+        """Requeue the messages by setting their visibility timeout to zero or to the delay."""
         self._return(leases, delay)
         if not delay:
             self._polls.settle()
@@ -327,14 +334,14 @@ class SQSDriver:
         self._settle(self.client.change_message_visibility_batch, leases, -(-delay // 1000))
 
     def renew(self, leases: Sequence[Leased]) -> list[Leased]:
-        """ChangeMessageVisibilityBatch; what fails is lost."""
+        """Extend the visibility timeout. Failed entries count as lost leases."""
         change = self.client.change_message_visibility_batch
         return self._settle(change, leases, self.lease_seconds)
 
     def _settle(
         self, function: Any, leases: Sequence[Leased], hidden: float | None = None
     ) -> list[Leased]:
-        """Delete messages, or hide them for so many seconds; those whose lease was lost."""
+        """Delete messages or change their visibility timeout, and return the lost leases."""
         now = time.monotonic()
         lost = [each for each in leases if each.token.ends <= now]
         held = [each for each in leases if each.token.ends > now]
@@ -352,14 +359,14 @@ class SQSDriver:
         return lost
 
     def close(self) -> None:
-        """Give the connections back."""
+        """Close the boto3 clients."""
         self.client.close()
         if "_polling" in self.__dict__:
             self._polling.close()
 
 
 def for_boto(address: Address) -> tuple[str | bool | None, Any]:
-    """`verify` of a client, and `client_cert` of its configuration."""
+    """Convert the address's TLS options to boto3's `verify` and `client_cert` values."""
     given = tls_options(address)
     own, key = given.get("certfile"), given.get("keyfile")
     verify = False if given.get("cert_reqs") == ssl.CERT_NONE else given.get("ca_certs")
@@ -374,7 +381,7 @@ def _bytes_of(entry: dict[str, Any]) -> int:
 
 
 def _in_tens(entries: list[dict[str, Any]]) -> Iterator[list[dict[str, Any]]]:
-    """Ten at most, and together no more than a request may have."""
+    """Split entries into batches within the count and size limits of one request."""
     some: list[dict[str, Any]] = []
     size = 0
     for entry in entries:

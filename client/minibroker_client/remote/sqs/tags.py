@@ -1,9 +1,9 @@
-"""Facts in SQS: the tags of queues that are there for that alone.
+"""Topology storage in SQS, in the tags of queues that exist only for this purpose.
 
-SQS keeps nothing but queues; a queue has up to 50 tags of 256 characters, and each can be written
-by itself. A fact is one or more tags; which queue has room is found by looking. There is no "unless
-it is there", so of two clients that declare the same thing differently in the same moment both may
-be told that it is theirs. Source: API reference of TagQueue.
+SQS can only store queues. A queue has up to 50 tags of 256 characters, and each tag can be written
+separately. A topology entry takes one or more tags, in the first queue that has room. SQS has no
+conditional write, so two clients that simultaneously declare the same object with different
+settings may both succeed. Source: API reference for TagQueue.
 """
 
 from __future__ import annotations
@@ -21,29 +21,29 @@ from .requests import QueueGone, Requests
 ROOM = 50
 LONGEST = 256
 PAGE = 1000
-"""Queues in one answer."""
+"""The number of queues per ListQueues response."""
 
 
 class Tags:
-    """The facts of one prefix."""
+    """The topology store for one prefix."""
 
     def __init__(self, requests: Requests, client: Any, prefix: str) -> None:
         self._requests = requests
         self._client = client
         self._name = f"{prefix}minibroker-facts"
         self._made: set[str] = set()
-        """Queues that were made here, which a list may not have yet."""
+        """The URLs of queues created by this client, which ListQueues may not return yet."""
 
     def version(self) -> object:
-        """Not known without reading everything."""
+        """Return `None`: a change can only be detected by reading all entries."""
         return None
 
     def load(self) -> dict[str, str]:
-        """All facts. What is no fact is passed over."""
+        """Return all topology entries. Unrelated tags are ignored."""
         return {key: value for tags in self._all().values() for key, value in _read(tags).items()}
 
     def _all(self) -> dict[str, dict[str, str]]:
-        """The tags of each queue, by its URL."""
+        """Return the tags of each topology queue, by queue URL."""
         pages = self._client.get_paginator("list_queues").paginate(
             QueueNamePrefix=self._name, PaginationConfig={"PageSize": PAGE}
         )
@@ -53,14 +53,14 @@ class Tags:
     def _tags_of(self, url: str) -> dict[str, str]:
         try:
             found = self._requests.ask(self._client.list_queue_tags, QueueUrl=url)
-        except QueueGone:  # deleted a moment ago
+        except QueueGone:  # just deleted
             self._made.discard(url)
             return {}
         tags: dict[str, str] = found.get("Tags", {})
         return tags
 
     def add(self, key: str, value: str) -> str:
-        """Add a fact unless there is one; the value that is there."""
+        """Add an entry unless its key exists, and return the stored value."""
         queues = self._all()
         for tags in queues.values():
             there = _read(tags).get(key)
@@ -77,7 +77,7 @@ class Tags:
         return value
 
     def remove(self, keys: Sequence[str]) -> None:
-        """Remove facts."""
+        """Remove the entries with the given keys."""
         marks = {_mark(key) for key in keys}
         for url, tags in self._all().items():
             gone = [tag for tag in tags if tag.partition(".")[0] in marks]
@@ -105,7 +105,7 @@ def _read(tags: dict[str, str]) -> dict[str, str]:
     facts = {}
     for parts in texts.values():
         text = "".join(parts[place] for place in sorted(parts))
-        with suppress(ValueError, zlib.error):  # half written, or another's tag
+        with suppress(ValueError, zlib.error):  # partly written, or an unrelated tag
             key, value = json.loads(zlib.decompress(base64.urlsafe_b64decode(text)))
             facts[key] = value
     return facts
