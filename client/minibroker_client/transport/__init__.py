@@ -1,8 +1,8 @@
-"""Which module speaks which URL scheme. It is imported when it is used.
+"""The registry of transports by URL scheme. A transport's module is imported on first use.
 
-Adding a transport to the project is one row here; an application adds its own with `register`, a
-package that is installed by an entry point. A scheme never names a module directly: a URL, which
-may come from outside, must not decide what is imported.
+A built-in transport is one row in the table here. An application adds a transport with `register`,
+and an installed package adds one with an entry point. A scheme is never used as a module name,
+because a URL may come from an untrusted source and must not control imports.
 """
 
 from __future__ import annotations
@@ -51,18 +51,20 @@ _MODULES = {
     "valkeys": "minibroker_client.remote.redis",
 }
 TRANSPORT_ALIASES = _MODULES
-"""Kombu's name for this table. Here a module offers a `transport`, see docs/howto-transport.md."""
+"""Kombu's name for the scheme table. Its values are modules with a `transport` attribute; see
+docs/howto-transport.md.
+"""
 _SAME = {"librabbitmq": "amqp", "pyamqp": "amqp"}
-"""What Kombu and Celery call AMQP by other libraries."""
+"""The library names that Kombu and Celery accept as synonyms for `amqp`."""
 _CLASS = re.compile(r"kombu\.transport\.(\w+)[:.](SSL|Sentinel)?Transport")
-"""How Kombu names a transport by its class."""
+"""Matches the dotted path of a Kombu transport class."""
 _ENDS = {
     "mqtt": "minibroker_client.bridge.mqtt",
     "mqtts": "minibroker_client.bridge.mqtt",
 }
-"""Schemes that are for the ends of bridges only."""
+"""The schemes that can only be used as the source or target of a bridge."""
 GROUP = "minibroker.transports"
-"""The group of entry points by which installed packages add schemes: a name and its module."""
+"""The entry point group through which packages map a URL scheme to a module."""
 
 
 @cache
@@ -71,20 +73,37 @@ def _installed() -> dict[str, EntryPoint]:
 
 
 def known() -> list[str]:
-    """The URL schemes that can be used, in alphabetical order."""
+    """List the available URL schemes.
+
+    Returns:
+        The built-in, registered and installed schemes, in alphabetical order.
+    """
     return sorted({*_MODULES, *_installed()})
 
 
 def register(scheme: str, module: str) -> None:
-    """Let URLs `scheme://…` use the module of that dotted name, which offers a `transport`."""
+    """Register a transport for a URL scheme.
+
+    Args:
+        scheme: The URL scheme, without `://`.
+        module: The dotted name of a module with a `transport` attribute. It is imported on first
+            use.
+    """
     _MODULES[scheme] = module
 
 
 def get_transport(scheme: str) -> Transport:
-    """The transport of a URL scheme.
+    """Look up the transport for a URL scheme.
 
-    `ValueError` names the known schemes when there is none of that name; `ImportError` comes from a
-    missing optional package.
+    Args:
+        scheme: The URL scheme, such as `"amqp"`.
+
+    Returns:
+        The transport.
+
+    Raises:
+        ValueError: The scheme is unknown, or only available for bridges.
+        ImportError: The transport's module or an optional dependency is missing.
     """
     if is_end(scheme):
         raise ValueError(f"{scheme}:// is an end of a bridge only, see docs/bridges.md")
@@ -101,12 +120,12 @@ def get_transport(scheme: str) -> Transport:
 
 
 def _imported(scheme: str, module: str) -> Transport:
-    """The transport of a module. `ImportError` names what there is, where that is not there."""
+    """Import a transport. If its module is missing, the `ImportError` lists the usable schemes."""
     try:
         transport: Transport = import_module(module).transport
     except ModuleNotFoundError as error:
         if error.name is None or not f"{module}.".startswith(f"{error.name}."):
-            raise  # what it needs itself
+            raise  # a dependency of the module is missing
         there = ", ".join(f"{name}://" for name, each in _MODULES.items() if _is_there(each))
         raise ImportError(
             f"{scheme}:// needs the module {module}, which is not there; there is: {there}. "
@@ -115,23 +134,31 @@ def _imported(scheme: str, module: str) -> Transport:
         ) from error
     if type(transport).__module__.startswith("minibroker_client."):
         return transport
-    # Not at the top: most programs use none but ours.
+    # Imported lazily, because most programs use only built-in transports.
     released: Any = import_module(f"{__name__}.released")
     adapted: Transport = released.ReleasedTransport(transport)
     return adapted
 
 
 def _is_there(module: str) -> bool:
-    if module in sys.modules:  # also that of the program itself, which nobody could find
+    if module in sys.modules:  # includes `__main__`, which `find_spec` may not find
         return True
     try:
         return find_spec(module) is not None
-    except ModuleNotFoundError:  # of its package
+    except ModuleNotFoundError:  # its parent package is missing
         return False
 
 
 def scheme_of(name: str) -> str:
-    """The scheme of a transport that may be called by another name of Kombu's."""
+    """Convert a Kombu transport name to a URL scheme.
+
+    Args:
+        name: A scheme, a Kombu alias such as `"pyamqp"`, or the dotted path of a Kombu transport
+            class.
+
+    Returns:
+        The URL scheme. An unrecognized name is returned unchanged.
+    """
     kombus = _CLASS.fullmatch(name)
     if kombus is not None:
         kind = kombus[2] or ""
@@ -140,13 +167,20 @@ def scheme_of(name: str) -> str:
 
 
 def get_transport_cls(transport: str | None = None) -> type[Any]:
-    """The class of `connection.transport` for a URL scheme, by default `amqp`.
+    """Return the Kombu-style transport class for a URL scheme.
 
-    `ValueError` names the known schemes when there is none of that name.
+    Args:
+        transport: A URL scheme or Kombu transport name. The default is `"amqp"`.
+
+    Returns:
+        The class of `connection.transport` for that scheme.
+
+    Raises:
+        ValueError: The scheme is unknown.
     """
     scheme = scheme_of(transport or "amqp")
     found = get_transport(scheme)
-    # Not at the top: it is made of parts of the client that ask this module for transports.
+    # Imported lazily, because it depends on client modules that import this one.
     kinds: Any = import_module(f"{__name__}.kombu")
     kind: type[Any] = kinds.class_of(scheme, found.capabilities, found.default_port)
     return kind
@@ -156,12 +190,32 @@ resolve_transport = get_transport_cls
 
 
 def is_end(scheme: str) -> bool:
-    """Whether a URL scheme is for the ends of bridges only."""
+    """Check whether a URL scheme can only be used as the source or target of a bridge.
+
+    Args:
+        scheme: The URL scheme.
+
+    Returns:
+        `True` for `mqtt` and `mqtts`, unless a transport was registered for them.
+    """
     return scheme in _ENDS and scheme not in _MODULES
 
 
 def get_end(scheme: str) -> Transport:
-    """`get_transport` for the end of a bridge."""
+    """Look up the transport for the source or target of a bridge.
+
+    Unlike `get_transport`, this also accepts the bridge-only schemes `mqtt` and `mqtts`.
+
+    Args:
+        scheme: The URL scheme.
+
+    Returns:
+        The transport.
+
+    Raises:
+        ValueError: The scheme is unknown.
+        ImportError: The transport's module or an optional dependency is missing.
+    """
     if not is_end(scheme):
         return get_transport(scheme)
     return _imported(scheme, _ENDS[scheme])

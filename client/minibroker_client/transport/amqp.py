@@ -1,4 +1,4 @@
-"""`amqp://` and `amqps://`: RabbitMQ, MiniBroker, or whoever else speaks AMQP 0-9-1."""
+"""The `amqp://` and `amqps://` transport, for RabbitMQ, MiniBroker and other AMQP 0-9-1 brokers."""
 
 from __future__ import annotations
 
@@ -16,31 +16,37 @@ TLS_PORT = 5671
 
 
 class SocketTransport:
-    """Connects over a socket. Source of the ports: AMQP 0-9-1 section 4.2.1, RabbitMQ's for TLS."""
+    """A transport that connects over a socket.
+
+    The default port is from AMQP 0-9-1, section 4.2.1. The TLS port is RabbitMQ's.
+    """
 
     default_port: int | None = PORT
 
     def __init__(
         self, protocol: type[ProtocolConnection], tls_scheme: str, capabilities: Capabilities
     ) -> None:
-        """With `tls_scheme` in the URL there is always TLS."""
+        """Create a transport for `protocol`. URLs with the scheme `tls_scheme` always use TLS."""
         self._protocol = protocol
         self._tls_scheme = tls_scheme
         self.capabilities = capabilities
 
     def connect(self, address: Address) -> SocketConnection:
-        """Connect, see `SocketConnection`.
+        """Open a `SocketConnection` to the address.
 
-        The transport options `login_method` (PLAIN, AMQPLAIN, EXTERNAL), `connection_name` and
-        `client_properties` are what the broker is told. `credit`, for the native protocol, is how
-        many bytes of deliveries the broker sends ahead of the application.
+        The transport options `login_method` (PLAIN, AMQPLAIN or EXTERNAL), `connection_name` and
+        `client_properties` are sent to the broker. In the native protocol, `credit` is the number
+        of bytes of deliveries that the broker may send ahead of the application.
         """
         return SocketConnection(address, self._protocol, *self._port_and_tls(address))
 
     async def connect_async(
         self, address: Address, connect_shell: Callable[..., Awaitable[T]], *told: Any
     ) -> T:
-        """The same for an event loop: `connect_shell` and `told` are those of `aio`."""
+        """Connect from an event loop by calling `connect_shell`, which `aio` provides.
+
+        `shell_args` are passed on to `connect_shell`.
+        """
         return await connect_shell(address, *self._port_and_tls(address), self._protocol, *told)
 
     def _port_and_tls(self, address: Address) -> tuple[int, bool]:

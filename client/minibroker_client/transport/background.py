@@ -1,8 +1,8 @@
-"""The thread that does for connections over sockets what nobody who uses them waits for.
+"""The background thread that maintains socket connections.
 
-It sends heartbeats, and what may be sent together with more that did not come; it finds brokers
-that are gone, and reads confirms while the application does something else. There is one thread as
-long as there are connections; a forked child begins anew.
+It sends heartbeats, flushes incomplete batches, detects dead brokers, and reads confirms while the
+application is busy. One thread runs for as long as there are connections. A forked child starts its
+own.
 """
 
 from __future__ import annotations
@@ -21,49 +21,50 @@ from minibroker.common.real_time import monotonic
 
 logger = logging.getLogger(__name__)
 TICK = 0.002
-"""Seconds between two looks while something is going on."""
+"""Seconds between polls while there is activity."""
 CALM = 0.25
-"""Seconds without anything to do after which it sleeps until it is woken."""
+"""Seconds without activity after which the thread sleeps until it is woken or a poll is due."""
 
 
 class AttendedConnection(Protocol):
-    """A connection that is looked after."""
+    """A connection that the background thread polls."""
 
     def attend(self, now: float) -> bool:
-        """Do what is due at a time of `time.monotonic`; whether there was something to do."""
+        """Do the work that is due at the monotonic time `now`, and return whether there was any."""
         ...
 
     def due(self) -> float:
-        """When it has to be looked at next, a time of `time.monotonic`."""
+        """Return the monotonic time at which the next poll is due."""
         ...
 
     def leave(self) -> None:
-        """The process ends: send what is to be sent."""
+        """Send all pending data, because the process is exiting."""
 
     def forked(self) -> None:
-        """In a forked child the connection is the parent's."""
+        """Detach from the connection in a forked child, leaving it to the parent."""
 
 
 class Background:
-    """Looks after connections. Thread-safe, and a signal handler may call it at any moment."""
+    """Polls connections in a thread. Thread-safe, and safe to call from a signal handler."""
 
     def __init__(self) -> None:
         self.awake = False
-        """Whether it looks at everything within a tick, without being woken."""
+        """Whether the thread will poll all connections within `POLL_INTERVAL` without a wake-up."""
         self._lock = threading.RLock()
         self._asleep = _held_lock()
-        """Released to wake it: the lock of an Event could be held by whom a signal handler has
-        interrupted."""
+        """Released to wake the thread. Not an `Event`, whose lock could be held by the code that a
+        signal handler has interrupted.
+        """
         self._thread: threading.Thread | None = None
         self._attended: weakref.WeakSet[AttendedConnection] = weakref.WeakSet()
         self._children_leave = False
 
     def add(self, connection: AttendedConnection) -> None:
-        """Look after a connection from now on, as long as it lives."""
+        """Start polling a connection, which is held by weak reference."""
         with self._lock:
             self._attended.add(connection)
             if self._thread is None:
-                self._asleep = _held_lock()  # eventlet and gevent may have other locks by now
+                self._asleep = _held_lock()  # eventlet or gevent may have patched locks by now
                 self._thread = threading.Thread(
                     target=self._run, name="minibroker-background", daemon=True
                 )
@@ -72,14 +73,14 @@ class Background:
         self.wake()
 
     def remove(self, connection: AttendedConnection) -> None:
-        """Do not look after it any more."""
+        """Stop polling a connection."""
         with self._lock:
             self._attended.discard(connection)
         self.wake()
 
     def wake(self) -> None:
-        """There is something to do."""
-        with suppress(RuntimeError):  # it is awake, or woken
+        """Wake the thread, so that it polls all connections."""
+        with suppress(RuntimeError):  # already awake or woken
             self._asleep.release()
 
     def _run(self) -> None:
@@ -92,7 +93,7 @@ class Background:
             if self.awake:
                 time.sleep(TICK)
                 continue
-            # Whoever wrote before `awake` was False relied on it: look once more.
+            # A writer that still saw `awake` as True did not wake the thread, so poll once more.
             if self._look(now):
                 continue
             with self._lock:
@@ -110,27 +111,27 @@ class Background:
         for each in attended:
             try:
                 busy |= each.attend(now)
-            except Exception:  # the others are looked after all the same
+            except Exception:  # keep polling the other connections
                 logger.exception("looking after %r", each)
         return busy
 
     def leave(self) -> None:
-        """The process ends."""
+        """Send the pending data of all connections, because the process is exiting."""
         for each in list(self._attended):
             with suppress(Exception):
                 each.leave()
 
     def _leave_with_children(self) -> None:
-        """`multiprocessing` ends its children without what `atexit` calls, but not without this."""
+        """Also flush at the exit of a `multiprocessing` child, which skips `atexit` handlers."""
         util = sys.modules.get("multiprocessing.util")
         if util is not None and not self._children_leave:
             self._children_leave = True
             util.Finalize(None, self.leave, exitpriority=0)
 
     def forked(self) -> None:
-        """In a forked child the connections are the parent's, and the thread is not there."""
+        """Reset the state in a forked child, which has neither the thread nor the connections."""
         attended = list(self._attended)
-        self.__init__()  # type: ignore[misc]  # the locks may be held for ever by who is not here
+        self.__init__()  # type: ignore[misc]  # a parent's thread may have held the locks
         for each in attended:
             each.forked()
 
@@ -142,6 +143,6 @@ def _held_lock() -> threading.Lock:
 
 
 background = Background()
-if hasattr(os, "register_at_fork"):  # not where there is no fork
+if hasattr(os, "register_at_fork"):  # not on platforms without fork
     os.register_at_fork(after_in_child=background.forked)
 atexit.register(background.leave)

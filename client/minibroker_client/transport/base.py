@@ -1,14 +1,16 @@
-"""What the client asks of a transport: values in, values out.
+"""The interface between the client and a transport.
 
-A transport connects (`Transport.connect`), a connection opens channels and waits for events
-(`Connection.drain`). A channel has by name what is done for each message; all else is one method,
-`call`, that takes AMQP's records of `minibroker.wire.amqp.spec`. Nothing here refers back to the
-client: what has to reach it is passed down as a callback, to `consume` or in a `Listener`. No
-method is optional; a transport that cannot do one raises `NotImplementedByBroker` and says so in
-its `Capabilities`.
+A transport opens connections (`Transport.connect`). A connection opens channels and waits for
+events (`Connection.drain`). A channel has a named method for each per-message operation. All other
+operations go through `call`, which takes an AMQP method record from `minibroker.wire.amqp.spec`.
 
-Times are seconds (float), sizes bytes. Unless a transport says otherwise, its connections and
-channels belong to one thread at a time.
+A transport only exchanges plain values with the client and holds no reference to it. It notifies
+the client through callbacks, passed to `consume` or in a `Listener`. No method is optional: a
+transport that cannot support one raises `NotImplementedByBroker` and reports the gap in its
+`Capabilities`.
+
+Times are in seconds (float) and sizes are in bytes. Unless a transport states otherwise, only one
+thread at a time may use its connections and channels.
 """
 
 from __future__ import annotations
@@ -48,31 +50,31 @@ Arguments: TypeAlias = "Mapping[str, Any] | None"
 
 
 class Carried(Protocol):
-    """What was published: shared by all who receive it, never changed."""
+    """A message as it was published. All of its deliveries share it, so it must not be modified."""
 
     @property
     def exchange(self) -> str:
-        """Where it was published."""
+        """The exchange that the message was published to."""
         ...
 
     @property
     def routing_key(self) -> str:
-        """With which key."""
+        """The routing key that the message was published with."""
         ...
 
     @property
     def properties(self) -> PropertyValues:
-        """Its properties."""
+        """The message's AMQP properties."""
         ...
 
     @property
     def body(self) -> bytes:
-        """As it travelled: maybe compressed."""
+        """The body as it was sent, which may be compressed."""
         ...
 
 
 class Subscription(Protocol):
-    """The consumer that a delivery came to."""
+    """The consumer that received a delivery."""
 
     @property
     def tag(self) -> str:
@@ -81,42 +83,53 @@ class Subscription(Protocol):
 
 
 class Delivery(Protocol):
-    """A message handed out on a channel, to be settled by its `tag`.
+    """A message delivered on a channel, which is settled by its `tag`.
 
-    `consumer` is None for one fetched with `get`. In this shape a transport in the same process can
-    hand out its own record, and the client builds nothing per message but its `Message`.
+    This is a structural type, so an in-process transport can pass its own queue entries. The client
+    then creates only one object per delivery, its `Message`.
     """
 
     @property
     def tag(self) -> int:
-        """What it is settled by on its channel."""
+        """The delivery tag, which identifies the delivery on its channel."""
         ...
 
     @property
     def redelivered(self) -> bool:
-        """Whether it was handed out before."""
+        """Whether the message was delivered before."""
         ...
 
     @property
     def message(self) -> Carried:
-        """What was published."""
+        """The published message."""
         ...
 
     @property
     def consumer(self) -> Subscription | None:
-        """Whose it is, None for `get`."""
+        """The consumer that received the delivery, or `None` if it was fetched with `get`."""
         ...
 
 
 class Fetched(NamedTuple):
-    """The answer to `get`: a delivery, and how many ready messages were left."""
+    """The result of a successful `get`.
+
+    Args:
+        delivery: The fetched delivery.
+        message_count: The number of ready messages left in the queue.
+    """
 
     delivery: Delivery
     message_count: int
 
 
 class Returned(NamedTuple):
-    """A mandatory message that no queue took (`basic.return`)."""
+    """A mandatory message that could not be routed to any queue (`basic.return`).
+
+    Args:
+        message: The returned message.
+        reply_code: The AMQP reply code, such as 312.
+        reply_text: The broker's explanation, such as `NO_ROUTE`.
+    """
 
     message: Carried
     reply_code: int
@@ -125,26 +138,53 @@ class Returned(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Listener:
-    """Where a channel reports what nobody asked for, in the thread that drains."""
+    """The callbacks through which a channel reports unsolicited events.
+
+    Unless noted otherwise, they run in the thread that drains the connection.
+
+    Args:
+        returned: Called with each returned mandatory message.
+        cancelled: Called with the consumer tag when the broker cancels a consumer.
+        at_once: Allow any reading thread to call `returned` as soon as the return arrives.
+        closed: Called with the error when the broker closes the channel.
+        ended: Called when an error has closed the channel but not the connection.
+    """
 
     returned: Callable[[Returned], None] = lambda _: None
-    """A mandatory message came back."""
+    """Called when the broker returns a mandatory message."""
     cancelled: Callable[[str], None] = lambda _: None
-    """The broker cancelled this consumer tag: its queue is gone."""
+    """Called with the consumer tag when the broker cancels a consumer whose queue was deleted."""
     at_once: bool = False
-    """Whether `returned` may be called by any thread that reads, before the answer to the publish
-    is known."""
+    """Whether any reading thread may call `returned`, before the publish's confirm is known."""
     closed: Callable[[Exception], bool] | None = None
-    """The broker closed the channel, for this reason. Returns whether somebody was told; without
-    that `drain` raises it, unless a call did. Sockets report it; elsewhere a call raises it."""
+    """Called with the error when the broker closes the channel. Returns whether the error was
+    reported to the application. If it was not, and no call has raised it, `drain` raises it. Only
+    socket transports use this callback; the other transports raise the error from a call.
+    """
     ended: Callable[[], None] = lambda: None
-    """An error has closed the channel, and its connection is there. Any thread that reads may call
-    this, before the error is raised; nothing is to be called in it."""
+    """Called when an error has closed the channel but the connection is still open. Any reading
+    thread may call it, before the error is raised. It must not call the transport.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Address:
-    """Where to connect, parsed. The transport reads what concerns it and ignores the rest."""
+    """The parsed connection parameters. A transport ignores the fields that it does not need.
+
+    Args:
+        transport: The URL scheme.
+        hostname: The host name, or the path of a Unix socket.
+        port: The port, or `None` for the transport's default.
+        userid: The user name.
+        password: The password.
+        virtual_host: The virtual host. Backends use it as a database or prefix.
+        ssl: `True` or a mapping of TLS options to enable TLS.
+        connect_timeout: Maximum time to wait for the connection, in seconds.
+        heartbeat: The heartbeat interval, in seconds.
+        query: The transport-specific part of the URL's query string.
+        options: The transport options.
+        broker: An in-process broker to connect to instead of a URL.
+    """
 
     transport: str
     hostname: str | None = None
@@ -155,32 +195,54 @@ class Address:
     ssl: bool | Mapping[str, Any] = field(default=False, repr=False)
     connect_timeout: float | None = 5
     heartbeat: float | None = None
-    """Seconds; 0 for none, None for what the broker proposes."""
+    """The heartbeat interval in seconds. 0 disables heartbeats; `None` uses the broker's value."""
     query: str = ""
-    """What follows the `?` of the URL and is for the transport alone, encoded as it is there."""
+    """The part of the URL's query string that is meant for the transport, still URL-encoded."""
     options: Mapping[str, Any] = field(default_factory=dict)
     """The `transport_options` of the client's connection."""
     broker: EmbeddedBroker | None = None
-    """The broker itself, for a connection that was given one instead of a URL."""
+    """The in-process broker, if the connection was given one instead of a URL."""
 
 
 @dataclass(frozen=True, slots=True)
 class Capabilities:
-    """What a transport can do natively or emulates faithfully; what is False it refuses loudly.
+    """The features that a transport supports natively or emulates faithfully.
 
-    The contract suite reads it to choose between "must work" and "must refuse".
+    A transport raises an error when an unsupported feature is used. The contract test suite uses
+    these flags to decide whether a feature must work or must be rejected.
+
+    Args:
+        exchange_types: The supported exchange types.
+        confirms: Publisher confirms.
+        transactions: AMQP transactions.
+        returns: Returning unroutable `mandatory` messages.
+        exchange_bindings: Exchange-to-exchange bindings.
+        heartbeats: Heartbeats.
+        asynchronous: The connection has a file descriptor for an event loop.
+        prefetch: Prefetch limits.
+        priority: Priority queues.
+        message_ttl: Message expiry.
+        delay: Delayed delivery.
+        dead_letter: Dead-letter exchanges.
+        delivery_count: Counting the deliveries of a message.
+        fan_out: Routing one message to several queues.
+        fenced_ack: Detecting an ack that comes too late.
+        lease: Redelivering a message when its lease expires.
+        wake_up: Waiting for messages without polling.
+        length_limit: Queue length limits.
+        virtual_hosts: Checking that a virtual host exists.
     """
 
     exchange_types: frozenset[str]
     confirms: bool = False
-    """`confirm_select`: a publish is answered by ack or nack."""
+    """Whether publisher confirms (`confirm_select`) are supported."""
     transactions: bool = False
     returns: bool = False
-    """`mandatory` messages come back."""
+    """Whether unroutable `mandatory` messages are returned."""
     exchange_bindings: bool = False
     heartbeats: bool = False
     asynchronous: bool = False
-    """Its connection has a file descriptor for an event loop."""
+    """Whether a connection has a file descriptor for an event loop."""
     prefetch: bool = False
     priority: bool = False
     message_ttl: bool = False
@@ -189,15 +251,15 @@ class Capabilities:
     delivery_count: bool = False
     fan_out: bool = False
     fenced_ack: bool = False
-    """An ack that comes too late is told so, and does not settle another's delivery."""
+    """Whether a late ack is detected, so that it cannot settle another consumer's delivery."""
     lease: bool = False
-    """A delivery comes back by itself after a time, not only when its channel closes."""
+    """Whether a delivery is requeued when its lease expires, not only when its channel closes."""
     wake_up: bool = False
-    """`drain` sleeps until something comes; without it, it polls."""
+    """Whether `drain` blocks until a message arrives. If not, it polls."""
     length_limit: bool = False
-    """`x-max-length` and `x-overflow`."""
+    """Whether `x-max-length` and `x-overflow` are supported."""
     virtual_hosts: bool = False
-    """It knows which virtual hosts there are; without it, any name is a place of its own."""
+    """Whether virtual hosts must exist. If not, any name selects a separate namespace."""
 
 
 OF_RABBITMQ = Capabilities(
@@ -219,67 +281,84 @@ OF_RABBITMQ = Capabilities(
     length_limit=True,
     virtual_hosts=True,
 )
-"""What a RabbitMQ without plugins can do."""
+"""The capabilities of RabbitMQ without plugins."""
 OF_MINIBROKER = replace(
     OF_RABBITMQ,
     exchange_types=OF_RABBITMQ.exchange_types | {"x-consistent-hash", "x-delayed-message"},
     delay=True,
 )
-"""What a MiniBroker on a socket can do."""
+"""The capabilities of a MiniBroker server."""
 
 
 class TransportChannel(Protocol):
-    """One channel. A method that fails raises an error of `minibroker_client.exceptions`.
+    """One channel of a transport. Its methods raise exceptions from `minibroker_client.exceptions`.
 
-    As in AMQP, a soft error has closed the channel and a hard one the connection by the time it is
-    raised; what is called on them after that raises `RecoverableConnectionError`.
+    As in AMQP, the channel is already closed when a soft error is raised, and so is the connection
+    for a hard error. Later calls raise `RecoverableConnectionError`.
     """
 
     @property
     def channel_id(self) -> int:
-        """Its number on its connection, from 1."""
+        """The channel number, starting at 1."""
         ...
 
     @property
     def closed(self) -> bool:
-        """Whether it was closed, from either side."""
+        """Whether the channel was closed by either side."""
         ...
 
     @property
     def lost(self) -> bool:
-        """Whether it was open when its connection ended."""
+        """Whether the channel was still open when its connection ended."""
         ...
 
     @property
     def unconfirmed(self) -> int:
-        """How many publishes in confirm mode have no answer yet, as far as was read."""
+        """The number of publishes whose confirm has not been read yet."""
         ...
 
     @property
     def highest_tag(self) -> int:
-        """The highest delivery tag that it has handed out."""
+        """The highest delivery tag issued so far."""
         ...
 
     def go_on_from(self, lost: TransportChannel) -> None:
-        """Stand for a channel whose connection was lost: called before anything else.
+        """Continue the delivery tags of a channel whose connection was lost.
 
-        Delivery tags go on from its highest one; settling one of its deliveries raises `LeaseLost`.
+        The client calls this first on the replacement channel. New tags start above the lost
+        channel's highest tag, and settling an older tag raises `LeaseLost`.
+
+        Args:
+            lost: The channel that this one replaces.
         """
 
     def call(self, method: spec.MethodRecord) -> Any:
-        """Do what a record of AMQP's asks for, and return the record of its answer.
+        """Execute a synchronous AMQP method.
 
-        `channel.call(QueueDeclare("jobs", durable=True))` gives a `QueueDeclareOk`. These come:
-        `QueueDeclare`, `QueueBind`, `QueueUnbind`, `QueuePurge`, `QueueDelete`, `ExchangeDeclare`,
-        `ExchangeBind`, `ExchangeUnbind`, `ExchangeDelete`, `BasicQos`, `BasicRecover`,
-        `ConfirmSelect`, `TxSelect`, `TxCommit` and `TxRollback`, with `nowait` False.
+        For example, `channel.call(QueueDeclare("jobs", durable=True))` returns a `QueueDeclareOk`.
+
+        Args:
+            method: One of `QueueDeclare`, `QueueBind`, `QueueUnbind`, `QueuePurge`, `QueueDelete`,
+                `ExchangeDeclare`, `ExchangeBind`, `ExchangeUnbind`, `ExchangeDelete`, `BasicQos`,
+                `BasicRecover`, `ConfirmSelect`, `TxSelect`, `TxCommit` and `TxRollback`. `nowait`
+                is always false.
+
+        Returns:
+            The method record of the reply.
         """
         ...
 
     def properties(self, values: Mapping[str, Any]) -> PropertyValues:
-        """The transport's own record of properties, made once and published many times.
+        """Build the transport's own properties record, which can be reused for many publishes.
 
-        An unknown name raises `TypeError`.
+        Args:
+            values: The AMQP properties by name.
+
+        Returns:
+            The record to pass to `publish`.
+
+        Raises:
+            TypeError: A name is not an AMQP property.
         """
         ...
 
@@ -292,38 +371,79 @@ class TransportChannel(Protocol):
         mandatory: bool = False,
         timeout: float | None = None,
     ) -> int:
-        """Publish, and return the sequence number in confirm mode (else 0).
+        """Publish a message.
 
-        `properties` comes from this channel's `properties`. `timeout` bounds the wait while the
-        broker takes no messages (None: as the broker is configured); `PublisherBlocked` after that.
+        Args:
+            exchange: The exchange name.
+            routing_key: The routing key.
+            body: The message body.
+            properties: A record returned by this channel's `properties` method.
+            mandatory: Return the message to the listener if it is unroutable.
+            timeout: Maximum time to wait while the broker blocks publishers, in seconds. `None`
+                uses the broker's setting.
+
+        Returns:
+            The publish sequence number in confirm mode, otherwise 0.
+
+        Raises:
+            PublisherBlocked: The timeout expired first.
         """
         ...
 
     def confirmed(self, number: int, timeout: float | None = None) -> bool:
-        """Wait for the confirm of a publish: True for an ack, False for a nack.
+        """Wait for the confirm of one publish.
 
-        `TimeoutError` when it does not come in time. Deliveries that arrive meanwhile are kept for
-        `drain`; a message that comes back is reported to the listener before this returns.
+        Deliveries that arrive in the meantime are kept for `drain`. If the message is returned, the
+        listener is notified before this method returns.
+
+        Args:
+            number: The sequence number returned by `publish`.
+            timeout: Maximum time to wait, in seconds. `None` waits indefinitely.
+
+        Returns:
+            `True` for an ack, `False` for a nack.
+
+        Raises:
+            TimeoutError: The timeout expired first.
         """
         ...
 
     def answer(self, number: int) -> bool | None:
-        """Whether a publish was acked (True) or refused; None while that is not known.
+        """Return the confirm of one publish, without waiting or reading from the connection.
 
-        Reads nothing. What is answered is forgotten.
+        A nack is reported only once.
+
+        Args:
+            number: The sequence number returned by `publish`.
+
+        Returns:
+            `True` for an ack, `False` for a nack, or `None` if the confirm has not arrived.
         """
         ...
 
     def wait_for_answers(self, outstanding: int, timeout: float | None = None) -> None:
-        """Wait until no more than so many publishes have no answer, see `answer`.
+        """Wait for confirms, and keep their results for `answer`.
 
-        `TimeoutError` when the answers do not come in time.
+        Args:
+            outstanding: Return as soon as at most this many publishes are unconfirmed.
+            timeout: Maximum time to wait, in seconds. `None` waits indefinitely.
+
+        Raises:
+            TimeoutError: The timeout expired first.
         """
 
     def wait_for_confirms(self, outstanding: int = 0, timeout: float | None = None) -> list[int]:
-        """Wait until no more than so many publishes have no answer; the numbers that were refused.
+        """Wait for confirms, and report the nacked publishes.
 
-        Those are told once. `TimeoutError` when the answers do not come in time.
+        Args:
+            outstanding: Return as soon as at most this many publishes are unconfirmed.
+            timeout: Maximum time to wait, in seconds. `None` waits indefinitely.
+
+        Returns:
+            The sequence numbers of the nacked publishes. Each is reported only once.
+
+        Raises:
+            TimeoutError: The timeout expired first.
         """
         ...
 
@@ -337,52 +457,116 @@ class TransportChannel(Protocol):
         exclusive: bool = False,
         arguments: Arguments = None,
     ) -> str:
-        """Start a consumer; `drain` calls `callback` with each `Delivery`. Returns the tag."""
+        """Start a consumer.
+
+        Args:
+            queue: The queue name.
+            callback: Called by `drain` with each `Delivery`.
+            tag: The consumer tag. If it is empty, one is generated.
+            no_ack: Acknowledge messages automatically on delivery.
+            exclusive: Require that this is the queue's only consumer.
+            arguments: The consumer arguments.
+
+        Returns:
+            The consumer tag.
+        """
         ...
 
     def cancel(self, tag: str) -> Sequence[Delivery]:
-        """Stop a consumer; an unknown tag is ignored. Its callback is not called any more.
+        """Cancel a consumer, so that its callback is not called again.
 
-        Returns what had come for it and was not given to the callback, in order. That belongs to
-        the caller from now on: unacked, unless the consumer had `no_ack`, and then the broker has
-        forgotten it. What the callback got stays as it is, unacked until it is settled. On a closed
-        channel nothing is raised: there only what came without acks is left.
+        Deliveries that the callback has already received stay unacked until they are settled. This
+        method does not raise on a closed channel.
+
+        Args:
+            tag: The consumer tag. An unknown tag is ignored.
+
+        Returns:
+            The prefetched deliveries that the callback has not received, in order. The caller is
+            now responsible for them. They are unacked, unless the consumer used `no_ack`, in which
+            case the broker has already deleted them. On a closed channel, only `no_ack` deliveries
+            are returned.
         """
         ...
 
     def give_back(self, tags: Sequence[int]) -> None:
-        """Put deliveries that no application has seen back into their queues, in this order.
+        """Requeue deliveries that the application has not seen.
 
-        When it returns, whoever asks the broker for a message finds them. In transaction mode that
-        may take until the transaction ends; what is undone there is given back all the same. Where
-        there is a choice they count as little as possible as delivered. Tags of a lost connection,
-        and all of them on a closed channel, went back by themselves: nothing is done or raised.
+        When this returns, other consumers can receive the messages. In transaction mode, that may
+        be delayed until the transaction ends, but a rollback does not undo it. Where possible, the
+        transport avoids counting these deliveries.
+
+        Tags from a lost connection, and all tags on a closed channel, are ignored, because their
+        messages were already requeued.
+
+        Args:
+            tags: The delivery tags, in the order in which to requeue them.
         """
 
     def get(self, queue: str, no_ack: bool = False) -> Fetched | None:
-        """Fetch the first ready message of a queue, None when there is none."""
+        """Fetch the first ready message of a queue.
+
+        Args:
+            queue: The queue name.
+            no_ack: Acknowledge the message automatically.
+
+        Returns:
+            The delivery and the remaining message count, or `None` if the queue is empty.
+        """
         ...
 
     def ack(self, tag: int, multiple: bool = False) -> None:
-        """Settle a delivery; with `multiple` all up to it, and all there are for tag 0."""
+        """Acknowledge one or more deliveries.
+
+        Args:
+            tag: The delivery tag.
+            multiple: Acknowledge all deliveries up to and including `tag`, or all unacked
+                deliveries if `tag` is 0.
+        """
 
     def nack(self, tag: int, multiple: bool = False, requeue: bool = True) -> None:
-        """Refuse a delivery, or all up to it: requeued, or else dead-lettered or discarded."""
+        """Reject one or more deliveries.
+
+        Args:
+            tag: The delivery tag.
+            multiple: Reject all deliveries up to and including `tag`.
+            requeue: Requeue the messages. If false, they are dead-lettered or discarded.
+        """
 
     def reject(self, tag: int, requeue: bool = True) -> None:
-        """Refuse one delivery: requeued, or else dead-lettered or discarded."""
+        """Reject one delivery.
+
+        Args:
+            tag: The delivery tag.
+            requeue: Requeue the message. If false, it is dead-lettered or discarded.
+        """
 
     def close(self) -> None:
-        """Close it; its unacked deliveries go back. Closing twice does nothing."""
+        """Close the channel and requeue its unacked deliveries. Does nothing if already closed."""
 
 
 def name_of(method: spec.MethodRecord) -> str:
-    """What the specification calls a method, such as "queue.declare"."""
+    """Return the AMQP name of a method.
+
+    Args:
+        method: A method record, such as a `QueueDeclare`.
+
+    Returns:
+        The name in the specification, such as `"queue.declare"`.
+    """
     return spec.method_name(*spec.LAYOUTS[type(method)][:2])
 
 
 def answer_to(method: spec.MethodRecord, done: Any = None) -> spec.MethodRecord:
-    """The record that answers a method, of what doing it gave: nothing, a field, or all of them."""
+    """Build the reply record for a method.
+
+    Args:
+        method: The request, such as a `QueuePurge`.
+        done: The reply's fields: `None` for no fields, a single value, or a tuple of values.
+
+    Returns:
+        The matching `...Ok` record.
+    """
     record: Callable[..., spec.MethodRecord] = getattr(spec, f"{type(method).__name__}Ok")
     if done is None:
         return record()
@@ -394,50 +578,82 @@ class Connection(Protocol):
 
     @property
     def closed(self) -> bool:
-        """Whether it was closed, from either side."""
+        """Whether the connection was closed by either side."""
         ...
 
     def channel(self, listener: Listener) -> TransportChannel:
-        """Open a channel."""
+        """Open a channel.
+
+        Args:
+            listener: The callbacks for the channel's unsolicited events.
+
+        Returns:
+            The new channel.
+        """
         ...
 
     def drain(self, timeout: float | None = None) -> None:
-        """Wait for one event and deal with it: call the callback of its consumer or listener.
+        """Wait for one event, and pass it to its consumer's or listener's callback.
 
-        `timeout` None waits for ever, 0 only looks; `TimeoutError` when nothing came. What closed
-        the channel or the connection from the other side is raised.
+        If the broker has closed a channel or the connection, this raises the corresponding error.
+
+        Args:
+            timeout: Maximum time to wait, in seconds. `None` waits indefinitely, and 0 does not
+                block.
+
+        Raises:
+            TimeoutError: The timeout expired first.
         """
 
     def heartbeat_check(self) -> None:
-        """Send a heartbeat if one is due and raise `ConnectionLost` if the peer's are missing."""
+        """Send a heartbeat if one is due, and check the peer's heartbeats.
+
+        Raises:
+            ConnectionLost: The peer's heartbeats are missing.
+        """
 
     def close(self) -> None:
-        """Close it and its channels. Closing twice does nothing."""
+        """Close the connection and its channels. Does nothing if already closed."""
 
 
 class Transport(Protocol):
-    """One kind of connection: what a module named in the registry offers as `transport`."""
+    """A factory for connections. A registered module exposes one as its `transport` attribute."""
 
     @property
     def capabilities(self) -> Capabilities:
-        """What it can do."""
+        """The features that the transport supports."""
         ...
 
     @property
     def default_port(self) -> int | None:
-        """The port when the URL has none; None for a transport without ports."""
+        """The port to use if the URL has none, or `None` for a transport without ports."""
         ...
 
     def connect(self, address: Address) -> Connection:
-        """Connect, or raise why not."""
+        """Open a connection, or raise an exception that explains the failure.
+
+        Args:
+            address: The parsed URL and the transport options.
+
+        Returns:
+            The open connection.
+        """
         ...
 
 
 class EmbeddedBroker(Protocol):
-    """A broker in this process, as an application holds it: `minibroker.Broker` is one."""
+    """An in-process broker that the client can connect to, such as `minibroker.Broker`."""
 
     def connect(self, vhost: str = "/", user: str = "guest") -> Any:
-        """Open a connection within the process."""
+        """Open an in-process connection.
+
+        Args:
+            vhost: The virtual host.
+            user: The user name.
+
+        Returns:
+            The broker's connection object.
+        """
         ...
 
 
@@ -446,7 +662,9 @@ _KOMBUS = {
     "Message": "message",
     "to_rabbitmq_queue_arguments": "queue_arguments",
 }
-"""What Kombu has here, and where it is: above this module, and so imported when it is asked for."""
+"""Names that Kombu exports from this module, and the modules that define them. They are imported
+lazily, because they belong to a higher layer.
+"""
 
 
 def __getattr__(name: str) -> Any:

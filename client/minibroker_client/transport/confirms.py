@@ -1,4 +1,4 @@
-"""Which publishes of a channel were confirmed."""
+"""Tracking of publisher confirms for one channel."""
 
 from __future__ import annotations
 
@@ -6,40 +6,42 @@ from collections.abc import Callable
 from typing import TypeAlias
 
 Waiter: TypeAlias = Callable[[bool], None]
-"""Called once: with True when what it waits for is there, with False when that will not come."""
+"""A one-shot callback. It receives `True` if the awaited confirms arrived, `False` if they never
+will.
+"""
 
 
 class Confirms:
-    """The publishes in confirm mode that have no answer yet, and the refused ones."""
+    """The unconfirmed and the nacked publishes of a channel in confirm mode."""
 
     __slots__ = ("_few", "_nacked", "_waiting", "last", "outstanding")
 
     def __init__(self) -> None:
         self.outstanding: dict[int, None] = {}
-        """The numbers without an answer, in ascending order."""
+        """The unconfirmed sequence numbers, in ascending order."""
         self._nacked: set[int] = set()
         self._waiting: dict[int, Waiter] = {}
         self._few: list[tuple[int, Waiter]] = []
         self.last = 0
-        """The number of the last publish."""
+        """The sequence number of the latest publish."""
 
     def __len__(self) -> int:
-        """How many wait for their answer."""
+        """Return the number of unconfirmed publishes."""
         return len(self.outstanding)
 
     def published(self, number: int) -> None:
-        """A message was published with this sequence number: they go up."""
+        """Record a publish. Sequence numbers must increase."""
         self.outstanding[number] = None
         self.last = number
 
     def answered(self, number: int, multiple: bool, ok: bool) -> None:
-        """The broker answered for it; with `multiple`, for all up to it. `ok` False: refused.
+        """Record the broker's ack (`ok`) or nack for a publish, and notify the waiters.
 
-        Number 0 with `multiple` means all.
+        With `multiple`, it covers all publishes up to `number`, or every publish if `number` is 0.
         """
         outstanding = self.outstanding
         numbers = self._meant(number, multiple)
-        if not ok:  # first: another thread takes the answer as soon as it is not outstanding
+        if not ok:  # first, as another thread may take the result once it is not outstanding
             self._nacked.update(numbers)
         for each in numbers:
             del outstanding[each]
@@ -67,21 +69,24 @@ class Confirms:
         return numbers
 
     def when_answered(self, number: int, callback: Waiter) -> None:
-        """Call back once, when a publish is answered; at once if it is. One callback for each."""
+        """Call `callback` once when a publish is confirmed, or now if it already is.
+
+        Each publish can have only one callback.
+        """
         if number in self.outstanding:
             self._waiting[number] = callback
         else:
             callback(True)
 
     def when_few(self, most: int, callback: Waiter) -> None:
-        """Call back once, when no more than so many have no answer; at once if it is so."""
+        """Call `callback` once when at most `limit` publishes are unconfirmed, possibly now."""
         if len(self.outstanding) > most:
             self._few.append((most, callback))
         else:
             callback(True)
 
     def abandon(self) -> None:
-        """There will be no answers any more: whoever waits is called back."""
+        """Notify all waiters that no more confirms will arrive."""
         callbacks = [*self._waiting.values(), *(callback for _, callback in self._few)]
         self._waiting.clear()
         self._few.clear()
@@ -89,26 +94,26 @@ class Confirms:
             callback(False)
 
     def forget(self, callback: Waiter) -> None:
-        """Somebody waits no longer."""
+        """Unregister a callback."""
         self._waiting = {key: each for key, each in self._waiting.items() if each is not callback}
         self._few = [(most, each) for most, each in self._few if each is not callback]
 
     @property
     def awaited(self) -> bool:
-        """Whether anybody is to be called back."""
+        """Whether any callback is registered."""
         return bool(self._waiting or self._few)
 
     def waits(self, number: int) -> bool:
-        """Whether its answer is still to come."""
+        """Return whether a publish is still unconfirmed."""
         return number in self.outstanding
 
     def take(self, number: int) -> bool:
-        """The answer: True for an ack. It is forgotten."""
+        """Return `True` if a confirmed publish was acked. A nack is returned only once."""
         refused = number in self._nacked
         self._nacked.discard(number)
         return not refused
 
     def take_refused(self) -> list[int]:
-        """All that were refused, in ascending order. They are forgotten."""
+        """Return and clear the nacked sequence numbers, in ascending order."""
         refused, self._nacked = sorted(self._nacked), set()
         return refused

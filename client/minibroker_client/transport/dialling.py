@@ -1,4 +1,4 @@
-"""From an address to a connected socket, with TLS if it is wanted."""
+"""Opening a socket to an address, with optional TLS."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ TLS_OPTIONS = frozenset({
 
 
 def shown(address: Address) -> str:
-    """The URL of an address, without its password."""
+    """Return the URL of an address with its password masked."""
     return write_url(
         address.transport, address.hostname or "localhost", address.port, address.virtual_host,
         address.userid, MASK if address.password else "",
@@ -29,10 +29,12 @@ def shown(address: Address) -> str:
 
 
 def dial(address: Address, default_port: int, tls: bool) -> socket.socket:
-    """Connect. A host name that begins with a slash is the path of a Unix socket.
+    """Open a socket to an address. A host name that starts with a slash is a Unix socket path.
 
-    `OSError` of the kind that the system gave, with the URL in its text; `ssl.SSLError` is one.
-    `ValueError` for an unknown TLS option.
+    Raises:
+        OSError: Connecting failed. The error keeps its type, such as `ssl.SSLError`, and its
+            message includes the URL.
+        ValueError: A TLS option is unknown.
     """
     context = tls_context(address.ssl) if tls or address.ssl else None
     where = shown(address)
@@ -67,7 +69,7 @@ def _connected(address: Address, default_port: int) -> socket.socket:
 
 
 def explained(error: OSError, text: str) -> OSError:
-    """The same error with more in its text."""
+    """Return a copy of `error` whose message is prefixed with `text`."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return ssl.SSLCertVerificationError(error.errno, f"{text}: {error.verify_message}")
     if isinstance(error, ssl.SSLError):
@@ -80,12 +82,15 @@ def explained(error: OSError, text: str) -> OSError:
 
 
 def tls_context(options: bool | Mapping[str, Any]) -> ssl.SSLContext:
-    """The context for the client's side.
+    """Create a client-side TLS context.
 
-    The options are `ca_certs` (a file; without one those of the system), `certfile`, `keyfile` and
-    `password` of a client certificate, `cert_reqs` (`ssl.CERT_NONE` takes any server),
-    `check_hostname`, `server_hostname`, or a `context` that is used as it is. `ValueError` names
-    an unknown one; `OSError` comes from files that cannot be read.
+    The options are `ca_certs` (a CA file; by default the system's CAs), `certfile`, `keyfile` and
+    `password` (a client certificate), `cert_reqs` (`ssl.CERT_NONE` accepts any server),
+    `check_hostname`, `server_hostname`, and `context` (used unchanged).
+
+    Raises:
+        ValueError: An option is unknown.
+        OSError: A certificate or key file cannot be read.
     """
     given = dict(options) if not isinstance(options, bool) else {}
     unknown = sorted(set(given) - TLS_OPTIONS)
@@ -111,7 +116,7 @@ def tls_context(options: bool | Mapping[str, Any]) -> ssl.SSLContext:
 
 
 def tls_files(options: Mapping[str, Any]) -> dict[str, str]:
-    """The files that TLS options name, by option. `OSError` names one that cannot be read."""
+    """Return the file paths in the TLS options. Raises `OSError` if a file is unreadable."""
     return {
         name: readable(options[name], f"TLS option {name}:")
         for name in ("ca_certs", "certfile", "keyfile")
@@ -128,7 +133,7 @@ def _with_authorities(file: str | None) -> ssl.SSLContext:
 
 
 def server_name(address: Address) -> str:
-    """The name that the server's certificate has to have."""
+    """Return the host name to verify the server's certificate against."""
     options = address.ssl if not isinstance(address.ssl, bool) else {}
     name: str = options.get("server_hostname") or address.hostname or "localhost"
     return "localhost" if name.startswith("/") else name

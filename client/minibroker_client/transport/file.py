@@ -1,7 +1,7 @@
-"""`file:///directory`: a broker in this process, on its log in that directory.
+"""The `file:///directory` transport: an in-process broker that persists to a data directory.
 
-Connections of one process to one directory share its broker, which is opened by the first and
-closed by the last of them. Another process is refused meanwhile.
+All connections from one process to the same directory share one broker. The first connection opens
+it and the last one closes it. Other processes cannot open the directory in the meantime.
 """
 
 from __future__ import annotations
@@ -21,20 +21,23 @@ from .memory import LocalTransport
 from .shared_brokers import NamedBrokers, Release
 
 FOR_OUTBOXES = replace(get_profile(), consumer_timeout=100 * 365 * 24 * 3_600_000)
-"""An outbox leaves a message unacked for as long as its broker is away."""
+"""A profile without a practical consumer timeout. An outbox keeps a message unacked for as long as
+its target broker is unreachable.
+"""
 directories: NamedBrokers[Broker] = NamedBrokers()
-"""The brokers that are open, by their directories."""
+"""The open brokers, by data directory."""
 
 
 def _acquire(address: Address) -> tuple[Broker, Release]:
-    """The broker of the address' directory, which is made if it is not there.
+    """Return the broker for the address's data directory, and a function that releases it.
 
-    The transport options `fsync` ("always", "interval:100ms" or "never") and `compress`
-    ("lz4") count for the connection that opens it.
+    The directory is created if it is missing. The transport options `fsync` ("always",
+    "interval:100ms" or "never") and `compress` ("lz4") apply only for the connection that opens it.
 
-    `OperationalError` when the directory cannot be opened: it is open in another process (which
-    is named), damaged, of a newer version, or not to be read or written. `ValueError` for an
-    invalid option.
+    Raises:
+        OperationalError: The directory is open in another process (which the message names), is
+            corrupt, was written by a newer version, or cannot be read or written.
+        ValueError: An option is invalid.
     """
     if not address.hostname:
         raise ValueError("file:// needs a directory, as in file:///var/lib/app/queue or file:queue")
@@ -57,7 +60,7 @@ def _acquire(address: Address) -> tuple[Broker, Release]:
 
 
 def _way_in(directory: str, error: LogLocked) -> str:
-    """What to do instead of opening a directory that is open already."""
+    """Return advice on how to reach a broker whose data directory is already open."""
     if error.process == os.getpid():
         return "connect to that broker, by Connection(broker)"
     return (
@@ -67,10 +70,10 @@ def _way_in(directory: str, error: LogLocked) -> str:
 
 
 def _lose_inherited() -> None:
-    """In a forked child: its parent's connections are lost, and connect anew when they are used.
+    """In a forked child, mark the parent's connections as lost, so that they reconnect on use.
 
-    That works when the parent has closed the directory, as a program does that makes itself a
-    daemon; and when it has not, the error says so.
+    Reconnecting succeeds if the parent has closed the directory, as when a program daemonizes.
+    Otherwise the error explains that the directory is in use.
     """
     for broker in directories.inherited.values():
         for vhost in broker.vhosts.values():
@@ -78,7 +81,7 @@ def _lose_inherited() -> None:
                 connection.closed = True
 
 
-if hasattr(os, "register_at_fork"):  # not where there is no fork
+if hasattr(os, "register_at_fork"):  # not on platforms without fork
     os.register_at_fork(after_in_child=_lose_inherited)
 
 transport = LocalTransport(_acquire)

@@ -1,6 +1,6 @@
-"""A transport as Kombu's users know it: `connection.transport`, `get_transport_cls`.
+"""The Kombu-compatible transport object behind `connection.transport` and `get_transport_cls`.
 
-It says what a kind of connection is and can do, and passes calls on to the connection.
+It describes a transport's capabilities and forwards calls to the connection.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ MANAGEMENT_PORT = 15672
 
 
 class Implements(dict[str, Any]):
-    """What a transport can do, by name: also as attributes."""
+    """A dict of a transport's features, whose keys can also be accessed as attributes."""
 
     def __getattr__(self, name: str) -> Any:
         try:
@@ -40,48 +40,48 @@ class Implements(dict[str, Any]):
         self[name] = value
 
     def extend(self, **more: Any) -> Self:
-        """A copy with more in it."""
+        """Return a copy with additional or replaced entries."""
         return type(self)(self, **more)
 
 
 class KombuTransport:
-    """One kind of connection; `class_of` makes a class for each."""
+    """The base of the Kombu-style transport classes. `transport_class` creates one per scheme."""
 
     connection_errors: ClassVar[tuple[type[Exception], ...]] = (ConnectionException, OSError)
-    """What means that the connection is closed or lost."""
+    """The exceptions that indicate a closed or lost connection."""
     channel_errors: ClassVar[tuple[type[Exception], ...]] = (ChannelException, LeaseLost)
-    """What means that the channel is closed, or was since a message came."""
+    """The exceptions that indicate a closed channel, or one closed since a delivery arrived."""
     recoverable_connection_errors: ClassVar[tuple[type[Exception], ...]] = (
         RecoverableConnectionError,
         OSError,
     )
-    """Those after which a new connection may do better."""
+    """The connection errors that reconnecting may resolve."""
     recoverable_channel_errors: ClassVar[tuple[type[Exception], ...]] = (
         RecoverableChannelError,
         MessageNacked,
     )
-    """Those after which trying again may do better."""
+    """The channel errors that a retry may resolve."""
 
     driver_type: ClassVar[str] = "N/A"
-    """The system that it speaks to, such as "amqp" or "redis"."""
+    """The type of broker or backend, such as "amqp" or "redis"."""
     driver_name: ClassVar[str] = "minibroker_client"
     default_port: ClassVar[int | None] = None
     can_parse_url: ClassVar[bool] = False
     implements: ClassVar[Implements] = Implements()
     polling_interval: float | None = None
-    """Nothing reads it: a connection waits until something comes."""
+    """Unused, and present for Kombu compatibility. A connection blocks until an event arrives."""
 
     def __init__(self, client: Any, **_: Any) -> None:
-        """Of a connection."""
+        """Create the transport object for the connection `client`."""
         self.client = client
 
     def driver_version(self) -> str:
-        """The version of this client."""
+        """Return the version of this client library."""
         return __version__
 
     @property
     def default_connection_params(self) -> dict[str, Any]:
-        """What counts where the URL says nothing."""
+        """The defaults for parameters that the URL omits."""
         said: dict[str, Any] = {"hostname": "localhost", "port": self.client.port}
         if self.driver_type == "amqp":
             said |= {"userid": "guest", "password": "guest", "login_method": "PLAIN"}
@@ -89,66 +89,66 @@ class KombuTransport:
 
     @property
     def supports_heartbeats(self) -> bool:
-        """Whether the other side hears that this one is there."""
+        """Whether the transport supports heartbeats."""
         return bool(self.implements.heartbeats)
 
     @property
     def supports_ev(self) -> bool:
-        """Whether Kombu's event loop can drain it: no, `minibroker_client.aio` is for that."""
+        """Whether Kombu's event loop is supported. Always false: use `minibroker_client.aio`."""
         return bool(self.implements.asynchronous)
 
-    # -- calls of the connection
+    # -- Calls forwarded to the connection
 
     def establish_connection(self) -> Any:
-        """Connect."""
+        """Connect, and return the connection."""
         return self.client.connect()
 
     def verify_connection(self, connection: Any) -> bool:
-        """Whether it is connected."""
+        """Return whether `connection` is connected."""
         return bool(connection.connected)
 
     def close_connection(self, connection: Any) -> None:
-        """Close it."""
+        """Close `connection`."""
         connection.close()
 
     def create_channel(self, connection: Any) -> Any:
-        """A new channel."""
+        """Open and return a new channel on `connection`."""
         return connection.channel()
 
     def drain_events(self, connection: Any, **named: Any) -> None:
-        """Wait for one event, and deal with it."""
+        """Wait for one event on `connection` and dispatch it."""
         connection.drain_events(**named)
 
     def heartbeat_check(self, connection: Any, rate: int = 2) -> None:
-        """Find out whether the connection was lost."""
+        """Raise an error if `connection` was lost."""
         connection.heartbeat_check(rate=rate)
 
     def get_heartbeat_interval(self, connection: Any) -> float:
-        """Seconds, as agreed upon with the other side; 0 for none."""
+        """Return the negotiated heartbeat interval in seconds, or 0 if heartbeats are disabled."""
         interval: float = connection.get_heartbeat_interval()
         return interval
 
     def qos_semantics_matches_spec(self, connection: Any) -> bool:
-        """Whether a prefetch count without `global` is for all consumers of the channel."""
+        """Return whether a prefetch count without `global` is shared by a channel's consumers."""
         return bool(connection.qos_semantics_matches_spec)
 
     def register_with_event_loop(self, connection: Any, loop: Any) -> NoReturn:
-        """Raises `NotImplementedError`: `minibroker_client.aio` is for event loops."""
+        """Raise `NotImplementedError`. Use `minibroker_client.aio` with an event loop."""
         raise NotImplementedError(
             "there is no event loop of Kombu's here: use minibroker_client.aio with asyncio, or "
             "drain_events in a thread"
         )
 
-    # -- management
+    # -- Management
 
     def get_manager(
         self, hostname: str | None = None, port: int | None = None, userid: str | None = None,
         password: str | None = None,
     ) -> Any:  # fmt: skip
-        """A client of RabbitMQ's management API, by the package pyrabbit.
+        """Create a pyrabbit client for RabbitMQ's management API.
 
-        What is not given is taken from the transport options `manager_hostname`, `manager_port`,
-        `manager_userid` and `manager_password`, or from the connection.
+        Omitted arguments default to the transport options `manager_hostname`, `manager_port`,
+        `manager_userid` and `manager_password`, and then to the connection's settings.
         """
         if self.driver_type != "amqp":
             raise NotImplementedError(f"{self.driver_type}:// has no management API")
@@ -168,7 +168,7 @@ class KombuTransport:
 
     @property
     def manager(self) -> Any:
-        """`get_manager()`."""
+        """A management API client with default settings; see `get_manager`."""
         return self.get_manager()
 
 
@@ -176,7 +176,7 @@ class KombuTransport:
 def class_of(
     scheme: str, capabilities: Capabilities, default_port: int | None
 ) -> type[KombuTransport]:
-    """The class for a URL scheme, and what its transport says of itself."""
+    """Return the cached `KombuTransport` subclass for a URL scheme and its capabilities."""
     return type(
         "Transport",
         (KombuTransport,),

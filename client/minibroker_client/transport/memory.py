@@ -1,10 +1,11 @@
-"""`memory://`: a broker in this process. With `file`, which builds on it, the only module of the
-client that knows `minibroker`.
+"""The `memory://` transport, which connects to an in-process broker.
 
-`memory://name` shares one broker per name within the process; it is made by the first connection
-and gone when the last one is closed. A connection that was given a `Broker` uses that one and
-leaves it open. Errors of the broker become errors of the client in one place,
-`MemoryConnection.failed`, which closes the channel or the connection as RabbitMQ would.
+This module and `file`, which builds on it, are the client's link to `minibroker.Broker`.
+
+`memory://name` shares one broker per name within the process. The first connection creates it, and
+it is discarded when the last connection closes. A connection that was given a `Broker` uses that
+broker and leaves it open. `MemoryConnection.handle_error` converts all broker errors to client
+exceptions, and closes the channel or connection as RabbitMQ would.
 """
 
 from __future__ import annotations
@@ -57,13 +58,13 @@ T = TypeVar("T")
 
 
 brokers: NamedBrokers[Broker] = NamedBrokers()
-"""Those of `memory://name`."""
+"""The brokers for `memory://name` URLs, by name."""
 
 
 class MemoryConnection:
-    """A `Connection` to a broker in this process.
+    """A transport `Connection` to an in-process broker.
 
-    One thread at a time drains it; any number may publish, and wait for their confirms.
+    Only one thread at a time may drain it. Any number of threads may publish and wait for confirms.
     """
 
     def __init__(
@@ -73,8 +74,10 @@ class MemoryConnection:
         release: Release | None,
         write_out: Callable[[], None] | None = None,
     ) -> None:
-        """`release` is called when this is closed: it gives the broker back. `write_out` gives the
-        operating system what has happened, where the broker has a log.
+        """Wrap a broker connection.
+
+        `release` is called on close to release a shared broker. For a broker with a data directory,
+        `write_out` passes its pending writes to the operating system.
         """
         self.inner = inner
         self._release = release
@@ -85,15 +88,15 @@ class MemoryConnection:
         self._popleft = inner.outbox.popleft
         self.reader = OutboxReader(inner, self._dispatch, partial(self.failed, method=""))
         self.confirming = False
-        """Whether a channel was put in confirm mode."""
+        """Whether any channel has been put in confirm mode."""
 
     @property
     def closed(self) -> bool:
-        """Whether it was closed, from here, by an error or with its broker."""
+        """Whether the connection was closed, by the client, by an error or with its broker."""
         return self.inner.closed
 
     def channel(self, listener: Listener) -> MemoryChannel:
-        """channel.open."""
+        """Open a channel."""
         try:
             inner = self.inner.channel()
         except MiniBrokerError as error:
@@ -106,47 +109,49 @@ class MemoryConnection:
         return channel
 
     def lost(self, inner: Channel) -> bool:
-        """Whether a channel was open when the connection ended."""
+        """Return whether a channel was still open when the connection ended."""
         return self.inner.closed and inner in self._channels
 
     def forget(self, inner: Channel) -> None:
-        """A channel is closed."""
+        """Stop tracking a closed channel."""
         self._channels.pop(inner, None)
 
     def _ended(self, inner: Channel) -> None:
-        """An error has closed a channel."""
+        """Stop tracking a channel that an error has closed, and notify its listener."""
         channel = self._channels.pop(inner, None)
         if channel is not None:
             channel.listener.ended()
 
     def drain(self, timeout: float | None = None) -> None:
-        """Deal with the next delivery or event; see `Connection`."""
+        """Wait for the next delivery or event and dispatch it; see `Connection.drain`."""
         item: Entry | Event | None
         if self.confirming:
             item = self.reader.take(timeout)
         else:
             try:
                 item = self._popleft()
-            except IndexError:  # asked first, because waiting takes a lock
+            except IndexError:  # the fast path above avoids the lock that waiting needs
                 item = self.reader.take(timeout)
         if isinstance(item, Entry):
             item.consumer.callback(item)  # type: ignore[union-attr, misc]  # consume() gave one
         elif item is not None:
             self._dispatch(item)
 
-    # -- for an event loop
+    # -- Event loop support
 
     def watch(self, wake: Callable[[], None]) -> None:
-        """Call `wake` whenever something may have come: by any thread, under the broker's lock.
+        """Register `wake` to be called when an event may have arrived.
 
-        After that it is `dispatch_one` that deals with what came, and `drain` is not to be used.
+        Any thread may call it, under the broker's lock. From then on, use `dispatch_one` instead of
+        `drain`.
         """
         self.inner.watch(wake)
 
     def when_unblocked(self, callback: Callable[[], None]) -> str | None:
-        """Call back once when the broker takes messages again, under its lock; why it does not.
+        """Register a callback for the end of flow control, and return the reason for blocking.
 
-        None, and no call, when it does, or waiting for that is no use: `publish` says why.
+        The callback runs once, under the broker's lock. If the broker is not blocked, or waiting
+        cannot help (`publish` then raises the reason), this returns `None` and registers nothing.
         """
         model = self.inner.vhost.broker
         try:
@@ -159,19 +164,19 @@ class MemoryConnection:
             raise self.failed(error, "basic.publish") from error
 
     def relieve(self, room: int) -> None:
-        """What came was dealt with: take so many bytes of deliveries more."""
+        """Allow `room` more bytes of deliveries, after earlier deliveries were dispatched."""
         with self.inner.vhost.guard:
             self.inner.relieve(room)
 
     @property
     def blocked(self) -> str | None:
-        """Why the broker takes no messages at present."""
+        """The reason why the broker is blocking publishers, or `None` if it is not."""
         model = self.inner.vhost.broker
         with model.guard:
             return model.gate.detail if model.gate.on else None
 
     def dispatch_one(self) -> bool:
-        """Deal with one delivery or event; False when there is none."""
+        """Dispatch one delivery or event. Returns `False` if none is queued."""
         if not self.inner.outbox:
             return False
         self.drain()
@@ -188,11 +193,11 @@ class MemoryConnection:
             self._ended(event.channel)
             raise translated(event.error, "") from event.error
         elif (channel := self._channels.get(event.channel)) is None:
-            return  # it was closed since
+            return  # the channel has been closed since
         elif isinstance(event, Confirmed):
             channel.answered(event)
         elif isinstance(event, Cancelled):
-            if event.consumer_tag not in channel.inner.consumers:  # else another has the tag by now
+            if event.consumer_tag not in channel.inner.consumers:  # else the tag was reused
                 channel.listener.cancelled(event.consumer_tag)
         else:
             channel.listener.returned(Returned(event.message, event.reply_code, event.reply_text))
@@ -200,7 +205,7 @@ class MemoryConnection:
     def failed(
         self, error: MiniBrokerError, method: str, channel: Channel | None = None
     ) -> Exception:
-        """The client's exception for an error of the broker, with the closing that it asks for."""
+        """Convert a broker error to a client exception, closing the channel or connection."""
         if isinstance(error, PublisherBlocked):
             return translated(error, method)
         elsewhere = isinstance(error, BrokerElsewhere)
@@ -208,7 +213,7 @@ class MemoryConnection:
             what = "connection" if self.inner.closed else "channel"
             why = str(error) if elsewhere else f"the {what} is closed"
             return exceptions.RecoverableConnectionError(why, method)
-        if elsewhere:  # it stays so, for every call
+        if elsewhere:  # permanent: every later call fails in the same way
             return translated(error, method)
         if channel is not None and isinstance(error, ChannelException):
             channel.close()
@@ -218,10 +223,10 @@ class MemoryConnection:
         return translated(error, method)
 
     def heartbeat_check(self) -> None:
-        """Nothing to check: there is no wire between them."""
+        """Do nothing: an in-process connection has no heartbeats."""
 
     def close(self) -> None:
-        """connection.close."""
+        """Close the connection and release its broker."""
         self.inner.close()
         release, self._release = self._release, None
         if release is not None:
@@ -232,7 +237,7 @@ class MemoryConnection:
 
 
 class MemoryChannel(ReleasedMethods):
-    """A `TransportChannel` on a channel of a broker in this process."""
+    """A `TransportChannel` that wraps a channel of an in-process broker."""
 
     def __init__(self, connection: MemoryConnection, inner: Channel, listener: Listener) -> None:
         self.connection = connection
@@ -242,10 +247,10 @@ class MemoryChannel(ReleasedMethods):
         self._ack = inner.ack
         self.confirms = Confirms()
         self.base = 0
-        """Delivery tags up to here are of a connection that was lost."""
+        """The highest delivery tag that belongs to a lost connection."""
 
     def call(self, method: MethodRecord) -> Any:
-        """See `TransportChannel`: the model's own answer."""
+        """Execute an AMQP method on the model and return its reply; see `TransportChannel.call`."""
         if isinstance(method, ConfirmSelect):
             self.connection.confirming = True
         return self.attempt(name_of(method), methods.call, self.inner, method)
@@ -253,7 +258,10 @@ class MemoryChannel(ReleasedMethods):
     def attempt(
         self, method: str, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        """Do what is not done per message; `method` is its name in AMQP, for errors."""
+        """Call a model function and convert its errors. Not for the per-message fast path.
+
+        `method` is the AMQP method named in errors.
+        """
         try:
             return function(*args, **kwargs)
         except MiniBrokerError as error:
@@ -261,36 +269,38 @@ class MemoryChannel(ReleasedMethods):
 
     @property
     def channel_id(self) -> int:
-        """Its number on its connection, from 1."""
+        """The channel number, starting at 1."""
         return self.inner.number
 
     @property
     def closed(self) -> bool:
-        """Whether it was closed, from here or by an error."""
+        """Whether the channel was closed, by the client or by an error."""
         return self.inner.closed
 
     @property
     def lost(self) -> bool:
-        """Whether it was open when its connection ended."""
+        """Whether the channel was still open when its connection ended."""
         return self.connection.lost(self.inner)
 
     @property
     def unconfirmed(self) -> int:
-        """How many publishes have no answer yet, as far as was looked."""
+        """The number of publishes whose confirm has not been read yet."""
         return len(self.confirms)
 
     @property
     def highest_tag(self) -> int:
-        """The highest delivery tag that it has handed out."""
+        """The highest delivery tag issued so far."""
         return self.inner.last_tag
 
     def go_on_from(self, lost: TransportChannel) -> None:
-        """See `TransportChannel`: the broker's own channel counts on from there."""
+        """Make the broker's channel continue from the lost channel's highest delivery tag."""
         self.base = self.inner.last_tag = lost.highest_tag
 
     def properties(self, values: Mapping[str, Any]) -> Properties:
-        """The broker's own record. `TypeError` or `ValueError` names what AMQP cannot carry, but
-        for a broker in memory: that warns of it at each publish.
+        """Build the broker's properties record.
+
+        Raises `TypeError` or `ValueError` for a value that AMQP cannot encode. An in-memory broker
+        accepts such a value instead, and warns on each publish.
         """
         try:
             return local_record(values)
@@ -308,17 +318,17 @@ class MemoryChannel(ReleasedMethods):
         mandatory: bool = False,
         timeout: float | None = None,
     ) -> int:
-        """basic.publish."""
+        """Publish a message, and return its sequence number in confirm mode, otherwise 0."""
         inner = self.inner
         try:
             if not inner.confirms:
                 return self._publish(exchange, routing_key, body, properties, mandatory, timeout)
             if not inner.acquire(False):
                 inner.vhost.broker.wait_for_guard(inner.guard)
-            try:  # see `answered`
+            try:  # see `on_confirm`
                 number = self._publish(exchange, routing_key, body, properties, mandatory, timeout)
                 self.confirms.published(number)
-                if not mandatory:  # else its return has to be heard first
+                if not mandatory:  # otherwise a return must be dispatched before the confirm
                     self._take_answer(number)
             finally:
                 inner.release()
@@ -327,49 +337,49 @@ class MemoryChannel(ReleasedMethods):
         return number
 
     def _take_answer(self, number: int) -> None:
-        """Under the lock: take the confirm of the last publish, if that was given at once."""
+        """Take the last publish's confirm if the broker sent it immediately. Needs the lock."""
         outbox = self.inner.connection.outbox
         try:
             last = outbox[-1] if outbox else None
             if type(last) is not Confirmed or last.tag != number or last.channel is not self.inner:
                 return
             outbox.pop()
-        except IndexError:  # a thread that drains has taken it
+        except IndexError:  # a draining thread has taken it
             return
         self.confirms.answered(number, False, last.ok)
 
     def answered(self, event: Confirmed) -> None:
-        """A confirm was read, by any thread."""
+        """Record a confirm. Any thread may call this."""
         if event.multiple or event.tag > self.confirms.last:
-            with self.inner.guard:  # which a publisher keeps until it has noted its number
+            with self.inner.guard:  # a publisher holds it until it has recorded its number
                 self.confirms.answered(event.tag, event.multiple, event.ok)
         else:
             self.confirms.answered(event.tag, False, event.ok)
 
     def confirmed(self, number: int, timeout: float | None = None) -> bool:
-        """Wait for the confirm of a publish; see `TransportChannel`."""
+        """Wait for the confirm of a publish, and return `True` for an ack."""
         confirms = self.confirms
         if confirms.waits(number):
             self._wait_for(lambda: not confirms.waits(number), timeout)
         return confirms.take(number)
 
     def _wait_for(self, answered: Callable[[], bool], timeout: float | None) -> None:
-        """Wait for answers, which do not come any more when the channel is closed."""
+        """Wait until `answered()` is true. Raises if the channel closes first."""
         if not self.connection.reader.wait_for(answered, self.inner, timeout):
             self.attempt("basic.publish", self.inner.ensure_open)
 
     def answer(self, number: int) -> bool | None:
-        """Whether a publish was acked; see `TransportChannel`."""
+        """Return `True` for an acked publish, `False` for a nacked one, or `None` if unknown."""
         return None if self.confirms.waits(number) else self.confirms.take(number)
 
     def wait_for_answers(self, outstanding: int, timeout: float | None = None) -> None:
-        """Wait until no more publishes than that are unconfirmed; see `TransportChannel`."""
+        """Wait until at most `outstanding` publishes are unconfirmed."""
         confirms = self.confirms
         if len(confirms) > outstanding:
             self._wait_for(lambda: len(confirms) <= outstanding, timeout)
 
     def wait_for_confirms(self, outstanding: int = 0, timeout: float | None = None) -> list[int]:
-        """As `wait_for_answers`; the numbers that were refused."""
+        """Wait until at most `outstanding` publishes are unconfirmed; return the nacked numbers."""
         self.wait_for_answers(outstanding, timeout)
         return self.confirms.take_refused()
 
@@ -383,7 +393,7 @@ class MemoryChannel(ReleasedMethods):
         exclusive: bool = False,
         arguments: Arguments = None,
     ) -> str:
-        """basic.consume."""
+        """Start a consumer and return its tag."""
         return self.attempt(
             "basic.consume",
             self.inner.consume,
@@ -396,24 +406,24 @@ class MemoryChannel(ReleasedMethods):
         )
 
     def cancel(self, tag: str) -> list[Entry]:
-        """basic.cancel."""
+        """Cancel a consumer, and return the deliveries that its callback has not received."""
         return self.attempt("basic.cancel", self._cancel, tag)
 
     def _cancel(self, tag: str) -> list[Entry]:
         inner = self.inner
-        with inner.guard:  # nothing comes between the two
+        with inner.guard:  # no delivery may arrive between the two steps
             if not inner.closed:
                 inner.cancel(tag)
             return inner.connection.take_back(inner, tag)
 
     def give_back(self, tags: Sequence[int]) -> None:
-        """basic.nack of each, which no transaction holds up."""
+        """Requeue the given deliveries immediately, even in transaction mode."""
         base = self.base
         mine = [tag for tag in tags if tag > base]
         self.attempt("basic.nack", self.inner.put_back, mine)
 
     def get(self, queue: str, no_ack: bool = False) -> Fetched | None:
-        """basic.get."""
+        """Fetch one message, or return `None` if the queue is empty."""
         try:
             got = self.inner.get(queue, no_ack)
         except MiniBrokerError as error:
@@ -421,7 +431,7 @@ class MemoryChannel(ReleasedMethods):
         return None if got is None else Fetched(got.entry, got.message_count)
 
     def ack(self, tag: int, multiple: bool = False) -> None:
-        """basic.ack."""
+        """Acknowledge one or more deliveries."""
         try:
             self._ack(tag, multiple)
         except MiniBrokerError as error:
@@ -433,23 +443,23 @@ class MemoryChannel(ReleasedMethods):
             raise exceptions.LeaseLost.of(tag)
 
     def nack(self, tag: int, multiple: bool = False, requeue: bool = True) -> None:
-        """basic.nack."""
+        """Reject one or more deliveries."""
         self._check_lease(tag)
         self.attempt("basic.nack", self.inner.nack, tag, multiple, requeue)
 
     def reject(self, tag: int, requeue: bool = True) -> None:
-        """basic.reject."""
+        """Reject one delivery."""
         self._check_lease(tag)
         self.attempt("basic.reject", self.inner.reject, tag, requeue)
 
     def close(self) -> None:
-        """channel.close."""
+        """Close the channel."""
         self.connection.forget(self.inner)
         self.inner.close()
 
 
 class LoggedChannel(MemoryChannel):
-    """A channel of a broker with a log: what it returned for outlives the process."""
+    """A channel of a broker with a data directory. Completed calls survive a process crash."""
 
     def __init__(
         self,
@@ -458,7 +468,7 @@ class LoggedChannel(MemoryChannel):
         listener: Listener,
         write_out: Callable[[], None],
     ) -> None:
-        """`write_out` gives the operating system what has happened."""
+        """Create the channel. `write_out` passes pending writes to the operating system."""
         super().__init__(connection, inner, listener)
         self._write_out = write_out
 
@@ -471,55 +481,56 @@ class LoggedChannel(MemoryChannel):
         mandatory: bool = False,
         timeout: float | None = None,
     ) -> int:
-        """basic.publish; a confirm says more than that it is written."""
+        """Publish a message and write it out. In confirm mode, the confirm guarantees that."""
         number = super().publish(exchange, routing_key, body, properties, mandatory, timeout)
         if not number:
             self._write_out()
         return number
 
     def ack(self, tag: int, multiple: bool = False) -> None:
-        """basic.ack."""
+        """Acknowledge deliveries, and write the change to the operating system."""
         super().ack(tag, multiple)
         self._write_out()
 
     def nack(self, tag: int, multiple: bool = False, requeue: bool = True) -> None:
-        """basic.nack."""
+        """Reject deliveries, and write the change to the operating system."""
         super().nack(tag, multiple, requeue)
         self._write_out()
 
     def reject(self, tag: int, requeue: bool = True) -> None:
-        """basic.reject."""
+        """Reject one delivery, and write the change to the operating system."""
         super().reject(tag, requeue)
         self._write_out()
 
 
 def translated(error: MiniBrokerError, method: str) -> Exception:
-    """The client's exception for one of the broker."""
+    """Convert a broker error to the corresponding client exception."""
     if isinstance(error, PublisherRefused):
         return exceptions.PublisherRefused(str(error))
     if isinstance(error, PublisherBlocked):
         return exceptions.PublisherBlocked(str(error))
-    if isinstance(error, BrokerElsewhere):  # no reply from a broker, and longer than one may be
+    if isinstance(error, BrokerElsewhere):  # not a broker reply, and too long for a reply text
         return exceptions.ConnectionException(str(error), method)
     assert isinstance(error, AMQPError), error
     return exceptions.error_for_code(error.reply_code, error.reply_text, method)
 
 
 class LocalTransport:
-    """Connects to brokers in this process."""
+    """A transport that connects to in-process brokers."""
 
     default_port: int | None = None
     capabilities = replace(OF_MINIBROKER, heartbeats=False, asynchronous=False)
 
     def __init__(self, acquire: Callable[[Address], tuple[EmbeddedBroker, Release | None]]) -> None:
-        """`acquire` gives the broker of an address, and what gives that back."""
+        """Store `acquire`, which returns an address's broker and a function that releases it."""
         self._acquire = acquire
 
     def connect(self, address: Address) -> MemoryConnection:
-        """Connect to the broker of the address.
+        """Connect to the broker for an address.
 
-        `NotAllowed` for a virtual host that is not there or not for this user; `ConnectionForced`
-        when the broker is closed.
+        Raises:
+            NotAllowed: The virtual host does not exist, or the user has no access to it.
+            ConnectionForced: The broker is closed.
         """
         broker, release = self._acquire(address)
         try:
@@ -534,14 +545,14 @@ class LocalTransport:
 
 
 def _acquire(address: Address) -> tuple[EmbeddedBroker, Release | None]:
-    """The broker that the connection was given, or else the one of its name."""
+    """Return the broker passed to the connection, or else the shared broker for the name."""
     if address.broker is not None:
         return address.broker, None
     return brokers.acquire(address.hostname or "", partial(new_broker, address))
 
 
 def new_broker(address: Address) -> Broker:
-    """The broker of a name that nobody uses; a warning where a forked child may expect another."""
+    """Create the broker for an unused name. Warns if the parent of this fork used the name."""
     url = f"memory://{address.hostname or ''}"
     if brokers.inherited.pop(address.hostname or "", None) is not None:
         warnings.warn(

@@ -1,6 +1,6 @@
-"""`minibroker://` and `minibrokers://`: a MiniBroker server, in its own protocol.
+"""The `minibroker://` and `minibrokers://` transport, which uses MiniBroker's native protocol.
 
-It answers on the port that also speaks AMQP.
+The server accepts it on the same port as AMQP.
 """
 
 from __future__ import annotations

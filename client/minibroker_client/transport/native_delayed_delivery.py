@@ -1,10 +1,9 @@
-"""Delays of up to eight years on any RabbitMQ, without a plugin, as Celery has them for quorum
-queues.
+"""Delays of up to eight years on RabbitMQ without a plugin, as Celery uses for quorum queues.
 
-28 queues stand behind one another, each of which holds messages twice as long as the next. The
-routing key of a message begins with the delay in binary, a digit for each queue: it waits where
-there is a 1 and passes where there is a 0. The names are those of Kombu, so that both can be used
-at the same broker.
+There is a chain of 28 queues, and each holds messages twice as long as the next. A message's
+routing key starts with its delay in binary, one digit per queue. The message waits in each queue
+whose digit is 1 and skips each queue whose digit is 0. The names match Kombu's, so both libraries
+can share a broker.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ logger = logging.getLogger(__name__)
 
 
 def level_name(level: int, prefix: str | None = None) -> str:
-    """The name of the queue that holds messages for 2 to the power of `level` seconds."""
+    """Return the name of the exchange and queue that delay messages by `2 ** level` seconds."""
     if level < 0:
         raise ValueError(f"level is {level}, not 0 or more")
     return _named(f"celery_delayed_{level}", prefix)
@@ -51,7 +50,10 @@ def _named(name: str, prefix: str | None) -> str:
 def declare_native_delayed_delivery_exchanges_and_queues(
     connection: Connection, queue_type: str, prefix: str | None = None
 ) -> None:
-    """Declare all that it takes, once for each virtual host. `queue_type` is quorum or classic."""
+    """Declare the delay exchanges and queues. Call this once per virtual host.
+
+    `queue_type` is "quorum" or "classic".
+    """
     if queue_type not in TYPES:
         raise ValueError(f"queue_type is {queue_type!r}, not {' or '.join(TYPES)}")
     with closing(connection.channel()) as channel:
@@ -80,9 +82,10 @@ def declare_native_delayed_delivery_exchanges_and_queues(
 def bind_queue_to_native_delayed_delivery_exchange(
     connection: Connection, queue: Queue, prefix: str | None = None
 ) -> None:
-    """Let a queue get what was delayed on the way to the exchanges that it is bound to.
+    """Bind a queue so that it receives the delayed messages meant for its exchanges.
 
-    A direct exchange is told of in the log and left out: the delay stands in the routing key.
+    A direct exchange is skipped with a warning in the log, because it cannot match a routing key
+    that starts with a delay.
     """
     bindings = queue.bindings
     if queue.exchange is not None:
@@ -103,10 +106,10 @@ def bind_queue_to_native_delayed_delivery_exchange(
 
 
 def calculate_routing_key(countdown: int, routing_key: str) -> str:
-    """The routing key for a message that is to wait so many seconds.
+    """Return the routing key that delays a message by `countdown` seconds.
 
-    It is published to the exchange `level_name(MAX_LEVEL)`. A delay that the key has from before
-    is replaced.
+    Publish the message to the exchange `level_name(MAX_LEVEL)`. A delay prefix that is already in
+    `routing_key` is replaced.
     """
     if countdown < 1:
         raise ValueError(f"countdown is {countdown}, not 1 or more seconds")

@@ -1,6 +1,6 @@
-"""One non-blocking socket, with TLS or without.
+"""A non-blocking socket, with or without TLS.
 
-Reading and writing are for one thread at a time; any number may look and wait, and any may end it.
+Only one thread at a time may read or write. Any number of threads may peek, wait or close.
 """
 
 from __future__ import annotations
@@ -20,20 +20,22 @@ from minibroker.common.real_time import monotonic
 A = TypeVar("A")
 R = TypeVar("R")
 READ_SIZE = 256 << 10
-"""Bytes that are read at one time."""
+"""The maximum number of bytes per read."""
 LOOK = 1.0
-"""Seconds of one wait. A Ctrl-C that comes just before a system call does not interrupt it: Python
-raises KeyboardInterrupt when that returns, and 1 of 30 came so to a program that began to wait."""
+"""The longest single wait, in seconds. A Ctrl-C that arrives just before a system call does not
+interrupt it, and Python raises KeyboardInterrupt only when the call returns. That happened to 1 in
+30 signals sent to a program that was starting to wait.
+"""
 AGAIN = BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError
-"""What a socket raises that cannot go on without waiting."""
+"""The exceptions that a non-blocking socket raises when an operation would block."""
 SHARED = 0.01
-"""Seconds after which a greenlet looks again at a socket that another one waits for."""
+"""Seconds after which a greenlet retries a socket that another greenlet is waiting on."""
 
 
 class _Select:
-    """Waits for one socket by `select`, where there is nothing better: on Windows, with eventlet.
+    """Waits for one socket with `select`, where `poll` is missing: on Windows and with eventlet.
 
-    Eventlet lets one greenlet wait for a socket: another one goes round.
+    Eventlet allows only one greenlet to wait on a socket. Any other greenlet sleeps and retries.
     """
 
     def __init__(self, connected: socket.socket | int, *, writing: bool = False) -> None:
@@ -41,7 +43,7 @@ class _Select:
         self._write = [connected] if writing else []
 
     def wait(self, seconds: float | None) -> bool:
-        """Whether it is ready within so many seconds, None for ever."""
+        """Return whether the socket becomes ready within `seconds` (`None`: no limit)."""
         timeout = None if seconds is None else max(0.0, seconds)
         try:
             return any(select.select(self._read, self._write, [], timeout))
@@ -50,10 +52,10 @@ class _Select:
             return True
 
     def look(self) -> bool:
-        """Whether something waits to be read now."""
+        """Return whether data can be read now."""
         [connected] = self._read
         file = connected if isinstance(connected, int) else connected.fileno()
-        plain = _socket.socket(fileno=file)  # not eventlet's, which would wait
+        plain = _socket.socket(fileno=file)  # not eventlet's socket, which would block
         try:
             plain.recv(1, _socket.MSG_PEEK)
         except BlockingIOError:
@@ -66,38 +68,38 @@ class _Select:
 
 
 class _Poll:
-    """Waits for one socket by `poll`, which knows no limit for the number of files."""
+    """Waits for one socket with `poll`, which has no limit on file descriptor numbers."""
 
     def __init__(self, connected: socket.socket | int, *, writing: bool = False) -> None:
         self._poll = select.poll()
         self._poll.register(connected, select.POLLIN | (select.POLLOUT if writing else 0))
 
     def wait(self, seconds: float | None) -> bool:
-        """Whether it is ready within so many seconds, None for ever."""
-        # Rounded up: a wait that is shorter than a millisecond must not become a look.
+        """Return whether the socket becomes ready within `seconds` (`None`: no limit)."""
+        # Round up, so that a wait of less than a millisecond still blocks.
         timeout = None if seconds is None else max(0, ceil(seconds * 1000))
         return bool(self._poll.poll(timeout))
 
     def look(self) -> bool:
-        """Whether it is ready now."""
+        """Return whether the socket is ready now."""
         return bool(self._poll.poll(0))
 
 
 def _waiter(connected: socket.socket | int, *, writing: bool = False) -> _Poll | _Select:
-    """What waits for a socket. Eventlet takes `poll` away when it patches the system's modules."""
+    """Create a waiter for a socket. Eventlet's monkey-patching removes `select.poll`."""
     return (_Poll if hasattr(select, "poll") else _Select)(connected, writing=writing)
 
 
 def readable(file: int) -> bool:
-    """Whether something waits to be read from a file descriptor, the end among it."""
+    """Return whether a file descriptor has data, or end of file, to read."""
     return _waiter(file).look()
 
 
 class _TLSCalls:
-    """The two calls of a TLS socket.
+    """A wrapper that detects interrupted sends and receives on a TLS socket.
 
-    OpenSSL lets a signal handler run before it says what became of a call. A handler that uses the
-    connection then, or raises, would leave it with half a record: such a connection is lost.
+    A signal handler can run before OpenSSL reports the result of a call. If the handler uses the
+    connection or raises, a partial TLS record may remain, so the connection is treated as lost.
     """
 
     def __init__(self, connected: ssl.SSLSocket) -> None:
@@ -105,15 +107,15 @@ class _TLSCalls:
         self._calling = False
 
     def send(self, data: bytes | memoryview) -> int:
-        """As that of a socket."""
+        """Send data, like `socket.send`."""
         return self._call(self._socket.send, data)
 
     def recv(self, size: int) -> bytes:
-        """As that of a socket."""
+        """Receive data, like `socket.recv`."""
         return self._call(self._socket.recv, size)
 
     def recv_into(self, place: memoryview) -> int:
-        """As that of a socket."""
+        """Receive data into a buffer, like `socket.recv_into`."""
         return self._call(self._socket.recv_into, place)
 
     def _call(self, function: Callable[[A], R], argument: A) -> R:
@@ -130,7 +132,7 @@ class _TLSCalls:
 
 
 class Wire:
-    """Reads, writes and waits."""
+    """A connected socket with non-blocking reads and writes, and explicit waits."""
 
     __slots__ = ("_closing", "_fast", "_recv", "_recv_into", "_socket", "_waiting", "write")
 
@@ -141,37 +143,40 @@ class Wire:
         self._recv = direct.recv
         self._recv_into = direct.recv_into
         self.write: Callable[[bytes | memoryview], int] = direct.send
-        """Send what goes without waiting: how many bytes. Raises `AGAIN`, and other OSErrors."""
+        """Send without blocking, and return the number of bytes sent. Raises `WOULD_BLOCK` or
+        another `OSError`.
+        """
         self._fast = _waiter(connected)
         self._waiting: list[None] = []
-        """One for each that waits."""
+        """One item for each waiting thread."""
         self._closing = False
 
     def read(self, into: list[bytes]) -> None:
-        """Append what came, if anything is there, an empty one when the other side has closed.
+        """Append any available data to `into`, or `b""` if the peer has closed the connection.
 
-        Raises OSError. What was read is in the list whatever a signal handler does.
+        Data that was read is in the list even if a signal handler raises. Raises `OSError`.
         """
         with suppress(*AGAIN):
-            into.extend(map(self._recv, (READ_SIZE,)))  # one call: see `Sender`
+            into.extend(map(self._recv, (READ_SIZE,)))  # a single call: see `Sender`
 
     def fill(self, place: memoryview, into: list[int]) -> None:
-        """The same, but what came goes into `place`, and how many bytes it was into the list."""
+        """Read available data into `buffer`, and append the number of bytes read to `sizes`."""
         with suppress(*AGAIN):
             into.extend(map(self._recv_into, (place,)))
 
     def peek(self) -> bool:
-        """Whether something waits to be read, the end among it. For any thread."""
+        """Return whether there is data, or end of file, to read. Any thread may call this."""
         try:
             return self._fast.look()
-        except RuntimeError:  # another thread is looking
+        except RuntimeError:  # another thread is polling
             file = self._socket.fileno()
             return file < 0 or readable(file)
 
     def wait(self, seconds: float | None, writing: bool = False) -> bool:
-        """Wait until something can be read (or written, with `writing`), for `LOOK` at the longest.
+        """Wait until the socket is readable or, with `writing`, writable.
 
-        False when nothing can be after `seconds` (None: any time); then ask again, if time is left.
+        Returns `False` after `seconds` (`None`: no limit) or `MAX_WAIT`, whichever is shorter. Call
+        it again if time remains.
         """
         self._waiting.append(None)
         try:
@@ -185,9 +190,10 @@ class Wire:
                 self._socket.close()
 
     def finish(self, seconds: float) -> bool:
-        """Write nothing more, and drop what comes; whether the other side closes in that time.
+        """Shut down writing, and return whether the peer closes within `seconds`.
 
-        It gets all that was written: it could lose that if what it sends were not read.
+        Incoming data is read and discarded, because closing with unread data could make the peer
+        lose data that was sent to it.
         """
         end = monotonic() + seconds
         with suppress(OSError):
@@ -202,12 +208,12 @@ class Wire:
         return False
 
     def interrupt(self) -> None:
-        """End it from any thread: whoever waits or reads finds the end."""
+        """Shut down the socket from any thread. Waiting and reading threads see end of file."""
         with suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
-        """Close it. Whoever waits finds the end, and closes the file when nobody waits any more."""
+        """Close the socket. Waiting threads see end of file, and the last one closes it."""
         self._closing = True
         if self._waiting:
             self.interrupt()
@@ -215,6 +221,6 @@ class Wire:
             self._socket.close()
 
     def abandon(self) -> None:
-        """Close it in a forked child, which leaves the parent's alone."""
+        """Close the descriptor in a forked child, without affecting the parent's connection."""
         self._closing = True
         self._socket.close()

@@ -1,7 +1,8 @@
-"""The record of properties that is published, of whatever a program gives.
+"""Conversion of application values to the properties record that is published.
 
-One rule for all of them: what has one obvious form in AMQP gets it, such as a UUID that becomes
-text. The rest is refused; a broker in memory takes it with a warning.
+The same rule applies to all properties. A value with one obvious AMQP form is converted, for
+example a UUID to a string. Any other value is rejected, except by an in-memory broker, which
+accepts it with a warning.
 """
 
 from __future__ import annotations
@@ -20,30 +21,36 @@ from minibroker.wire.fields import FarTimestamp, copy_table, is_plain
 from minibroker.wire.properties import MAX_TEXT, Properties
 
 Own: TypeAlias = tuple[Any, Any, Any, Any, str | None]
-"""What one message alone has: headers, correlation id, message id, timestamp, expiration."""
+"""The properties that vary per message: headers, correlation ID, message ID, timestamp,
+expiration.
+"""
 NESTED = 4
-"""Tables within tables that `with_own` looks into."""
+"""The maximum depth of nested tables that `with_message_properties` inspects."""
 _AS_THEY_ARE = frozenset({type(None), bool, bytes, datetime, float, int, str})
 
 
 def record_of(values: Mapping[str, Any]) -> Properties:
-    """The broker's own record; a `timestamp` may also be seconds since the epoch.
+    """Build a `Properties` record. `timestamp` may also be in seconds since the epoch.
 
-    `TypeError` for a name that is no property.
+    Raises:
+        TypeError: A name is not an AMQP property.
     """
     record = _record(values)
     return record if record.is_plain() else _record(_converted(values))
 
 
 def checked_record(values: Mapping[str, Any]) -> Properties:
-    """The same, of values that AMQP can carry; `TypeError` or `ValueError` names another."""
+    """Build and encode a `Properties` record.
+
+    Raises `TypeError` or `ValueError` for a value that AMQP cannot encode.
+    """
     record = record_of(values)
     record.encoded = encode_properties(record)
     return record
 
 
 def local_record(values: Mapping[str, Any]) -> Properties:
-    """The same for a broker in this process: nothing is encoded, and the headers are a copy."""
+    """Build a validated record for an in-process broker, with copied headers and no encoding."""
     record = _record(values)
     if not record.is_plain():
         record = _record(_converted(values))
@@ -56,9 +63,10 @@ def local_record(values: Mapping[str, Any]) -> Properties:
 
 
 def with_own(record: Any, own: Own) -> Properties | None:
-    """A record that a transport has made, with what one message alone has.
+    """Copy a transport's properties record and set the per-message properties on the copy.
 
-    None where a look at that does not tell whether AMQP can carry it.
+    This is a fast path. It returns `None` if a quick check cannot establish that AMQP can encode
+    the values.
     """
     headers, correlation_id, message_id, timestamp, expiration = own
     if record.__class__ is not Properties or not (
@@ -89,7 +97,7 @@ def with_own(record: Any, own: Own) -> Properties | None:
 
 
 def _plain_copy(value: Any, depth: int) -> dict[str, Any] | list[Any] | None:
-    """A copy of a dict or a list in which all is plain, or again such a dict or list; else None."""
+    """Deep-copy a dict or list of plain values. Returns `None` if it contains anything else."""
     if value.__class__ is list:
         found: Any = _plain_copy({str(at): inner for at, inner in enumerate(value)}, depth)
         return None if found is None else list(found.values())
@@ -108,7 +116,7 @@ def _plain_copy(value: Any, depth: int) -> dict[str, Any] | list[Any] | None:
 
 
 def table_of(arguments: Mapping[str, Any] | None) -> dict[str, Any]:
-    """Arguments of a declaration, a binding or a consumer: a copy with the same conversions."""
+    """Copy the arguments of a declaration, binding or consumer, converting values for AMQP."""
     return {name: _obvious(value) for name, value in (arguments or {}).items()}
 
 
@@ -120,14 +128,14 @@ def _record(values: Mapping[str, Any]) -> Properties:
 
 
 def _time_of(timestamp: Any) -> Any:
-    """The time of seconds since the epoch; anything else as it is."""
+    """Convert seconds since the epoch to a timestamp. Other values are returned unchanged."""
     if isinstance(timestamp, float) and math.isfinite(timestamp):
         timestamp = int(timestamp)
     if not isinstance(timestamp, int):
         return timestamp
     try:
         return datetime.fromtimestamp(timestamp, UTC)
-    except (OverflowError, OSError, ValueError):  # such as milliseconds, taken for seconds
+    except (OverflowError, OSError, ValueError):  # for example, milliseconds passed as seconds
         return FarTimestamp(timestamp)
 
 
@@ -136,7 +144,7 @@ def _converted(values: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _obvious(value: Any) -> Any:
-    """The value in its one obvious form in AMQP, if it has one; tables and arrays all through."""
+    """Convert a value to its obvious AMQP form if it has one, recursing into tables and arrays."""
     if value.__class__ in _AS_THEY_ARE:
         return value
     if isinstance(value, Enum):

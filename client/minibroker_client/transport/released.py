@@ -1,8 +1,8 @@
-"""The interface of transports as it was released first, with a name for each method of AMQP.
+"""Compatibility with the first released transport interface, which had one method per AMQP method.
 
-A transport that was written for it goes on working: `ReleasedTransport` puts `call` on its
-channels. Our own channels have those names as well, by `ReleasedMethods`, for a transport that
-passes on to one of ours.
+`ReleasedTransport` adds `call` to the channels of a third-party transport written for that
+interface. `ReleasedMethods` adds the old methods to the built-in channels, for transports that
+delegate to them.
 """
 
 from __future__ import annotations
@@ -39,11 +39,11 @@ _METHODS: dict[type, tuple[str, str, str]] = {
     spec.TxRollback: ("tx_rollback", "", ""),
     spec.TxSelect: ("tx_select", "", ""),
 }  # fmt: skip
-"""What each was called, and the fields that were arguments by place and by name."""
+"""For each method record: the old method name, its positional fields and its keyword fields."""
 
 
 class _Wrapper:
-    """Passes on what it does not have itself."""
+    """A proxy that forwards unknown attributes to the wrapped object."""
 
     def __init__(self, inner: Any) -> None:
         self._inner = inner
@@ -53,35 +53,36 @@ class _Wrapper:
 
 
 class ReleasedTransport(_Wrapper):
-    """The transport of somebody else: its channels have `call`, if not by themselves."""
+    """A wrapper for a third-party transport that adapts its channels to the current interface."""
 
     def connect(self, address: Address) -> _Connection:
-        """Connect, or raise why not."""
+        """Connect with the wrapped transport, and wrap the connection."""
         return _Connection(self._inner.connect(address))
 
 
 class _Connection(_Wrapper):
     def channel(self, listener: Listener) -> Any:
-        """Open a channel."""
+        """Open a channel, and adapt it if it implements an older interface."""
         raw = self._inner.channel(listener)
-        # Of the class: one that passes on to ours by `__getattr__` has its own `declare_queue`.
+        # Check the class: a proxy may reach a built-in `call` through `__getattr__` while it
+        # overrides `declare_queue`.
         return raw if hasattr(type(raw), "call") else _Channel(raw)
 
 
 class _Channel(_Wrapper):
     def call(self, method: spec.MethodRecord) -> spec.MethodRecord:
-        """See `TransportChannel`."""
+        """Execute an AMQP method by calling the channel's method of the old interface."""
         name, places, names = _METHODS[type(method)]
         values = [getattr(method, field) for field in places.split()]
         named = {field: getattr(method, field) for field in names.split()}
         return answer_to(method, getattr(self._inner, name)(*values, **named))
 
     def cancel(self, tag: str) -> Sequence[Delivery]:
-        """The same; at first it told nothing of what had come."""
+        """Cancel a consumer. In the old interface, `cancel` returned no deliveries."""
         return self._inner.cancel(tag) or ()
 
     def give_back(self, tags: Sequence[int]) -> None:
-        """The same; at first there was none."""
+        """Requeue deliveries, using `nack` if the channel has no method for this."""
         if hasattr(self._inner, "give_back"):
             self._inner.give_back(tags)
             return
@@ -104,9 +105,9 @@ def _call_by_name(channel: Any, record: Any, places: list[str], *args: Any, **na
 
 
 class ReleasedMethods:
-    """A channel with `call`, which can be called by the released names, too."""
+    """A mixin that adds the old interface's methods to a channel that implements `call`."""
 
 
-# Not by `__getattr__`, which makes every other attribute of a channel slower (CPython 3.11).
+# Not with `__getattr__`, which slows down all other attribute access on a channel (CPython 3.11).
 for _record, (_name, _places, _) in _METHODS.items():
     setattr(ReleasedMethods, _name, partialmethod(_call_by_name, _record, _places.split()))

@@ -1,4 +1,4 @@
-"""Brokers that a whole process shares by name."""
+"""A process-wide registry of brokers that are shared by name."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from functools import partial
 from typing import Generic, Protocol, TypeAlias, TypeVar
 
 Release: TypeAlias = Callable[[], None]
-"""Gives a broker back: to be called once."""
+"""A function that releases a shared broker. Call it exactly once."""
 
 
 class Closable(Protocol):
-    """What can be shared."""
+    """An object that can be shared through `NamedBrokers`."""
 
     def close(self) -> None:
-        """End it."""
+        """Close the object after its last user has released it."""
 
 
 BrokerT = TypeVar("BrokerT", bound=Closable)
@@ -30,19 +30,19 @@ class _SharedBroker(Generic[BrokerT]):
 
 
 class NamedBrokers(Generic[BrokerT]):
-    """Brokers by name, counted by who uses them. Thread-safe. Lives as long as the process."""
+    """Reference-counted brokers by name. Thread-safe. An instance lives as long as the process."""
 
     def __init__(self) -> None:
         self._lock = threading.RLock()
-        """The garbage collector may give one back in the thread that is making another."""
+        """Reentrant: the garbage collector may release a broker while this thread creates one."""
         self._shared: dict[str, _SharedBroker[BrokerT]] = {}
         self.inherited: dict[str, BrokerT] = {}
-        """In a forked child those that its parent had; nobody here is given one of them."""
-        if hasattr(os, "register_at_fork"):  # not where there is no fork
+        """In a forked child, the parent's brokers. `acquire` never returns them."""
+        if hasattr(os, "register_at_fork"):  # not on platforms without fork
             os.register_at_fork(after_in_child=self._forked)
 
     def acquire(self, name: str, make: Callable[[], BrokerT]) -> tuple[BrokerT, Release]:
-        """The broker of that name, made if there is none, and what to call, once, when done."""
+        """Return the named broker, created with `make` if needed, and a function to release it."""
         with self._lock:
             shared = self._shared.get(name)
             if shared is None:
@@ -51,21 +51,21 @@ class NamedBrokers(Generic[BrokerT]):
             return shared.broker, partial(self._release, name, shared)
 
     def _release(self, name: str, shared: _SharedBroker[BrokerT]) -> None:
-        """One user less; after the last one the broker is closed and the name free."""
+        """Release one reference. The last one closes the broker and frees its name."""
         with self._lock:
             shared.users -= 1
-            if shared.users or self._shared.get(name) is not shared:  # it is a parent's
+            if shared.users or self._shared.get(name) is not shared:  # in use, or the parent's
                 return
             del self._shared[name]
-            # Closed under the lock: one made anew may need what this one gives free by it.
+            # Close under the lock: a new broker may need the resources that this one releases.
             shared.broker.close()
 
     def names(self) -> list[str]:
-        """The names in use, in alphabetical order."""
+        """Return the names in use, in alphabetical order."""
         with self._lock:
             return sorted(self._shared)
 
     def _forked(self) -> None:
-        self._lock = threading.RLock()  # the other one may be held by a thread that is not here
+        self._lock = threading.RLock()  # the old lock may be held by a thread of the parent
         self.inherited |= {name: shared.broker for name, shared in self._shared.items()}
         self._shared = {}

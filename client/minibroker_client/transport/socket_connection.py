@@ -1,11 +1,11 @@
-"""A connection of a protocol on a socket, for threads: the shell that blocks.
+"""The blocking I/O shell that runs a protocol connection on a socket.
 
-What is published, acked or asked for has been given to the system when the call returns, however
-the process goes on. Only in confirm mode with a `confirm_window`, and behind an outbox on disk,
-publishes may go a moment later, together.
+When a publish, ack or request returns, its bytes have been passed to the operating system, so they
+are sent even if the process then exits. There are two exceptions, where publishes may be batched
+and sent slightly later: confirm mode with a `confirm_window`, and an on-disk outbox.
 
-Any number of threads may use it, and signal handlers: `guard` is around the bytes of both ways and
-what the protocol makes of them, `ReadingTurns` around waiting for them.
+Any number of threads and signal handlers may use a connection. `guard` protects the bytes in both
+directions and the protocol state. `ReaderLock` decides which thread waits on the socket.
 """
 
 from __future__ import annotations
@@ -28,66 +28,66 @@ from .dialling import dial, shown
 from .nonblocking import AGAIN, Wire
 
 BATCH = 64 << 10
-"""Bytes that are sent without waiting for more."""
+"""The batch size, in bytes, at which data is sent without waiting for more."""
 QUIET = 0.001
-"""Seconds without sending after which something is sent at once."""
+"""Seconds since the last batch after which a publish is sent immediately."""
 PATIENCE = 5.0
-"""Seconds that the broker has to answer `connection.close`."""
+"""Seconds to wait for the broker's reply to `connection.close`."""
 SILENT = 2
-"""Intervals of heartbeats without a byte after which the broker is taken for gone."""
+"""The number of heartbeat intervals without any data after which the broker counts as dead."""
 UNREAD = 0.05
-"""Seconds after which one looks for confirms that nobody waits for."""
+"""Seconds between background reads for confirms that no thread is waiting for."""
 FOREVER = float("inf")
 
 
 class ReadingTurns:
-    """One thread at a time has its turn; the others wait until it has read something, or leaves.
+    """A lock that lets one thread read while the other threads wait for it to finish.
 
-    A signal handler has the turn of the thread that it interrupts.
+    It is reentrant, so a signal handler shares the lock of the thread that it interrupts.
     """
 
     __slots__ = ("_lock", "_others", "ended")
 
     def __init__(self) -> None:
         self.ended = 0
-        """How many turns have ended. Look here before you look for what you wait for."""
+        """The number of releases so far. Read this before checking the awaited condition."""
         self._lock = threading.RLock()
         self._others: deque[threading.Lock] = deque()
 
     def take(self) -> bool:
-        """Whether it is the turn of this thread, which then has to `end` it."""
+        """Try to become the reader, without blocking. On success, the caller must `release`."""
         return self._lock.acquire(blocking=False)
 
     def end(self) -> None:
-        """Let the others see what was read, and one of them take its turn."""
+        """Release the lock and wake all waiters, so that they can check for new data."""
         self.ended += 1
         self._lock.release()
         others = self._others
         while others:
             try:
                 others.popleft().release()
-            except IndexError:  # another thread has
+            except IndexError:  # another thread woke the last waiter
                 return
 
     def wait(self, seen: int, seconds: float) -> None:
-        """Wait until a turn ends after those that were `seen`, at most so many seconds."""
+        """Wait up to `seconds` for a release, unless one has happened since the count `seen`."""
         woken = threading.Lock()
         woken.acquire()
         self._others.append(woken)
-        if self.take():  # nobody has it who could wake this one
+        if self.take():  # there is no reader that could wake this thread
             self.end()
         elif self.ended == seen:
             woken.acquire(timeout=max(0.0, seconds))
 
 
 class Sender:
-    """Sends what a protocol has put into its output. Under the guard of the connection.
+    """Writes a protocol's output buffer to the socket. Callers must hold the connection's guard.
 
-    A signal handler runs within the thread that it interrupts; it may send on the same connection,
-    and it may raise. Python runs one after a call or a jump back, not between two lines without
-    either. So what is found and what is then done about it stand here without a call between them,
-    and what the system took is written down by the very call that gave it: at each moment every
-    byte is either counted as sent or still to be sent, and whoever comes next can go on.
+    A signal handler runs in the thread that it interrupts. It may send on the same connection, and
+    it may raise. Python runs handlers only after a call or a backward jump, so this class never
+    makes a call between checking its state and acting on it. The number of bytes written is stored
+    by the same call that writes them. At every moment, each byte is therefore either counted as
+    sent or still pending, and the next caller can continue.
     """
 
     __slots__ = ("_behind", "_output", "_piece", "_write")
@@ -95,21 +95,21 @@ class Sender:
     def __init__(
         self, output: ProtocolConnection, write: Callable[[bytes | memoryview], int]
     ) -> None:
-        """`write` is that of a `Wire`."""
+        """Create a sender. `write` is `NonBlockingSocket.write`."""
         self._output = output
         self._write = write
         self._piece: list[Any] | None = None
-        """What is being sent; behind it how many bytes of it are, once that is known."""
+        """The chunk being sent, followed by the number of bytes written once that is known."""
         self._behind: list[bytes | memoryview] = []
-        """What was taken out of the output and comes next."""
+        """The chunks taken from the output buffer that are sent next."""
 
     @property
     def idle(self) -> bool:
-        """Whether nothing is to be sent."""
+        """Whether there is nothing left to send."""
         return self._piece is None and not self._behind and not self._output.size
 
     def push(self) -> bool:
-        """Send what goes without waiting; whether that is all. Raises OSError."""
+        """Send without blocking, and return whether all data was sent. Raises `OSError`."""
         output = self._output
         while self._piece is not None or self._behind or output.size:
             piece = self._piece or self._next()
@@ -128,7 +128,7 @@ class Sender:
         return True
 
     def _next(self) -> list[Any] | None:
-        """Make the next bytes the piece that is sent; None if a signal handler came between."""
+        """Select the next chunk to send. Returns `None` if a signal handler interfered."""
         output = self._output
         if self._piece is None and self._behind:
             self._piece, self._behind = self._behind[:1], self._behind[1:]
@@ -144,41 +144,43 @@ class Sender:
         return self._piece
 
     def forget(self) -> None:
-        """Nothing of it is to be sent any more."""
+        """Discard all unsent data."""
         self._piece, self._behind = None, []
         self._output.forget()
 
 
 class SocketConnection:
-    """See `transport.base.Connection`."""
+    """A blocking connection over a socket. Implements `transport.base.Connection`."""
 
     def __init__(
         self, address: Address, protocol: type[ProtocolConnection], default_port: int, tls: bool
     ) -> None:
-        """Connect, log in, and open the virtual host.
+        """Connect, authenticate, and open the virtual host. All errors include the URL.
 
-        `OSError` when that is not possible, `TimeoutError` among them; the broker's refusals by
-        reply code: `AccessRefused` for a login, `NotAllowed` for a virtual host. All name the URL.
+        Raises:
+            OSError: The connection failed or timed out (`TimeoutError`).
+            AccessRefused: The broker rejected the login.
+            NotAllowed: The broker denied access to the virtual host.
         """
         self.guard = threading.RLock()
         self._turns = ReadingTurns()
         self._telling = threading.RLock()
-        """Held while somebody is told of an event, so that who waits for an answer comes after."""
+        """Held while urgent events are dispatched, so that a call returns only after them."""
         self._where = shown(address)
         self._sent = self._heard = monotonic()
         self._went = 0.0
-        """When a batch was sent last."""
+        """The time at which the last batch was sent."""
         self._wrote = False
-        """Whether something was sent since the background looked last."""
+        """Whether data was sent since the background thread's last poll."""
         self._failure: Exception | None = None
-        """Why it was given up from here."""
+        """The reason why this side aborted the connection."""
         self._reading = False
         kept = address.options.get("buffer")
         self._kept = bool(kept)
-        """Whether publishes are sent again until their confirms are read."""
+        """Whether publishes are buffered for resending until their confirms are read."""
         on_disk = isinstance(kept, Mapping) and bool(kept.get("directory"))
         self._batches = on_disk or bool(address.options.get("confirm_window"))
-        """Whether what is to be confirmed may go a moment later."""
+        """Whether publishes in confirm mode may be delayed briefly and batched."""
         self.protocol = protocol(address, self)
         self._wire = Wire(dial(address, default_port, tls))
         self._sending = Sender(self.protocol, self._wire.write)
@@ -202,31 +204,31 @@ class SocketConnection:
             error.reply_text = f"{error.reply_text} ({self._where})"
             raise
 
-    # -- what the client calls
+    # -- Called by the client
 
     @property
     def closed(self) -> bool:
-        """Whether it was closed, from either side."""
+        """Whether the connection was closed by either side."""
         return self.protocol.closed or self._failure is not None
 
     @property
     def heartbeat(self) -> float:
-        """Seconds, as agreed upon; 0 for none."""
+        """The negotiated heartbeat interval in seconds, or 0 if heartbeats are disabled."""
         return self.protocol.heartbeat
 
     @property
     def server_properties(self) -> dict[str, Any]:
-        """What the broker said of itself."""
+        """The properties that the broker sent during the handshake."""
         return self.protocol.server_properties
 
     def channel(self, listener: Listener) -> Any:
-        """channel.open."""
+        """Open a channel."""
         return self.protocol.channel(listener)
 
     def drain(self, timeout: float | None = None) -> None:
-        """Deal with the next delivery or event; see `Connection`.
+        """Wait for the next delivery or event and dispatch it; see `Connection.drain`.
 
-        It returns, too, when another thread or a signal handler has cancelled a consumer.
+        It also returns when another thread or a signal handler cancels a consumer.
         """
         if self._urgent:
             self._tell()
@@ -245,7 +247,10 @@ class SocketConnection:
             item()
 
     def _next(self, timeout: float | None) -> SocketDelivery | Callable[[], None] | None:
-        """What comes next; None when that was for `_tell`, or a consumer was cancelled."""
+        """Wait for the next delivery or event.
+
+        Returns `None` if urgent events were dispatched or a consumer was cancelled.
+        """
         end = FOREVER if timeout is None else monotonic() + timeout
         cancelled = self.protocol.cancelled
         while True:
@@ -264,60 +269,60 @@ class SocketConnection:
                 raise TimeoutError(f"nothing arrived within {timeout} seconds")
 
     def _tell(self) -> None:
-        """Deal with the events that do not wait for deliveries."""
+        """Dispatch the events that take precedence over queued deliveries."""
         with self._telling:
             while self._urgent:
                 self._urgent.popleft()()
 
     def heartbeat_check(self) -> None:
-        """Nothing to do: heartbeats need no help. Raises what ended the connection."""
+        """Raise the error that ended the connection, if any. Heartbeats are sent automatically."""
         self.look()
         if self.closed:
             self._lost(None)
             self.protocol.ensure_open()
 
     def close(self) -> None:
-        """connection.close; what was published before is sent first.
+        """Send pending publishes, then close the connection.
 
-        A warning says what may not have arrived, if the broker is gone. Whoever waits in another
-        thread gets `RecoverableConnectionError`.
+        If the broker is unreachable, a warning reports the messages that may not have arrived.
+        Threads that are waiting on the connection get `RecoverableConnectionError`.
         """
         if not self.closed:
             try:
                 self.perform(self.protocol.close(), PATIENCE)
-            except _Interrupted:  # nobody can understand an answer now, but the end is one
+            except _Interrupted:  # the reply cannot be parsed now, but end of file also confirms
                 if self._wire.finish(PATIENCE):
                     self.protocol.end(None, arrived=True)
             except (OSError, exceptions.AMQPError):
-                pass  # it is gone, which is what was wanted
+                pass  # the connection is already gone
         self._end(None)
 
     def abort(self) -> None:
-        """End it at once, from any thread: what is not sent yet is lost.
+        """Drop the connection immediately, from any thread. Unsent data is lost.
 
-        Whoever waits for it gets `ConnectionLost`.
+        Threads that are waiting on the connection get `ConnectionLost`.
         """
         self._failure = self._failure or exceptions.ConnectionLost(
             f"the connection to {self._where} was given up"
         )
         self._wire.interrupt()
 
-    # -- what the protocol calls
+    # -- Called by the protocol
 
     def perform(self, pending: PendingAnswer, timeout: float | None = None) -> Any:
-        """Wait for an answer."""
+        """Send pending data, wait for the reply to a request, and return its result."""
         end = FOREVER if timeout is None else monotonic() + timeout
         self.written(end)
         while True:
             seen = self._turns.ended
             if pending.done:
                 break
-            self.protocol.ensure_open()  # or nothing comes any more
+            self.protocol.ensure_open()  # otherwise no reply will arrive
             late = monotonic() >= end
             self._wait(end, seen)
             if late:
                 error = TimeoutError(f"{pending.method}: no answer within {timeout} seconds")
-                with self.guard:  # or another thread answers it meanwhile
+                with self.guard:  # another thread may be completing it
                     pending.fail(error)
                 if pending.error is error:
                     raise error
@@ -325,9 +330,9 @@ class SocketConnection:
         return pending.result()
 
     def look(self) -> None:
-        """Read what has come, without waiting."""
+        """Read any available data without blocking."""
         if self._batches and self.protocol.size:
-            return  # that was done before the batch was begun
+            return  # already done before the batch was started
         seen = self._turns.ended
         if self.protocol.closed or not self._wire.peek():
             return
@@ -336,21 +341,24 @@ class SocketConnection:
                 self._read()
             finally:
                 self._turns.end()
-        else:  # who waits for it is awake
+        else:  # the reading thread is awake and will process the data
             self._turns.wait(seen, 1)
 
     def push(self, confirmed: bool = False) -> bool:
-        """There is something to send: see `Shell`."""
+        """Send pending data without blocking; see `Shell`."""
         if confirmed and (self._batches or self._kept) and self._may_wait():
             return True
         self._wrote = True
         try:
             return self._sending.push()
-        except OSError:  # `written` says why
+        except OSError:  # reported by the blocking send that follows
             return False
 
     def _may_wait(self) -> bool:
-        """Whether what is to be confirmed goes with what follows. The background reads confirms."""
+        """Return whether to hold a confirm-mode publish for the current batch.
+
+        Also wakes the background thread, which reads the confirms.
+        """
         if not background.awake:
             background.wake()
         if not self._batches:
@@ -362,7 +370,7 @@ class SocketConnection:
         return False
 
     def written(self, end: float = FOREVER) -> None:
-        """The system has everything when this returns, or it is `end`: see `Shell`."""
+        """Block until the operating system has all pending data, or until the time `end`."""
         while True:
             try:
                 with self.guard:
@@ -373,24 +381,26 @@ class SocketConnection:
                 self._lost(error)
             self.protocol.ensure_open()
             if self._turns.take():
-                try:  # a broker that does not read may want to be read
+                try:  # the broker may have stopped reading until this side reads
                     if self._wire.wait(end - monotonic(), writing=True):
                         self._read()
                 finally:
                     self._turns.end()
             else:
                 self._wire.wait(end - monotonic(), writing=True)
-            self.protocol.ensure_open()  # or what was to be sent is forgotten, not sent
+            self.protocol.ensure_open()  # otherwise the pending data was discarded, not sent
             if monotonic() >= end:
                 return
 
-    # -- reading
+    # -- Reading
 
     def _wait(self, end: float, seen: int) -> None:
-        """Wait until something was read, by this thread or another, or it is time.
+        """Wait until this or another thread has read data, or until the monotonic time `end`.
 
-        `seen` is how many turns had ended before one looked for what is waited for.
-        `RuntimeError` in a signal handler that has interrupted the reading itself.
+        `seen` is the value of `ReaderLock.releases` from before the caller checked its condition.
+
+        Raises:
+            RuntimeError: The caller is a signal handler that has interrupted a read.
         """
         with self.guard:
             if self._reading:
@@ -412,7 +422,7 @@ class SocketConnection:
             self._turns.end()
 
     def _read(self) -> None:
-        """Read what is there. Only with the turn."""
+        """Read and process the available data. The caller must hold the reader lock."""
         came: list[bytes] = []
         placed: list[int] = []
         with self.guard:
@@ -431,8 +441,8 @@ class SocketConnection:
                     self._placed(placed[0])
             except OSError as error:
                 self._lost(error)
-            except BaseException:  # of a signal handler
-                if came or placed:  # and nobody can say how much of it was understood
+            except BaseException:  # raised by a signal handler
+                if came or placed:  # it is unknown how much of the data was parsed
                     self._lost(InterruptedError("a signal interrupted it while it was read"))
                 raise
             finally:
@@ -453,7 +463,7 @@ class SocketConnection:
             background.wake()
 
     def _placed(self, size: int) -> None:
-        """So many bytes of a large body came where they belong."""
+        """Record that `size` bytes of a large body were read directly into its buffer."""
         if not size:
             self._lost(None)
             return
@@ -461,10 +471,13 @@ class SocketConnection:
         self.protocol.placed(size)
         self.protocol.in_doubt = 0
 
-    # -- what `Background` does
+    # -- Called by the background thread
 
     def attend(self, now: float) -> bool:
-        """See `AttendedConnection`."""
+        """Send heartbeats and pending data, read confirms, and check the heartbeat timeout.
+
+        Returns whether there was any activity.
+        """
         busy = not self._sending.idle
         if not self.guard.acquire(blocking=False):
             return busy
@@ -476,7 +489,7 @@ class SocketConnection:
                 self._sent = now
             if not self._sending.idle:
                 self._sending.push()
-        except (OSError, ValueError):  # the thread that uses it finds that out by itself
+        except (OSError, ValueError):  # the application's thread detects this itself
             pass
         finally:
             self.guard.release()
@@ -487,13 +500,13 @@ class SocketConnection:
         return busy
 
     def _unread(self) -> bool:
-        """Whether there are confirms to come that nobody may wait for."""
+        """Return whether confirms are outstanding that no thread may be waiting for."""
         return (self._kept or self._batches) and any(
             channel.unconfirmed for channel in list(self.protocol.channels.values())
         )
 
     def _read_for_nobody(self) -> bool:
-        """Read what is there unless somebody waits for it; whether there was something."""
+        """Read available data unless another thread is reading; return whether there was any."""
         if not self._turns.take():
             return False
         try:
@@ -507,7 +520,7 @@ class SocketConnection:
 
     def _look_for_life(self, now: float) -> None:
         with self.guard:
-            if self.protocol.closed or self._wire.peek():  # nobody reads it just now
+            if self.protocol.closed or self._wire.peek():  # data has arrived but is unread
                 self._heard = now
                 return
         self._failure = exceptions.ConnectionLost(
@@ -518,7 +531,8 @@ class SocketConnection:
 
     def _beats_at(self) -> float:
         beat = self.protocol.heartbeat
-        # Looked at twice as often as it has to be sent: when within that time was not written down.
+        # Check twice as often as a heartbeat is due, because the exact time of the last send is not
+        # recorded.
         return self._sent + beat / 4 if beat else FOREVER
 
     def _silent_at(self) -> float:
@@ -526,12 +540,12 @@ class SocketConnection:
         return self._heard + beat * SILENT if beat and self._failure is None else FOREVER
 
     def due(self) -> float:
-        """See `AttendedConnection`."""
+        """Return the monotonic time at which the next background poll is due."""
         unread = monotonic() + UNREAD if self._unread() else FOREVER
         return min(self._beats_at(), self._silent_at(), unread)
 
     def leave(self) -> None:
-        """See `AttendedConnection`."""
+        """Send all pending data before the process exits, waiting up to `CLOSE_TIMEOUT`."""
         end = monotonic() + PATIENCE
         while not self._sending.idle and monotonic() < end:
             if self.guard.acquire(timeout=PATIENCE):
@@ -543,7 +557,7 @@ class SocketConnection:
             self._wire.wait(end - monotonic(), writing=True)
 
     def forked(self) -> None:
-        """See `AttendedConnection`."""
+        """Detach from the socket in a forked child, leaving the connection to the parent."""
         self.guard = self.protocol.guard = threading.RLock()
         self._turns, self._telling = ReadingTurns(), threading.RLock()
         self._reading = False
@@ -554,10 +568,10 @@ class SocketConnection:
                 f"the connection to {self._where} is that of the parent process: "
                 "a forked child makes its own"
             ),
-            arrived=True,  # or the parent's doubt
+            arrived=True,  # unconfirmed data is the parent's concern
         )
 
-    # -- the end
+    # -- Closing
 
     def _lost(self, error: OSError | None) -> None:
         reason = self._failure or exceptions.ConnectionLost(
@@ -580,4 +594,4 @@ class SocketConnection:
 
 
 class _Interrupted(RuntimeError):
-    """Nothing can be waited for: see `_wait`."""
+    """Raised when a signal handler tries to wait during an interrupted read; see `_wait`."""
