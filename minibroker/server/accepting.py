@@ -24,8 +24,8 @@ def new_shortage(time: Callable[[], float]) -> Outage:
 
     `time` returns the current time in seconds.
     """
-    begins = "no more connections are accepted for now: %s. They wait until others end"
-    return Outage(logger, begins, "connections are accepted again, after %.0f seconds", time)
+    begins = "cannot accept new connections: %s. New clients wait until existing connections close"
+    return Outage(logger, begins, "accepting connections again after %.0f seconds", time)
 
 
 class Acceptor:
@@ -141,5 +141,5 @@ class Acceptor:
         except OSError:
             pass  # the TLS handshake failed; the client has received an alert
         except Exception as error:  # noqa: BLE001 -- reported below
-            self._failed("welcoming a new client", error)
+            self._failed("setting up a new client connection", error)
             client.close()

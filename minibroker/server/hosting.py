@@ -60,9 +60,9 @@ def tell_failures(
     def handle(_: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         error, message = context.get("exception"), context["message"]
         if isinstance(error, Exception):
-            failed(f"the loop of a server goes on, but in it something ({message})", error)
+            failed(f"a callback in the server's event loop ({message})", error)
         else:
-            logger.warning("in the loop of a server: %s", message)
+            logger.warning("server event loop: %s", message)
 
     loop.set_exception_handler(handle)
 
@@ -85,7 +85,7 @@ def run_to_end(
             try:
                 loop.run_until_complete(task)
             except BaseException as error:  # noqa: BLE001 -- reported below
-                failed("the loop of a server", error)
+                failed("the server's event loop", error)
                 time.sleep(RETRY)
     finally:
         loop.close()
@@ -117,8 +117,8 @@ class Address:
         users = server.broker.users.by_name.values()
         if users and self.tls is None and all(user.password is None for user in users):
             logger.warning(
-                "nobody can log in: the users %s have no password; "
-                "Broker.change_password gives one",
+                "no client can log in: the users %s have no password. Set one with "
+                "Broker.change_password",
                 ", ".join(repr(user.name) for user in users),
             )
 
@@ -215,7 +215,7 @@ class HostedServer:
         while not wait([answer], min(ALIVE, timeout)).done:
             timeout -= ALIVE
             if timeout <= 0:
-                raise TimeoutError("the loop of the server is busy")
+                raise TimeoutError("timed out waiting for the server's event loop, which is busy")
             if not self._thread.is_alive() and not answer.done():
                 raise RuntimeError("the server is closed")
         return answer.result()
@@ -247,7 +247,7 @@ class HostedServer:
         finally:
             broker.forget(self.close)
             if not self._started.done():
-                self._started.set_exception(RuntimeError("the loop of the server has failed"))
+                self._started.set_exception(RuntimeError("the server's event loop failed to start"))
 
     async def _main(
         self, broker: Broker, address: Address, settings: ServerSettings | None

@@ -237,14 +237,14 @@ class Server:
             try:
                 model.journal.committer.hasten()
             except Exception as error:  # noqa: BLE001 -- logged; serving continues
-                model.failed("having the log written", error)
+                model.failed("requesting a commit of the append-only log", error)
         for connection in dirty:
             connection.marked = False
         for connection in dirty:
             try:
                 connection.flush()
             except Exception as error:  # noqa: BLE001 -- logged below
-                what = f"an error of the broker: writing to {connection.name}"
+                what = f"internal error: writing to {connection.name}"
                 model.failed(what, error)
                 connection.transport.abort()
         if self._pacer is not None:
@@ -409,9 +409,11 @@ class _Socket(asyncio.BufferedProtocol):
         try:
             take(taken)
         except Exception as error:  # noqa: BLE001 -- logged below
-            what = f"an error of the broker: serving {self.name}"
+            what = f"internal error: serving {self.name}"
             self.server.broker.model.failed(what, error)
-            self.protocol.fail(InternalError("an error of the broker, see its log"))
+            self.protocol.fail(
+                InternalError("internal broker error; see the broker's log for details")
+            )
 
     def _begin(self, first: bytes) -> bytes:
         """Select the protocol from the first bytes; return them, or `b""` if still ambiguous."""
@@ -445,7 +447,7 @@ class _Socket(asyncio.BufferedProtocol):
                 self._read_rest()
             self.protocol.lost()
         except Exception as error:  # noqa: BLE001 -- logged below
-            self.server.broker.model.failed(f"ending the connection of {self.name}", error)
+            self.server.broker.model.failed(f"cleaning up the connection of {self.name}", error)
         finally:
             self.server.gone(self)
 

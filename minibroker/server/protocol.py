@@ -145,7 +145,7 @@ class ServerConnection(ABC):
         """The time before which no further blocked notification is sent."""
         self._later = shared.timers.new(self._tell_later)
         self.begin()
-        self.wait_for(settings.handshake_timeout, "the handshake took too long")
+        self.wait_for(settings.handshake_timeout, "handshake timed out")
 
     # -- Protocol hooks
 
@@ -381,7 +381,9 @@ class ServerConnection(ABC):
             self.close_model()
             self.outlet.told("closing", reason=error.log_text, user=self.user)
             self.state = CLOSING
-            self.wait_for(self.settings.close_timeout, "no answer to connection.close")
+            self.wait_for(
+                self.settings.close_timeout, "timed out waiting for the reply to connection.close"
+            )
             self.say_closing(error, class_id, method_id)
             self.go_on()
             self.outlet.woken()
@@ -422,7 +424,7 @@ class ServerConnection(ABC):
         """Clean up after the socket has closed."""
         with self.guard:
             self.close_model()
-            self.end("the client is gone")
+            self.end("the client disconnected")
 
     def end(self, reason: str) -> None:
         """Enter the `CLOSED` state: stop the timers, and discard unhandled and future input."""

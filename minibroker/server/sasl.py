@@ -91,22 +91,24 @@ def _verified_user(
     if mechanism == "ANONYMOUS" and anonymous:
         name = anonymous
         if not users.knows(name):
-            raise LoginRefused(mechanism, name, "there is no such user for anonymous clients")
+            raise LoginRefused(mechanism, name, "the user for anonymous logins does not exist")
     elif mechanism == "EXTERNAL" and peer.certificate:
         name = _common_name(peer.certificate) or ""
         if not name or not users.knows(name):
-            raise LoginRefused(mechanism, name, "no user has the name in the certificate")
+            raise LoginRefused(
+                mechanism, name, "the certificate's common name does not match any user"
+            )
     elif (read := _READERS.get(mechanism)) is not None:
         said = read(response)
         if said is None:
-            raise LoginRefused(mechanism, "", "the response cannot be read")
+            raise LoginRefused(mechanism, "", "malformed SASL response")
         name, password = said
         if not users.verify(name, password):
             raise LoginRefused(mechanism, name, _why_not(users, name))
     else:
         raise CommandInvalid(f"unknown authentication mechanism '{mechanism}'")
     if name in users.loopback and not peer.loopback:
-        raise LoginRefused(mechanism, name, "it can only connect from this machine")
+        raise LoginRefused(mechanism, name, "the user can only connect from localhost")
     return name
 
 
@@ -115,8 +117,8 @@ def _why_not(users: Users, name: str) -> str:
         return "no such user"
     if name in users.by_name and users.by_name[name].password is None:
         return (
-            f"the user has no password: `--user {name}:PASSWORD` of minibroker serve, or "
-            "Broker.change_password, gives one"
+            "the user has no password; set one with `minibroker serve --user "
+            f"{name}:PASSWORD` or Broker.change_password"
         )
     return "wrong password"
 

@@ -77,7 +77,7 @@ class ServerSettings:
         for name, (least, most) in RANGES.items():
             value = getattr(self, name)
             if not least <= value <= most and (name != "frame_max" or value):
-                raise ValueError(f"{name} must be {least} to {most}, not {value}")
+                raise ValueError(f"{name} must be between {least} and {most}, not {value}")
         for name in ("handshake_timeout", "close_timeout"):
             if getattr(self, name) <= 0:
                 raise ValueError(f"{name} must be more than 0 seconds, not {getattr(self, name)}")
@@ -112,7 +112,7 @@ class Option:
 def _number(least: int, most: int) -> Callable[[str], int]:
     def parse(text: str) -> int:
         if not re.fullmatch(r"[0-9]+", text) or not least <= int(text) <= most:
-            raise ValueError(f"a number from {least} to {most} is wanted")
+            raise ValueError(f"expected a number from {least} to {most}")
         return int(text)
 
     return parse
@@ -120,14 +120,14 @@ def _number(least: int, most: int) -> Callable[[str], int]:
 
 def _seconds(text: str) -> float:
     if not re.fullmatch(r"[0-9]+(\.[0-9]+)?", text) or float(text) <= 0:
-        raise ValueError("a number of seconds above 0 is wanted")
+        raise ValueError("expected a number of seconds greater than 0")
     return float(text)
 
 
 def _one_of(*words: str) -> Callable[[str], str]:
     def parse(text: str) -> str:
         if text not in words:
-            raise ValueError(f"one of {', '.join(words)} is wanted")
+            raise ValueError(f"expected one of {', '.join(words)}")
         return text
 
     return parse
@@ -136,7 +136,7 @@ def _one_of(*words: str) -> Callable[[str], str]:
 def _size(text: str) -> int:
     match = re.fullmatch(r"([0-9]+(?:\.[0-9]+)?) *([a-z]*?)b?", text.strip().lower())
     if match is None or match[2] not in UNITS:
-        raise ValueError("a size such as 512MB or 1GiB is wanted")
+        raise ValueError("expected a size such as 512MB or 1GiB")
     return round(float(match[1]) * UNITS[match[2]])
 
 
@@ -145,23 +145,23 @@ def _fsync(text: str) -> str:
         return text
     match = re.fullmatch(r"interval:([0-9]+)(ms)?", text)
     if match is None or not int(match[1]):
-        raise ValueError("always, never or interval:MILLISECONDS is wanted")
+        raise ValueError("expected always, never or interval:MILLISECONDS")
     return f"interval:{match[1]}ms"
 
 
 def _user(text: str) -> tuple[str, str]:
     name, colon, password = text.partition(":")
     if not name or not colon or not password:
-        raise ValueError("NAME:PASSWORD is wanted")
+        raise ValueError("expected NAME:PASSWORD")
     password.encode()
     return parse_name(name), password
 
 
 def _text(text: str) -> str:
     if not text:
-        raise ValueError("it must not be empty")
+        raise ValueError("must not be empty")
     if "\0" in text:
-        raise ValueError("it must not have a character 0")
+        raise ValueError("must not contain a null character")
     return text
 
 
@@ -172,7 +172,7 @@ def _path(text: str) -> str:
 def parse_name(text: str) -> str:
     """Validate the name of a user or virtual host. Raises `ValueError` if its length is invalid."""
     if not 0 < len(text.encode()) <= LONGEST_NAME:
-        raise ValueError(f"1 to {LONGEST_NAME} bytes are wanted")
+        raise ValueError(f"expected a name of 1 to {LONGEST_NAME} bytes")
     return text
 
 
@@ -187,13 +187,13 @@ def _names(text: str) -> frozenset[str]:
 
 def _process(text: str) -> int:
     if not re.fullmatch(r"[0-9]+", text) or not 1 < int(text) < 1 << 31:
-        raise ValueError("the number of a process is wanted, and not 0 or 1, which never end")
+        raise ValueError("expected a process ID greater than 1 (processes 0 and 1 never exit)")
     return int(text)
 
 
 def _yes(text: str) -> bool:
     if text.lower() not in WORDS:
-        raise ValueError("yes or no is wanted")
+        raise ValueError("expected yes or no")
     return WORDS[text.lower()]
 
 
@@ -202,15 +202,15 @@ def _address(text: str) -> tuple[str, int]:
     host, colon, port = text.rpartition(":")
     host = host.strip("[]") if colon else "localhost"
     if not host:
-        raise ValueError("[HOST:]PORT is wanted")
+        raise ValueError("expected [HOST:]PORT")
     return LOCAL.get(host, host), _PORT(port)
 
 
 def _loopback(text: str) -> tuple[str, int]:
     if text.startswith(":") or (address := _address(text))[0] not in LOCAL.values():
         raise ValueError(
-            "[HOST:]PORT is wanted, with 127.0.0.1, [::1] or localhost for HOST: whoever reaches "
-            "it may do everything"
+            "expected [HOST:]PORT, where HOST is 127.0.0.1, [::1] or localhost: any client "
+            "that reaches this port has full control of the broker"
         )
     return address
 
@@ -218,73 +218,76 @@ def _loopback(text: str) -> tuple[str, int]:
 _PORT = _number(0, 65535)
 _OFFERED = ServerSettings()
 OPTIONS = (
-    Option("host", _text, "HOST", 'address to listen on; localhost is 127.0.0.1 and ::1, "*" is '
-           "every address", "localhost"),
-    Option("port", _PORT, "PORT", "port to listen on; 0 takes a free one", 5672),
-    Option("unix", _path, "PATH", "a Unix socket to listen on, too"),
-    Option("mqtt", _address, "[HOST:]PORT", "listen for clients of MQTT, too, usually on port "
-           "1883; with TLS if --tls-cert is given"),
-    Option("data", _path, "DIR", "keep what is durable in this directory; without it everything "
-           "is in memory"),
-    Option("fsync", _fsync, "WHEN", "what a confirm promises of a broker with --data: always, "
-           "interval:MS or never", "always"),
-    Option("profile", _one_of(*PROFILES), "NAME", "which RabbitMQ clients see: "
+    Option("host", _text, "HOST", 'address to listen on; localhost means 127.0.0.1 and ::1, "*" '
+           "means all interfaces", "localhost"),
+    Option("port", _PORT, "PORT", "port to listen on; 0 picks a free one", 5672),
+    Option("unix", _path, "PATH", "also listen on this Unix socket"),
+    Option("mqtt", _address, "[HOST:]PORT", "also listen for MQTT clients, usually on port 1883; "
+           "uses TLS if --tls-cert is given"),
+    Option("data", _path, "DIR", "data directory for durable queues and persistent messages; "
+           "without it, everything is held in memory"),
+    Option("fsync", _fsync, "WHEN", "with --data: when to sync to disk, which determines what a "
+           "publisher confirm guarantees: always, interval:MS or never", "always"),
+    Option("profile", _one_of(*PROFILES), "NAME", "RabbitMQ version to emulate: "
            + ", ".join(PROFILES), DEFAULT),
-    Option("management", _address, "[HOST:]PORT", "where RabbitMQ's HTTP API is; by default "
-           "on the same host, 10000 above --port"),
-    Option("management-prefix", _text, "PATH", "the path below which the HTTP API and its page "
-           "are, such as /rabbitmq"),
-    Option("metrics", _address, "[HOST:]PORT", "where Prometheus finds the metrics; by "
-           "default on the same host, 10020 above --port"),
-    Option("no-management", _yes, "YES", "neither HTTP API nor metrics",
+    Option("management", _address, "[HOST:]PORT", "address of the web UI and the "
+           "RabbitMQ-compatible HTTP API; by default the same host, at --port plus 10000"),
+    Option("management-prefix", _text, "PATH", "URL path prefix for the web UI and the HTTP API, "
+           "such as /rabbitmq"),
+    Option("metrics", _address, "[HOST:]PORT", "address of the Prometheus metrics endpoint; by "
+           "default the same host, at --port plus 10020"),
+    Option("no-management", _yes, "YES", "disable the web UI, the HTTP API and the metrics",
            default=False, flag=True),
-    Option("user", _user, "NAME:PASSWORD", "a user who may do everything; may be given several "
-           "times. Without any: guest, guest, from this machine only", several=True),
-    Option("vhost", parse_name, "NAME", "a virtual host besides /; may be given several times",
+    Option("user", _user, "NAME:PASSWORD", "create a user with full permissions; repeatable. "
+           "Without any user, guest:guest can log in from this machine only", several=True),
+    Option("vhost", parse_name, "NAME", "create a virtual host in addition to /; repeatable",
            several=True),
-    Option("definitions", _path, "FILE", "declare what is in a file that a RabbitMQ wrote, or "
+    Option("definitions", _path, "FILE", "import a definitions file exported by RabbitMQ or by "
            "`minibroker definitions export`"),
-    Option("default-queue-type", _one_of(*KINDS), "TYPE", "of queues that say none, in virtual "
-           "hosts that say none: " + ", ".join(KINDS)),
-    Option("loopback-users", _names, "NAMES", "users who may log in from this machine only, with "
-           "commas between them, or none", frozenset({GUEST})),
-    Option("anonymous-user", _anonymous, "NAME", "who AMQP clients are that log in without a name "
-           "(SASL ANONYMOUS); none: they may not", GUEST),
-    Option("max-message-size", _size, "SIZE", "bytes of a message; by default as the profile"),
-    Option("consumer-timeout", _number(1, 1 << 53), "MS", "milliseconds that a consumer has until "
-           "it acks; by default as the profile"),
-    Option("memory-limit", _size, "SIZE", "publishers wait while the queues hold more, such as "
-           "512MB or 1GiB"),
-    Option("tls-cert", _path, "FILE", "speak TLS, with this certificate"),
-    Option("tls-key", _path, "FILE", "the certificate's key, where it is in another file"),
-    Option("tls-ca", _path, "FILE", "ask clients for certificates of this authority"),
-    Option("tls-verify", _one_of("required", "optional"), "HOW", "whether a client may come "
-           "without a certificate: required or optional", "required"),
-    Option("heartbeat", _number(*RANGES["heartbeat"]), "S", "seconds between heartbeats that are "
-           "proposed; 0 for none", _OFFERED.heartbeat, in_tests=0),
-    Option("handshake-timeout", _seconds, "S", "seconds that a client has to log in",
+    Option("default-queue-type", _one_of(*KINDS), "TYPE", "queue type to use if neither the "
+           "queue nor its virtual host specifies one: " + ", ".join(KINDS)),
+    Option("loopback-users", _names, "NAMES", "comma-separated users that may log in only from "
+           "this machine, or none", frozenset({GUEST})),
+    Option("anonymous-user", _anonymous, "NAME", "user for AMQP clients that log in with SASL "
+           "ANONYMOUS; none disables anonymous logins", GUEST),
+    Option("max-message-size", _size, "SIZE", "maximum message size; the default depends on the "
+           "profile"),
+    Option("consumer-timeout", _number(1, 1 << 53), "MS", "milliseconds within which a consumer "
+           "must ack a delivery; the default depends on the profile"),
+    Option("memory-limit", _size, "SIZE", "block publishers while the queues hold more than this "
+           "in memory, such as 512MB or 1GiB"),
+    Option("tls-cert", _path, "FILE", "enable TLS with this certificate"),
+    Option("tls-key", _path, "FILE", "private key, if it is not in the certificate file"),
+    Option("tls-ca", _path, "FILE", "request client certificates and verify them against this CA"),
+    Option("tls-verify", _one_of("required", "optional"), "HOW", "with --tls-ca: whether a client "
+           "certificate is required or optional", "required"),
+    Option("heartbeat", _number(*RANGES["heartbeat"]), "S", "heartbeat timeout proposed to "
+           "clients, in seconds; 0 for none", _OFFERED.heartbeat, in_tests=0),
+    Option("handshake-timeout", _seconds, "S", "seconds within which a client must log in",
            _OFFERED.handshake_timeout, in_tests=CENTURIES),
-    Option("channel-max", _number(*RANGES["channel_max"]), "N", "channels of a connection; 0 "
-           "for any number", _OFFERED.channel_max),
-    Option("frame-max", _number(*RANGES["frame_max"]), "BYTES", "bytes of a frame",
+    Option("channel-max", _number(*RANGES["channel_max"]), "N", "maximum number of channels per "
+           "connection; 0 for no limit", _OFFERED.channel_max),
+    Option("frame-max", _number(*RANGES["frame_max"]), "BYTES", "maximum AMQP frame size",
            _OFFERED.frame_max),
-    Option("max-connections", _number(1, 1 << 31), "N", "connections at one time"),
-    Option("max-queues", _number(1, 1 << 31), "N", "queues in all virtual hosts together"),
-    Option("loop", _one_of("auto", "asyncio", "uvloop"), "LOOP", "event loop: auto is uvloop "
-           "where it is installed", "auto"),
-    Option("log-level", _one_of("debug", "info", "warning", "error"), "LEVEL", "least important "
-           "messages that are logged", "info"),
-    Option("log-format", _one_of("text", "json"), "FORMAT", "text, or json: one object in a line",
-           "text"),
-    Option("ready-file", _path, "FILE", "write its addresses into this file, in JSON, when it "
-           "accepts connections; it is removed at the end"),
-    Option("parent-pid", _process, "PID", "end when this process has ended, as after SIGTERM"),
-    Option("test", _yes, "YES", "a broker for tests: it remembers what happened, its clock stands "
-           "still, and it is told what to do over HTTP", default=False, flag=True),
-    Option("clock", _one_of("system", "manual"), "CLOCK", "with --test: manual, which stands "
-           "still until it is told to go on, or the system's", "system", in_tests="manual"),
-    Option("control", _loopback, "[HOST:]PORT", "with --test: where it is told what to do over "
-           "HTTP, from this machine only; a free port by default", in_tests=("127.0.0.1", 0)),
+    Option("max-connections", _number(1, 1 << 31), "N", "maximum number of open connections"),
+    Option("max-queues", _number(1, 1 << 31), "N", "maximum number of queues across all virtual "
+           "hosts"),
+    Option("loop", _one_of("auto", "asyncio", "uvloop"), "LOOP", "event loop: asyncio, uvloop, or "
+           "auto to use uvloop if it is installed", "auto"),
+    Option("log-level", _one_of("debug", "info", "warning", "error"), "LEVEL", "minimum level to "
+           "log: debug, info, warning or error", "info"),
+    Option("log-format", _one_of("text", "json"), "FORMAT", "log format: text, or json for one "
+           "object per line", "text"),
+    Option("ready-file", _path, "FILE", "write the server's addresses to this file as JSON once "
+           "it accepts connections; the file is removed on exit"),
+    Option("parent-pid", _process, "PID", "shut down, as on SIGTERM, when the process with this "
+           "ID exits"),
+    Option("test", _yes, "YES", "run a test broker, which records events, uses a manual clock "
+           "and is controlled over HTTP", default=False, flag=True),
+    Option("clock", _one_of("system", "manual"), "CLOCK", "with --test: manual, which advances "
+           "only on request, or system", "system", in_tests="manual"),
+    Option("control", _loopback, "[HOST:]PORT", "with --test: loopback address of the HTTP "
+           "control API; a free port by default", in_tests=("127.0.0.1", 0)),
 )  # fmt: skip
 OF_PROFILE = ("consumer_timeout", "max_message_size")
 """The options that override a value of the profile."""

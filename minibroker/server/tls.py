@@ -91,13 +91,13 @@ def server_context(
         context.load_cert_chain(chain, key, password=_no_password)
     except (OSError, ssl.SSLError) as error:
         where = certificate if key is None else f"{certificate} and {key}"
-        raise ValueError(f"no certificate with its key in {where}: {error}") from None
+        raise ValueError(f"cannot load a certificate and its key from {where}: {error}") from None
     context.certificate = certificate
     if authority is not None:
         try:
             context.load_verify_locations(readable(authority, "authority"))
         except (OSError, ssl.SSLError) as error:
-            raise ValueError(f"no certificates of an authority in {authority}: {error}") from None
+            raise ValueError(f"cannot load CA certificates from {authority}: {error}") from None
         context.verify_mode = ssl.CERT_REQUIRED if required else ssl.CERT_OPTIONAL
     return context
 
@@ -144,4 +144,6 @@ class _Handshake(ssl.SSLObject):
 
 
 def _no_password() -> str:
-    raise ssl.SSLError("the key is encrypted: decrypt it, a server cannot ask for a password")
+    raise ssl.SSLError(
+        "the key is encrypted; decrypt it first, because the server cannot prompt for a password"
+    )

@@ -155,11 +155,11 @@ def _value_from_json(found: Json) -> FieldValue:
         return _table(found)
     read = READERS.get(name[1:])
     if read is None:
-        raise ValueError(f"{name!r} is no type of field")
+        raise ValueError(f"{name!r} is not a field type")
     try:
         return read(value)
     except (TypeError, OverflowError, InvalidOperation, AttributeError):
-        raise ValueError(f"{value!r} is no value of type {name!r}") from None
+        raise ValueError(f"{value!r} is not a valid value of type {name!r}") from None
 
 
 def _table(found: Json) -> dict[str, FieldValue]:
@@ -191,10 +191,10 @@ READERS: dict[str, Callable[[Any], FieldValue]] = {
 def properties_from_json(found: Json) -> Properties:
     """Convert a JSON object to properties. Raises `ValueError` or `TypeError` if it is invalid."""
     if not isinstance(found, dict):
-        raise ValueError(f"{found!r} are no properties")
+        raise ValueError(f"properties must be a JSON object, not {found!r}")
     unknown = found.keys() - set(FIELDS)
     if unknown:
-        raise ValueError(f"{min(unknown)!r} is no property")
+        raise ValueError(f"{min(unknown)!r} is not a message property")
     values = dict(found)
     if "headers" in values:
         values["headers"] = table_from_json(values["headers"])

@@ -94,7 +94,9 @@ def type_class(value: object) -> str:
     name = _class_of(type(value))  # type: ignore[arg-type]  # classes are hashable
     if name is not None:
         return name
-    raise TypeError(f"{short.repr(value)} of type {type(value).__name__} is no AMQP field value")
+    raise TypeError(
+        f"{short.repr(value)} of type {type(value).__name__} is not an AMQP field value"
+    )
 
 
 def type_name(value: object) -> str:

@@ -80,11 +80,11 @@ def split(data: bytes, at: int, most: int) -> tuple[int, int] | None:
         size |= (byte & 0x7F) << shift
         if byte < 0x80:
             if size > most:
-                words = f"a packet of {size} bytes is larger than {most}"
+                words = f"packet of {size} bytes exceeds the maximum of {most}"
                 raise MQTTError(Reason.PACKET_TOO_LARGE, words)
             return place + 1, place + 1 + size
         shift += 7
-    raise _malformed("the length of a packet has more than four bytes")
+    raise _malformed("packet length field is longer than four bytes")
 
 
 @dataclass(slots=True)
@@ -98,7 +98,7 @@ class Reader:
     def _take(self, size: int) -> int:
         at = self.at
         if at + size > self.end:
-            raise _malformed("a packet ends too early")
+            raise _malformed("packet is truncated")
         self.at = at + size
         return at
 
@@ -129,7 +129,7 @@ class Reader:
             if byte < 0x80:
                 return size
             shift += 7
-        raise _malformed("a number has more than four bytes")
+        raise _malformed("variable byte integer is longer than four bytes")
 
     def binary(self) -> bytes:
         """Read length-prefixed binary data."""
@@ -140,9 +140,9 @@ class Reader:
         try:
             text = self.binary().decode()
         except UnicodeDecodeError:
-            raise _malformed("a text is not UTF-8") from None
+            raise _malformed("string is not valid UTF-8") from None
         if "\0" in text:
-            raise _malformed("a text has a null character")
+            raise _malformed("string contains a null character")
         return text
 
     def pair(self) -> tuple[str, str]:
@@ -158,18 +158,18 @@ class Reader:
         size = self.short()
         whole, self.end = self.end, self.at + size
         if self.end > whole:
-            raise _malformed("properties are longer than their packet")
+            raise _malformed("properties extend past the end of the packet")
         values: dict[str, Any] = {}
         while self.at < self.end:
             code = self.short()
             if code not in _PROPERTIES:
-                raise _malformed(f"there is no property {code}")
+                raise _malformed(f"unknown property identifier {code}")
             name, kind = _PROPERTIES[code]
             value = getattr(self, kind)()
             if name in _REPEATED:
                 values.setdefault(name, []).append(value)
             elif name in values:
-                raise MQTTError(Reason.PROTOCOL_ERROR, f"the property {name} comes twice")
+                raise MQTTError(Reason.PROTOCOL_ERROR, f"property {name} appears more than once")
             else:
                 values[name] = value
         self.end = whole
@@ -217,7 +217,9 @@ def read_connect(reader: Reader) -> Connect:
     """Parse a CONNECT packet. Raises `MQTTError`; parsing stops at an unsupported version."""
     name, version = reader.text(), reader.byte()
     if (name, version) not in {("MQIsdp", 3), ("MQTT", 4), ("MQTT", MQTT5)}:
-        raise MQTTError(Reason.UNSUPPORTED_VERSION, f"it speaks {name!r} {version}")
+        raise MQTTError(
+            Reason.UNSUPPORTED_VERSION, f"unsupported protocol {name!r}, level {version}"
+        )
     flags, keep_alive = reader.byte(), reader.number()
     if flags & 1:
         raise _malformed("a reserved flag is set")

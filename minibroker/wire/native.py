@@ -78,7 +78,9 @@ def _extended(value: object) -> object:
         return str(value)
     if isinstance(value, bytes):
         return bytes(value)
-    raise TypeError(f"{short.repr(value)} of type {type(value).__name__} is no AMQP field value")
+    raise TypeError(
+        f"{short.repr(value)} of type {type(value).__name__} is not an AMQP field value"
+    )
 
 
 def _restored(code: int, data: bytes) -> object:
@@ -341,7 +343,7 @@ class Reader:
         while end - at >= SIZE:
             (size,) = _read_size(data, at)
             if size > self.limit:
-                raise FrameInvalid(f"frame of {size} bytes is over the limit of {self.limit}")
+                raise FrameInvalid(f"frame of {size} bytes exceeds the limit of {self.limit}")
             stop = at + SIZE + size
             if stop > end:
                 found = _part_head(data, at + SIZE) if size >= BULK else None
@@ -353,7 +355,10 @@ class Reader:
                 return at
             payload = unpack(view[at + SIZE : stop])
             if type(payload) is not list or len(payload) < 2:
-                raise SyntaxInvalid(f"no array of kind and channel: {short.repr(payload)}")
+                raise SyntaxInvalid(
+                    "payload is not an array that starts with kind and channel: "
+                    f"{short.repr(payload)}"
+                )
             payloads.append(payload)
             at = stop
         self._missing = SIZE - (end - at)
@@ -377,7 +382,7 @@ def method_of(number: object, fields: Sequence[Any]) -> MethodRecord:
     Raises `CommandInvalid` for an unknown method, and `SyntaxInvalid` for an invalid field.
     """
     if type(number) is not int or not 0 <= number < 1 << 32:
-        raise SyntaxInvalid(f"{short.repr(number)} is no number of a method")
+        raise SyntaxInvalid(f"{short.repr(number)} is not a valid method number")
     record = BY_ID.get((number >> 16, number & 0xFFFF))
     if record is None:
         raise CommandInvalid(f"unknown method {number >> 16}.{number & 0xFFFF}")

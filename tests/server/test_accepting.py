@@ -78,7 +78,7 @@ def test_without_files_it_says_so_once_and_goes_on_when_there_are_some(
     begin, end = [record.getMessage() for record in caplog.records]
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     assert f"the limit is {limit} (RLIMIT_NOFILE); raise it with `ulimit -n`" in begin
-    assert "accepted again" in end
+    assert "accepting connections again" in end
 
 
 def test_it_waits_between_attempts(listening: Scarce) -> None:
@@ -158,7 +158,7 @@ def test_a_client_that_cannot_be_welcomed_is_hung_up_on_and_the_next_one_is_serv
         await asyncio.sleep(0.01)  # the client's end is closed
 
     asyncio.run(run())
-    assert told == ["welcoming a new client: on purpose"]
+    assert told == ["setting up a new client connection: on purpose"]
 
 
 def test_a_socket_that_cannot_be_watched_for_now_is_watched_later(

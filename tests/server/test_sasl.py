@@ -51,9 +51,9 @@ def test_whoever_has_the_password_is_let_in(mechanism: str, response: bytes) -> 
     [
         (b"\0ann\0wrong", "ann", "wrong password"),
         (b"\0bob\0secret", "bob", "no such user"),
-        (b"ann", "", "the response cannot be read"),
-        (b"other\0ann\0secret", "", "the response cannot be read"),
-        (b"\0\xff\0secret", "", "the response cannot be read"),
+        (b"ann", "", "malformed SASL response"),
+        (b"other\0ann\0secret", "", "malformed SASL response"),
+        (b"\0\xff\0secret", "", "malformed SASL response"),
     ],
 )
 @pytest.mark.semantics(10)
@@ -105,7 +105,7 @@ def test_the_common_name_of_a_certificate_is_the_user() -> None:
 def test_a_certificate_of_nobody_is_refused(peer: Peer) -> None:
     with pytest.raises(LoginRefused) as caught:
         authenticate("EXTERNAL", b"", users(ann="x"), peer)
-    assert caught.value.reason == "no user has the name in the certificate"
+    assert caught.value.reason == "the certificate's common name does not match any user"
 
 
 def test_a_certificate_without_a_subject_is_refused() -> None:
@@ -118,7 +118,7 @@ def test_guest_logs_in_from_this_machine_only() -> None:
     assert authenticate("PLAIN", b"\0guest\0guest", Users(), HERE) == "guest"
     with pytest.raises(LoginRefused) as caught:
         authenticate("PLAIN", b"\0guest\0guest", Users(), AWAY)
-    assert caught.value.reason == "it can only connect from this machine"
+    assert caught.value.reason == "the user can only connect from localhost"
     open_to_all = Users()
     open_to_all.loopback = frozenset()
     assert authenticate("PLAIN", b"\0guest\0guest", open_to_all, AWAY) == "guest"

@@ -38,11 +38,11 @@ def test_the_ends_of_a_range_are_in_it(name: str, value: Any) -> None:
 @pytest.mark.parametrize(
     ("name", "value", "text"),
     [
-        ("channel_max", -1, "channel_max must be 0 to 65535, not -1"),
-        ("channel_max", 65536, "channel_max must be 0 to 65535, not 65536"),
-        ("frame_max", 8191, "frame_max must be 8192 to"),
-        ("frame_max", -1, "frame_max must be 8192 to"),
-        ("heartbeat", 65536, "heartbeat must be 0 to 65535, not 65536"),
+        ("channel_max", -1, "channel_max must be between 0 and 65535, not -1"),
+        ("channel_max", 65536, "channel_max must be between 0 and 65535, not 65536"),
+        ("frame_max", 8191, "frame_max must be between 8192 and"),
+        ("frame_max", -1, "frame_max must be between 8192 and"),
+        ("heartbeat", 65536, "heartbeat must be between 0 and 65535, not 65536"),
         ("handshake_timeout", 0, "handshake_timeout must be more than 0 seconds, not 0"),
         ("close_timeout", -1, "close_timeout must be more than 0 seconds, not -1"),
     ],

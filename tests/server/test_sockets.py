@@ -198,5 +198,5 @@ def test_without_unix_sockets_others_work_and_those_are_refused(
     with closing(made):
         assert sockets.Listener.of(made, "amqp").address == "127.0.0.1"
         assert url_of(made, tls=False) == f"amqp://127.0.0.1:{made.getsockname()[1]}"
-    with pytest.raises(OSError, match="Python has no Unix sockets on this system"):
+    with pytest.raises(OSError, match="Python does not support Unix sockets on this system"):
         listening_unix(str(tmp_path / "s"))

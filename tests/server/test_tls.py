@@ -45,12 +45,12 @@ def test_clients_are_asked_for_a_certificate_where_there_is_an_authority(folder:
 
 
 def test_what_cannot_be_used_is_named(folder: Path, tmp_path: Path) -> None:
-    with pytest.raises(ValueError, match=r"no certificate with its key in .*nowhere"):
+    with pytest.raises(ValueError, match=r"cannot load a certificate and its key from .*nowhere"):
         server_context(str(tmp_path / "nowhere"))
     with pytest.raises(ValueError, match=r"one\.crt and .*two\.key"):
         server_context(str(folder / "one.crt"), str(folder / "two.key"))
     (tmp_path / "text").write_text("hello")
-    with pytest.raises(ValueError, match=r"no certificates of an authority in .*text"):
+    with pytest.raises(ValueError, match=r"cannot load CA certificates from .*text"):
         server_context(str(folder / "one.pem"), authority=str(tmp_path / "text"))
 
 
@@ -58,7 +58,7 @@ def test_a_broken_file_leaves_the_context_as_it_was(folder: Path, tmp_path: Path
     context = server_context(str(folder / "one.pem"))
     reload_context(context, str(folder / "two.crt"), str(folder / "two.key"))
     (tmp_path / "text").write_text("hello")
-    with pytest.raises(ValueError, match="no certificate with its key"):
+    with pytest.raises(ValueError, match="cannot load a certificate and its key"):
         reload_context(context, str(tmp_path / "text"))
 
 

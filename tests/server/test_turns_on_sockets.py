@@ -130,9 +130,9 @@ def test_an_error_of_the_broker_is_541_and_in_the_log(
         monkeypatch.setattr(type(connection.channels[0]), "purge_queue", fail)
         caller.send(method_frame(1, spec.QueuePurge("q")))
         (said,) = caller.read(1)
-        text = "INTERNAL_ERROR - an error of the broker, see its log"
+        text = "INTERNAL_ERROR - internal broker error; see the broker's log for details"
         assert said.method == spec.ConnectionClose(541, text, 0, 0)
-    assert "an error of the broker" in caplog.text
+    assert "internal error" in caplog.text
     assert "on purpose" in caplog.text
 
 
@@ -167,7 +167,7 @@ def test_an_error_while_writing_ends_one_connection_and_not_the_turn(
         fan.publish("amq.fanout", "", b"m")
         assert right.read(1)[0].body == b"m"
         assert wrong.receive() == b""
-    assert "an error of the broker" in caplog.text
+    assert "internal error" in caplog.text
 
 
 # -- the log

@@ -49,7 +49,9 @@ def test_a_value_has_the_class_and_the_name_that_rabbitmq_gives_it(
 
 @pytest.mark.parametrize("value", [{1}, object(), range(3), 1j, memoryview(b"a")])
 def test_a_value_that_no_field_can_hold_has_no_class(value: object) -> None:
-    with pytest.raises(TypeError, match=f"of type {type(value).__name__} is no AMQP field value"):
+    with pytest.raises(
+        TypeError, match=f"of type {type(value).__name__} is not an AMQP field value"
+    ):
         type_class(value)
 
 

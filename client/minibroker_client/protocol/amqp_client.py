@@ -77,11 +77,13 @@ class AMQPChannel(ProtocolChannel):
         data = properties.encoded or encode_properties(properties)
         most = self.connection.most - 12
         if len(data) > most:
-            raise ValueError(f"properties and headers have {len(data)} bytes, and {most} fit")
+            raise ValueError(
+                f"properties and headers take {len(data)} bytes, but only {most} fit in a frame"
+            )
         if self.connection.is_erlang and (0x7F in data or 0xFF in data):  # first byte of NaN or inf
             for name, value in (properties.headers or {}).items():
                 if not is_finite(value):
-                    raise ValueError(f"header {name!r}: RabbitMQ takes no NaN and no infinity")
+                    raise ValueError(f"header {name!r}: RabbitMQ does not accept NaN or infinity")
         properties.encoded = data
         return data
 
@@ -250,9 +252,9 @@ class AMQPConnection(ProtocolConnection):
         except WireError as error:
             code, text = error.reply_code, error.reply_text
             if data.startswith(PROTOCOL_HEADER[:4]):
-                text = f"the broker speaks another protocol: {data[:8]!r}"
+                text = f"the broker requires a different protocol version: {data[:8]!r}"
             elif not self.opened.done:
-                text = f"this is not AMQP 0-9-1: it begins with {data[:8]!r}"
+                text = f"the server's response is not AMQP 0-9-1: it begins with {data[:8]!r}"
             elif isinstance(error, MalformedFrame):
                 text = error.why
             self.end(exceptions.error_for_code(code, text))
@@ -397,7 +399,10 @@ class AMQPConnection(ProtocolConnection):
         elif isinstance(method, spec.ConnectionOpenOk):
             self.opened.succeed(self)
         elif isinstance(method, spec.ConnectionSecure):
-            raise exceptions.NotImplementedByBroker(f"login method {self._login[0]} wants more")
+            raise exceptions.NotImplementedByBroker(
+                f"the broker sent a challenge for login method {self._login[0]}, which is not "
+                "supported"
+            )
         else:
             self.method(0, method)
 

@@ -156,7 +156,7 @@ class ProtocolChannel(ReleasedMethods):
         try:
             self.connection.wait_until_unblocked(timeout)
         except TimeoutError:
-            text = f"the broker takes no messages: {blocked}"
+            text = f"the broker is blocking publishers: {blocked}"
             raise exceptions.PublisherBlocked(text) from None
 
     def confirmed(self, number: int, timeout: float | None = None) -> Any:
@@ -746,9 +746,9 @@ class ProtocolConnection:
             in_doubt += sum(channel.unconfirmed for channel in self.channels.values())
         if in_doubt:
             logger.warning(
-                "the connection to %s ended, and what was published since the broker was last "
-                "heard may not have arrived (messages: %d); with the transport option "
-                "confirm_publish, publish returns when the broker has the message",
+                "the connection to %s ended, and messages published since the broker last "
+                "responded may have been lost (messages: %d). Set the transport option "
+                "confirm_publish to make publish wait until the broker has the message",
                 shown(self.address), in_doubt,
             )  # fmt: skip
 
@@ -766,7 +766,7 @@ def asker_of(waiting: deque[PendingAnswer], answer: MethodRecord) -> PendingAnsw
         if pending.method == asked and pending.tag in {tag, ""}:
             del waiting[place]
             return pending
-    raise exceptions.UnexpectedFrame(f"nobody waits for {name_of(answer)}")
+    raise exceptions.UnexpectedFrame(f"received {name_of(answer)} without a matching request")
 
 
 def _error_of(

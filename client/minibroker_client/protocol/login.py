@@ -49,12 +49,12 @@ def sasl_response(address: Address) -> tuple[str, bytes]:
         return method, encode_table({"LOGIN": user, "PASSWORD": password})[4:]
     if method == "EXTERNAL":
         return method, b""
-    raise ValueError(f"login_method {method!r}: there is PLAIN, AMQPLAIN and EXTERNAL")
+    raise ValueError(f"unknown login_method {method!r}: use PLAIN, AMQPLAIN or EXTERNAL")
 
 
 def check_offered(mechanism: str, offered: Sequence[str]) -> None:
     """Raise `AccessRefused` unless the broker offers the SASL mechanism."""
     if mechanism not in offered:
         raise AccessRefused(
-            f"the broker does not take login method {mechanism}, but {', '.join(offered)}"
+            f"the broker does not support login method {mechanism}; it offers {', '.join(offered)}"
         )

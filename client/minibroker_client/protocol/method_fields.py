@@ -63,7 +63,7 @@ def _told(domain: str, value: Any) -> Any:
         try:
             value = operator.index(value)
         except TypeError:
-            raise TypeError("not a whole number") from None
+            raise TypeError("not an integer") from None
         if not 0 <= value < SIZES[domain]:
-            raise ValueError(f"not 0 to {SIZES[domain] - 1}")
+            raise ValueError(f"not between 0 and {SIZES[domain] - 1}")
     return value

@@ -234,7 +234,7 @@ class NativeChannel(ProtocolChannel):
                 route = connection.route_of(item)
                 redelivered = item[3]
             elif route is None:
-                raise ValueError("a body before its route")
+                raise ValueError("a body precedes its route")
             else:
                 large = SocketDelivery(tag, redelivered, route, b"", consumer)
                 self._expect(item, partial(_with_body, append, large))
@@ -272,10 +272,10 @@ class NativeChannel(ProtocolChannel):
     def on_part(self, payload: list[Any]) -> None:
         """Handle a PART frame with the next bytes of a large body."""
         if self.large is None:
-            raise exceptions.UnexpectedFrame("a part of a body that was not announced")
+            raise exceptions.UnexpectedFrame("PART frame without an announced body")
         part, (body, _) = payload[2], self.large
         if len(part) > body.waiting:
-            raise exceptions.FrameInvalid("a body is longer than was announced")
+            raise exceptions.FrameInvalid("body is longer than announced")
         body.room(len(part))[:] = part
         self.placed(len(part))
 
@@ -382,7 +382,7 @@ class NativeConnection(ProtocolConnection):
         except exceptions.AMQPError as error:
             self.end(error)
         except MISSHAPEN as error:
-            self.end(exceptions.SyntaxInvalid(f"a frame of another shape: {error}"))
+            self.end(exceptions.SyntaxInvalid(f"malformed frame: {error}"))
 
     def _take(self, payload: list[Any]) -> None:
         kind = payload[0]
@@ -433,10 +433,13 @@ class NativeConnection(ProtocolConnection):
         self._greeting, rest = whole[: len(MAGIC)], whole[len(MAGIC) :]
         if not MAGIC.startswith(self._greeting):
             if self._greeting[:7] == MAGIC[:7]:
-                text = f"the broker speaks version {self._greeting[7]} of the native protocol"
+                text = f"the broker uses version {self._greeting[7]} of the native protocol"
             else:
-                text = f"this is not the native protocol: it begins with {whole[:8]!r}"
-            raise exceptions.FrameInvalid(f"{text}, not version {MAGIC[7]}")
+                text = (
+                    "the server's response is not the native protocol: it begins with "
+                    f"{whole[:8]!r}"
+                )
+            raise exceptions.FrameInvalid(f"{text}; expected version {MAGIC[7]}")
         return rest
 
     def _hello(self, said: dict[str, Any]) -> None:

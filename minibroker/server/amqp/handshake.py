@@ -71,9 +71,9 @@ def greet(connection: AMQPConnection, header: bytes) -> None:
         _start(connection, (8, 0), {**server_properties(profile), "capabilities": {}})
         return
     connection.write(PROTOCOL_HEADER)
-    spoken = "AMQP 1.0" if header in AMQP_1 else "another protocol"
+    spoken = "AMQP 1.0" if header in AMQP_1 else "an unsupported protocol"
     note = taken_by(lambda other: header in HEADERS_0_8 and other.amqp_0_8)
-    connection.hang_up(f"it speaks {spoken}: {header!r}" + (note and f"; {note}"))
+    connection.hang_up(f"the client uses {spoken}: {header!r}" + (note and f"; {note}"))
 
 
 def _start(connection: AMQPConnection, version: tuple[int, int], properties: Table) -> None:

@@ -99,13 +99,15 @@ class FramedChannel(ServerChannel):
                 text = f"expected content header for class {BASIC}, got one for class {class_id}"
                 raise UnexpectedFrame(f"{text} instead")
             if size > ABSOLUTE_MAX:
-                raise FrameInvalid(f"content of {size} bytes is over {ABSOLUTE_MAX}")
+                raise FrameInvalid(
+                    f"body size of {size} bytes exceeds the maximum of {ABSOLUTE_MAX}"
+                )
             content.properties = self.connection.properties.get(payload[HEADER_SIZE:])
             content.size = content.waiting = size
         else:
             content.waiting -= len(payload)
             if content.waiting < 0:
-                raise FrameInvalid(f"content has {-content.waiting} bytes more than announced")
+                raise FrameInvalid(f"body is {-content.waiting} bytes longer than announced")
             # oversized: count, do not store
             if payload and content.size <= self.model.max_message_size:
                 content.parts.append(payload)
@@ -132,7 +134,7 @@ def decoded(payload: bytes) -> Properties:
     """Decode the properties of a content header and cache the encoded bytes on them."""
     properties, end = decode_properties(payload)
     if end != len(payload):
-        raise FrameInvalid(f"{len(payload) - end} bytes behind the properties")
+        raise FrameInvalid(f"{len(payload) - end} unexpected bytes after the properties")
     if properties.encoded is None:
         properties.encoded = payload
     return properties

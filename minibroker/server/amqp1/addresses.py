@@ -34,7 +34,9 @@ def _unquoted(encoded: str) -> str:
     try:
         return unquote_to_bytes(encoded).decode()
     except UnicodeDecodeError:
-        raise Refusal(INVALID_FIELD, f"'{encoded}' is no name in UTF-8") from None
+        raise Refusal(
+            INVALID_FIELD, f"bad address: '{encoded}' does not decode to valid UTF-8"
+        ) from None
 
 
 def queue_in(address: object) -> str:
@@ -44,7 +46,8 @@ def queue_in(address: object) -> str:
         if name and "/" not in name:
             return _unquoted(name)
     raise Refusal(
-        INVALID_FIELD, f"bad address {address!r:.300}: a source is {QUEUES}NAME, percent-encoded"
+        INVALID_FIELD,
+        f"bad address {address!r:.300}: a source must be {QUEUES}NAME, percent-encoded",
     )
 
 
@@ -66,7 +69,7 @@ def place_in(address: str) -> Place:
         return Place("", queue_in(address))
     raise Refusal(
         INVALID_FIELD,
-        f"bad address {address!r:.300}: a target is {QUEUES}NAME, {EXCHANGES}NAME or "
+        f"bad address {address!r:.300}: a target must be {QUEUES}NAME, {EXCHANGES}NAME or "
         f"{EXCHANGES}NAME/KEY, percent-encoded",
     )
 

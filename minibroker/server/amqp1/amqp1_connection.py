@@ -140,13 +140,15 @@ class AMQP1Connection(ServerConnection):
             self.write(frames.GREETING)
             self.state = State.OPENING
         elif self.state is State.TUNING:
-            self.hang_up(f"{header!r} behind the login")
+            self.hang_up(f"unexpected protocol header after authentication: {header!r}")
         elif not self.broker.profile.prefers_amqp_1:
             self.write(PROTOCOL_HEADER)
-            self.hang_up(f"it speaks AMQP 1.0: {header!r}")
+            self.hang_up(
+                f"the client uses AMQP 1.0, which requires a RabbitMQ 4 profile: {header!r}"
+            )
         elif header != frames.SASL_GREETING:
             self.write(frames.SASL_GREETING)
-            self.hang_up(f"it speaks AMQP 1.0 and does not log in: {header!r}")
+            self.hang_up(f"the client uses AMQP 1.0 without SASL authentication: {header!r}")
         else:
             self.write(frames.SASL_GREETING)
             offered = mechanisms(self.peer, self.anonymous).split()

@@ -48,9 +48,9 @@ def attach(session: Session, asked: Attach) -> None:
     """
     handle = asked.handle
     if handle is None or asked.name is None or asked.role is None:
-        raise Refusal(INVALID_FIELD, "attach without a name, a handle or a role")
+        raise Refusal(INVALID_FIELD, "attach requires a name, a handle and a role")
     if handle in session.links:
-        raise Refusal("amqp:session:handle-in-use", f"handle {handle} has a link already")
+        raise Refusal("amqp:session:handle-in-use", f"handle {handle} is already in use")
     if handle >= LINKS:
         raise FrameInvalid(f"handle {handle} > handle-max {LINKS - 1}")
     session.left.discard(handle)
@@ -110,7 +110,7 @@ def _end(value: object, kind: type[Source | Target]) -> Any:
     found = record_of(value)
     if isinstance(found, kind | Coordinator):
         return found
-    raise Refusal(INVALID_FIELD, f"{kind.__name__.lower()} may not be {found}")
+    raise Refusal(INVALID_FIELD, f"invalid {kind.__name__.lower()}: {found}")
 
 
 def _publisher(session: Session, asked: Attach, target: Target) -> Link:
@@ -170,9 +170,9 @@ def _dynamic(session: Session, asked: Attach, end: Source | Target) -> BaseQueue
     else:
         raise Refusal(
             NOT_IMPLEMENTED,
-            f"Dynamic {type(end).__name__.lower()} not supported: it has no address, and in an "
-            f"array of capabilities '{TEMPORARY}', or '{VOLATILE}' with the expiry policy "
-            f"'{WITH_THE_LINK}' on a link that sends settled",
+            f"Dynamic {type(end).__name__.lower()} not supported: it must have no address, "
+            f"and its capabilities array must contain '{TEMPORARY}', or '{VOLATILE}' with "
+            f"expiry policy '{WITH_THE_LINK}' and snd-settle-mode 'settled'",
         )
     end.address, end.dynamic_node_properties = address_of(queue.name), NODE_PROPERTIES
     end.durable, end.expiry_policy, end.timeout = 0, WITH_THE_LINK, 0

@@ -60,7 +60,9 @@ class ResponseLink(OutgoingLink):
     def spend(self) -> None:
         """Use one credit for a response before its request runs, or raise `ConditionError`."""
         if not self._credit:
-            raise Refusal(PRECONDITION_FAILED, "insufficient credit for the answer to a request")
+            raise Refusal(
+                PRECONDITION_FAILED, "insufficient credit on the response link for this request"
+            )
         self._credit -= 1
         self._count = (self._count + 1) % NUMBERS
 
@@ -73,7 +75,7 @@ class RequestLink(IncomingLink):
     def __init__(self, session: Session, asked: Attach) -> None:
         _check_paired(asked)
         if asked.snd_settle_mode != SETTLED:
-            raise Refusal(INVALID_FIELD, "the snd-settle-mode of requests has to be 'settled'")
+            raise Refusal(INVALID_FIELD, "the request link must use snd-settle-mode 'settled'")
         super().__init__(session, asked)
 
     def message(self, data: bytes, delivery: int, settled: bool) -> None:
@@ -112,7 +114,7 @@ def _carry_out(channel: Channel, method: str, target: str, body: Any) -> tuple[i
     shape = "/".join([kind, *(["NAME"] if name else []), *further])
     handle = _ROUTES.get(f"{method} /{shape}")
     if handle is None:
-        return 400, f"no such request: {method} {target}"
+        return 400, f"unsupported management request: {method} {target}"
     name = name if kind == "bindings" else unquote(name)
     try:
         return handle(Request(channel, name, dict(parse_qsl(query, keep_blank_values=True)), body))
@@ -127,7 +129,7 @@ def _carry_out(channel: Channel, method: str, target: str, body: Any) -> tuple[i
 def _fields(request: Request, what: str, known: dict[str, Any]) -> dict[str, Any]:
     """Validate a request body and fill in defaults, whose types are the required field types."""
     if not isinstance(request.body, dict):
-        raise CommandInvalid(f"bad {what}: a map is wanted")
+        raise CommandInvalid(f"bad {what}: the request body must be a map")
     fields = dict(known)
     for name, value in request.body.items():
         kind = type(known[name]) if name in known else None

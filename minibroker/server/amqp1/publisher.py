@@ -57,7 +57,7 @@ class IncomingLink(Link, ABC):
         if not self._parts:
             self.first = record
             if self._credit <= 0:
-                text = "a message without credit for it"
+                text = "message received without link credit"
                 raise Refusal("amqp:link:transfer-limit-exceeded", text)
         self._size += len(payload)
         most = self.session.model.max_message_size
@@ -74,7 +74,7 @@ class IncomingLink(Link, ABC):
         if not record.aborted:
             settled = bool(self.first.settled or record.settled)
             if settled is self._never:
-                text = f"a message with settled={settled} against the link's snd-settle-mode"
+                text = f"a message with settled={settled} violates the link's snd-settle-mode"
                 raise Refusal(INVALID_FIELD, text)
             self.message(data, self.first.delivery_id or 0, settled)
         self.renew()
@@ -167,7 +167,9 @@ class PublisherLink(IncomingLink):
         message = read(data)
         place, copies = self._where(message), message.annotations.get("x-cc", [])
         if type(copies) is not list or any(type(each) is not str for each in copies):
-            text = f"bad value for 'x-cc' message-annotation: {copies!r:.100} is no list of texts"
+            text = (
+                f"bad value for 'x-cc' message-annotation: {copies!r:.100} is not a list of strings"
+            )
             raise Refusal(INVALID_FIELD, text)
         user, connection = message.properties.user_id, self.session.model.connection
         if user not in {None, connection.user.encode()} and not connection.impersonates:

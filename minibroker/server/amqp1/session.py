@@ -58,7 +58,7 @@ class Link:
 
     def transfer(self, record: Transfer, payload: bytes) -> None:
         """Handle a `transfer` frame. Raises `AMQPError`, which detaches the link."""
-        raise Refusal(NOT_ALLOWED, "this link goes the other way")
+        raise Refusal(NOT_ALLOWED, "transfer received on a link where the client is the receiver")
 
     def flow(self, said: Flow) -> None:
         """Handle a `flow` frame addressed to this link."""
@@ -240,7 +240,7 @@ class Session:
 
     def queue_deleted(self, link: Link) -> None:
         """Detach a link whose queue was deleted."""
-        self.detach(link, Refusal("amqp:resource-deleted", "the queue is gone"))
+        self.detach(link, Refusal("amqp:resource-deleted", "the link's queue was deleted"))
 
     def returned(self, _: Returned) -> None:
         """Record that the next message to be confirmed was unroutable."""

@@ -75,9 +75,11 @@ def compiled(expression: str, now: Callable[[], int]) -> Callable[[Sections], bo
     `now` supplies the value of `UTC()`, in milliseconds. Raises `BadExpression`.
     """
     if len(expression) > LONGEST:
-        raise BadExpression(f"{len(expression)} characters, and {LONGEST} are the most")
+        raise BadExpression(
+            f"expression has {len(expression)} characters; the maximum is {LONGEST}"
+        )
     if expression.count("%") > MOST:
-        raise BadExpression(f"more than {MOST} '%'")
+        raise BadExpression(f"expression has more than {MOST} '%' signs")
     parser = _Parser(_words(expression), now)
     term = parser.expression(OR)
     parser.expect("")
@@ -89,18 +91,20 @@ def _words(expression: str) -> list[_Word]:
     while True:
         found = _WORD.match(expression, at)
         if found is None:
-            raise BadExpression(f"nothing begins with {expression[at : at + 20]!r}")
+            raise BadExpression(f"invalid syntax at {expression[at : at + 20]!r}")
         kind, text = found.lastgroup or "", found[found.lastgroup or 0]
         if kind == "name" and text.upper() in RESERVED:
             if text not in KEYWORDS:
-                raise BadExpression(f"{text!r} is no name here, but [{text}] is")
+                raise BadExpression(
+                    f"{text!r} is a reserved word; write [{text}] to use it as a name"
+                )
             kind = "sign"
         words.append(_Word(kind, text))
         if kind == "end":
             break
         at = found.end()
     if len(words) - 1 > MOST:
-        raise BadExpression(f"{len(words) - 1} words, and {MOST} are the most")
+        raise BadExpression(f"expression has {len(words) - 1} tokens; the maximum is {MOST}")
     return words
 
 
@@ -127,8 +131,8 @@ class _Parser:
     def expect(self, text: str) -> None:
         """Consume the given token ("" for the end of input), or raise `BadExpression`."""
         if not self._take(text):
-            found = self._words[self._at].text or "the end"
-            raise BadExpression(f"{text or 'the end'!r} is wanted in place of {found!r}")
+            found = self._words[self._at].text or "end of expression"
+            raise BadExpression(f"expected {text or 'end of expression'!r}, found {found!r}")
 
     def expression(self, least: int) -> Term:
         """Parse an expression whose operators have a precedence of at least `min_level`."""
@@ -154,7 +158,7 @@ class _Parser:
         if sign == "NOT":
             follows = self._next().text
             if follows not in {"LIKE", "IN"}:
-                raise BadExpression(f"LIKE or IN is wanted behind NOT, and not {follows!r}")
+                raise BadExpression(f"expected LIKE or IN after NOT, found {follows!r}")
             return partial(_negation, self._comparison(left, follows))
         if sign == "LIKE":
             pattern = _pattern(self._text(), self._text() if self._take("ESCAPE") else None)
@@ -168,7 +172,7 @@ class _Parser:
     def _text(self) -> str:
         kind, text = self._next()
         if kind != "text":
-            raise BadExpression(f"a text is wanted in place of {text!r}")
+            raise BadExpression(f"expected a string literal, found {text!r}")
         return _unquoted(text)
 
     def _among(self, left: Term) -> Term:
@@ -181,7 +185,7 @@ class _Parser:
 
     def _is_null(self, left: Term) -> Term:
         if self._words[self._at - 2].kind not in {"field", "name", "delimited"}:
-            raise BadExpression("IS is for names")
+            raise BadExpression("IS must follow a field name")
         is_not = self._take("NOT")
         self.expect("NULL")
         return lambda message: (left(message) is None) is not is_not
@@ -219,7 +223,7 @@ def _constant(kind: str, text: str) -> bool | float | bytes:
             return number
     if text in {"TRUE", "FALSE"}:
         return text == "TRUE"
-    raise BadExpression(f"no value begins with {text or 'the end'!r}")
+    raise BadExpression(f"expected a value, found {text or 'end of expression'!r}")
 
 
 def _unquoted(text: str) -> str:
@@ -238,7 +242,7 @@ def _named(kind: str, text: str) -> Term:
         return lambda message: _plain(getattr(message.properties, name))
     if section in {"h", "header"} and name == "priority":
         return lambda m: PRIORITY if m.header.priority is None else m.header.priority
-    raise BadExpression(f"there is no {text}")
+    raise BadExpression(f"unknown field {text}")
 
 
 def _plain(value: Any) -> Any:
@@ -250,7 +254,7 @@ def _plain(value: Any) -> Any:
 
 def _check_printable(text: str) -> None:
     if any(each < " " or each == "\x7f" for each in text):
-        raise BadExpression(f"a control character in {text!r}")
+        raise BadExpression(f"{text!r} contains a control character")
 
 
 # -- Operators: each becomes a `Term` once all arguments but the message are bound
@@ -344,13 +348,15 @@ def _pattern(pattern: str, escape: str | None) -> re.Pattern[str]:
     """Compile a LIKE pattern: `%` matches any string, `_` one character. Raises `BadExpression`."""
     _check_printable(pattern)
     if escape is not None and len(escape) != 1:
-        raise BadExpression(f"ESCAPE is for one character, and not {escape!r}")
+        raise BadExpression(f"ESCAPE requires exactly one character, not {escape!r}")
     pieces, characters = [""], iter(pattern)
     for each in characters:
         if each == escape:
             literal = next(characters, "")
             if not literal:
-                raise BadExpression(f"nothing follows the last {escape!r} of {pattern!r}")
+                raise BadExpression(
+                    f"pattern {pattern!r} ends with the escape character {escape!r}"
+                )
             pieces[-1] += re.escape(literal)
         elif each == "%":
             pieces.append("")

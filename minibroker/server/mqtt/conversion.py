@@ -91,7 +91,9 @@ def to_amqp(qos: int, values: PropertyValues, retain: bool = False) -> Propertie
     if not values and not retain:
         return _USUAL[qos]
     if "subscription_id" in values:
-        raise MQTTError(Reason.PROTOCOL_ERROR, "a message with a subscription identifier")
+        raise MQTTError(
+            Reason.PROTOCOL_ERROR, "a client's PUBLISH must not have a subscription identifier"
+        )
     user = values.get("user", ())
     headers = _headers(user)
     exact: dict[str, Any] = {} if len(headers) == len(user) else {"user": user}

@@ -76,11 +76,13 @@ class MQTTConnection(ServerConnection):
                     self.hold(data[at:], not self.full)
                     return
                 if (self.state is GREETING) is not (kind == mqtt.CONNECT):
-                    words = f"packet {kind} while {self.state.value}"
+                    words = f"unexpected packet type {kind} in connection state {self.state.value}"
                     raise MQTTError(Reason.PROTOCOL_ERROR, words)
                 handler = _HANDLERS.get(kind)
                 if handler is None:
-                    raise MQTTError(Reason.MALFORMED_PACKET, f"no client sends packet {kind}")
+                    raise MQTTError(
+                        Reason.MALFORMED_PACKET, f"packet type {kind} is not valid from a client"
+                    )
                 handler(self, Reader(data, *place), data[at] & 15)
                 at = place[1]
         except AMQPError as error:
@@ -106,7 +108,9 @@ class MQTTConnection(ServerConnection):
     def _log_in(self, said: Connect) -> str:
         """Authenticate the client and return the name of its virtual host. Raises `AMQPError`."""
         if "authentication_method" in said.properties:
-            raise MQTTError(Reason.BAD_AUTHENTICATION_METHOD, "there is no such authentication")
+            raise MQTTError(
+                Reason.BAD_AUTHENTICATION_METHOD, "enhanced authentication is not supported"
+            )
         mechanism, name, password = "PLAIN", said.user, said.password
         if name is None and password is None:
             name, password = "guest", b"guest"
@@ -117,7 +121,7 @@ class MQTTConnection(ServerConnection):
         self.log_in(mechanism, response)
         vhost = vhost if colon else "/"
         if vhost not in self.broker.vhosts:
-            words = f"there is no virtual host {vhost!r}"
+            words = f"virtual host {vhost!r} does not exist"
             raise MQTTError(Reason.BAD_USER_NAME_OR_PASSWORD, words)
         return vhost
 
@@ -125,7 +129,9 @@ class MQTTConnection(ServerConnection):
         """Open the session, and return whether an existing one was resumed."""
         if not said.client_id:
             if not said.clean and said.version < MQTT5:
-                raise MQTTError(Reason.CLIENT_ID_NOT_VALID, "a session that lasts needs a name")
+                raise MQTTError(
+                    Reason.CLIENT_ID_NOT_VALID, "a persistent session requires a client identifier"
+                )
             said.client_id = self.broker.model.unique()
         client_id = said.client_id
         if len(QUEUES[0].format(client_id).encode()) > LONGEST_NAME:
@@ -138,7 +144,7 @@ class MQTTConnection(ServerConnection):
         if before is not None:
             if said.clean:
                 before.expiry = 0  # the old session ends now, so a delayed will is due
-            words = "its client has connected again"
+            words = "another connection with the same client identifier took over the session"
             before.connection.fail(MQTTError(Reason.SESSION_TAKEN_OVER, words))
         self.session = Session(self, shared.retained, said)
         present = self.session.begin(said.clean)
@@ -149,12 +155,14 @@ class MQTTConnection(ServerConnection):
         """Raise `MQTTError` for an invalid will, or a client limit of 0."""
         if said.will is not None:
             if said.will.qos > 1 and said.version == MQTT5:
-                raise MQTTError(Reason.QOS_NOT_SUPPORTED, "a will of QoS 2")
+                raise MQTTError(
+                    Reason.QOS_NOT_SUPPORTED, "QoS 2 is not supported for an MQTT 5 will"
+                )
             self._topic(said.will.topic, {})
             to_amqp(0, said.will.properties)
         for name in ("receive_maximum", "maximum_packet_size"):
             if said.properties.get(name) == 0:
-                raise MQTTError(Reason.PROTOCOL_ERROR, f"the property {name} is 0")
+                raise MQTTError(Reason.PROTOCOL_ERROR, f"property {name} must not be 0")
 
     def _accept(self, said: Connect, present: bool, is_nameless: bool) -> None:
         self.state = OPEN
@@ -188,9 +196,11 @@ class MQTTConnection(ServerConnection):
         """Handle PUBLISH: validate the packet and publish its message."""
         message = mqtt.read_publish(reader, flags, self.version == MQTT5)
         if message.qos > 2 or (message.qos and not message.identifier):
-            raise MQTTError(Reason.MALFORMED_PACKET, "neither QoS 0 nor an identified packet")
+            raise MQTTError(
+                Reason.MALFORMED_PACKET, "PUBLISH has an invalid QoS or packet identifier"
+            )
         if message.qos == 2 and self.version == MQTT5:
-            raise MQTTError(Reason.QOS_NOT_SUPPORTED, "a message of QoS 2")
+            raise MQTTError(Reason.QOS_NOT_SUPPORTED, "QoS 2 is not supported with MQTT 5")
         message.topic = self._topic(message.topic, message.properties)
         assert self.session is not None  # `_session`, inlined for the hot path
         self.session.publish(message)
@@ -199,13 +209,15 @@ class MQTTConnection(ServerConnection):
         alias = values.pop("topic_alias", None)
         if alias is not None:
             if not 0 < alias <= ALIASES:
-                raise MQTTError(Reason.TOPIC_ALIAS_INVALID, f"there is no topic alias {alias}")
+                raise MQTTError(Reason.TOPIC_ALIAS_INVALID, f"topic alias {alias} is out of range")
             topic = topic or self._aliases.get(alias, "")
             self._aliases[alias] = topic
         if not topic:
-            raise MQTTError(Reason.PROTOCOL_ERROR, "a message without a topic")
+            raise MQTTError(
+                Reason.PROTOCOL_ERROR, "message has an empty topic or an unknown topic alias"
+            )
         if "+" in topic or "#" in topic or len(topic.encode()) > LONGEST_NAME:
-            words = f"{topic[:60]!r} has a wildcard or more than {LONGEST_NAME} bytes"
+            words = f"topic {topic[:60]!r} contains a wildcard or exceeds {LONGEST_NAME} bytes"
             raise MQTTError(Reason.TOPIC_NAME_INVALID, words)
         return topic
 
@@ -228,7 +240,9 @@ class MQTTConnection(ServerConnection):
         """
         session, identifier, values = self._session, reader.number(), self._values(reader)
         if flags != 2 or not reader.left:
-            raise MQTTError(Reason.MALFORMED_PACKET, "a SUBSCRIBE without a topic filter")
+            raise MQTTError(
+                Reason.MALFORMED_PACKET, "SUBSCRIBE has invalid flags or no topic filter"
+            )
         codes, retained = bytearray(), []
         refusal: AMQPError | None = None
         while reader.left:
@@ -253,7 +267,7 @@ class MQTTConnection(ServerConnection):
     def _wanted(self, options: int, values: PropertyValues) -> Subscription:
         qos, handling = options & 3, options >> 4 & 3
         if max(qos, handling) > 2:
-            raise MQTTError(Reason.MALFORMED_PACKET, f"no subscription has options {options:#x}")
+            raise MQTTError(Reason.MALFORMED_PACKET, f"invalid subscription options {options:#x}")
         if self.version < MQTT5:
             return Subscription(min(qos, 1))
         identifier = values.get("subscription_id", [None])[0]

@@ -47,7 +47,7 @@ class RetainedMessages:
 
     def _open(self) -> None:
         connection = _RetainingConnection(self._vhost)
-        connection.name, connection.listed = "MQTT's retained messages", False
+        connection.name, connection.listed = "MQTT retained messages", False
         self._vhost.connections.add(connection)
         self._channel = channel = connection.channel()
         vhost, arguments = self._vhost, {"x-queue-type": "classic"}

@@ -36,7 +36,7 @@ class LargePublish:
 
     def unexpected(self) -> UnexpectedFrame:
         """Return the error for a method that arrives before the body is complete."""
-        return UnexpectedFrame("expected a part of a body, got a method instead")
+        return UnexpectedFrame("expected a PART frame, got a method instead")
 
 
 class NativeChannel(ServerChannel):
@@ -57,10 +57,10 @@ class NativeChannel(ServerChannel):
     def publish(self, payload: list[Any]) -> None:
         """Publish the messages of a PUBLISH frame. Raises `AMQPError` at the first rejected one."""
         if self.content is not None:
-            raise UnexpectedFrame("expected a part of a body, got a publish instead")
+            raise UnexpectedFrame("expected a PART frame, got a PUBLISH instead")
         items = payload[2] if len(payload) == 3 else None
         if type(items) is not list:
-            raise SyntaxInvalid("PUBLISH has one array")
+            raise SyntaxInvalid("PUBLISH must contain exactly one array")
         gate, publish = self.connection.gate, self.model.publish
         route: Route | None = None
         exchange = routing_key = properties = mandatory = None
@@ -83,7 +83,7 @@ class NativeChannel(ServerChannel):
 
     def _route(self, item: list[Any]) -> Route:
         if len(item) != 4:
-            raise SyntaxInvalid(f"a route has 4 fields, not {len(item)}")
+            raise SyntaxInvalid(f"a route must have 4 fields, not {len(item)}")
         exchange, routing_key, properties, mandatory = item
         if (
             type(exchange) is not str
@@ -92,7 +92,9 @@ class NativeChannel(ServerChannel):
             or type(mandatory) is not bool
         ):
             said = short.repr(item)
-            raise SyntaxInvalid(f"not exchange, routing key, properties, mandatory: {said}")
+            raise SyntaxInvalid(
+                f"a route must be [exchange, routing key, properties, mandatory], not {said}"
+            )
         for name in (exchange, routing_key):
             if len(name) > 63 and len(name.encode()) > 255:
                 raise SyntaxInvalid(f"{short.repr(name)} is longer than 255 bytes")
@@ -112,7 +114,7 @@ class NativeChannel(ServerChannel):
         if route is None or type(size) is not int or size < 0 or index != len(items) - 1:
             raise SyntaxInvalid(f"item {index} of PUBLISH is out of place: {short.repr(size)}")
         if size > ABSOLUTE_MAX:
-            raise FrameInvalid(f"content of {size} bytes is over {ABSOLUTE_MAX}")
+            raise FrameInvalid(f"body size of {size} bytes exceeds the maximum of {ABSOLUTE_MAX}")
         check_size(size, self.model.max_message_size)
         self.content = LargePublish(route, LongBody(size))
         if not size:
@@ -122,13 +124,13 @@ class NativeChannel(ServerChannel):
         """Handle a PART frame, and publish once the body is complete. Raises `AMQPError`."""
         large = self.content
         if large is None:
-            raise UnexpectedFrame("a part of a body that was not announced")
+            raise UnexpectedFrame("PART frame without an announced body")
         data = payload[2] if len(payload) == 3 else None
         if type(data) is not bytes:
-            raise SyntaxInvalid("PART has one bin")
+            raise SyntaxInvalid("PART must contain exactly one bin")
         more = len(data) - large.body.waiting
         if more > 0:
-            raise FrameInvalid(f"content has {more} bytes more than announced")
+            raise FrameInvalid(f"body is {more} bytes longer than announced")
         large.body.add(data)
         if not large.body.waiting:
             self._complete(large)
@@ -154,12 +156,14 @@ class NativeChannel(ServerChannel):
         """Ack the tag ranges of an ACK frame. Raises `AMQPError` at the first unknown tag."""
         ranges = payload[2] if len(payload) == 3 else None
         if type(ranges) is not list or len(ranges) % 2:
-            raise SyntaxInvalid("ACK has one array, of pairs of first and last")
+            raise SyntaxInvalid(
+                "ACK must contain exactly one array of first and last tags, in pairs"
+            )
         for index in range(0, len(ranges), 2):
             first, last = ranges[index], ranges[index + 1]
             if type(first) is not int or type(last) is not int or not 0 < first <= last:
                 said = f"{short.repr(first)} to {short.repr(last)}"
-                raise SyntaxInvalid(f"{said} is no range of delivery tags")
+                raise SyntaxInvalid(f"{said} is not a valid range of delivery tags")
             self.ack_range(first, last)
         if len(ranges) == 2:
             self.connection.repeated.acked(self)

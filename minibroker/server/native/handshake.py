@@ -36,7 +36,7 @@ def greet(connection: NativeConnection, header: bytes) -> None:
     """Send the server's protocol header, then HELLO, or close if the client's version differs."""
     connection.write(MAGIC)
     if header != MAGIC:
-        connection.hang_up(f"it speaks another version: {header!r}")
+        connection.hang_up(f"the client uses an unsupported native protocol version: {header!r}")
         return
     connection.state = STARTING
     own, settings = server_properties(connection.broker.profile), connection.settings
@@ -56,7 +56,7 @@ def login(connection: NativeConnection, _: int, payload: list[Any]) -> None:
     Raises `AMQPError`.
     """
     if connection.state is not STARTING:
-        raise CommandInvalid("LOGIN comes once, as the first frame")
+        raise CommandInvalid("LOGIN is only allowed once, as the first frame")
     said = _fields(payload)
     connection.client_properties = said["properties"] or {}
     if not connection.logs_in(said["mechanism"], said["response"]):
@@ -76,17 +76,21 @@ def login(connection: NativeConnection, _: int, payload: list[Any]) -> None:
 
 def _fields(payload: list[Any]) -> dict[str, Any]:
     if len(payload) != 3 or type(payload[2]) is not dict:
-        raise SyntaxInvalid("LOGIN has one map")
+        raise SyntaxInvalid("LOGIN must contain exactly one map")
     given = payload[2]
     said: dict[str, Any] = {}
     for name, (kind, default) in FIELDS.items():
         value = given.get(name, default)
         if value is not default and type(value) is not kind:
-            raise SyntaxInvalid(f"{name} of LOGIN is {short.repr(value)}, not {kind.__name__}")
+            raise SyntaxInvalid(
+                f"LOGIN field {name} must be {kind.__name__}, not {short.repr(value)}"
+            )
         said[name] = value
     for name in ("frame_max", "heartbeat", "credit"):
         if said[name] < 0:
-            raise SyntaxInvalid(f"{name} of LOGIN is {said[name]}, below 0")
+            raise SyntaxInvalid(f"LOGIN field {name} must be at least 0, not {said[name]}")
     if said["heartbeat"] > MOST_HEARTBEAT:
-        raise SyntaxInvalid(f"heartbeat of LOGIN is {said['heartbeat']}, over {MOST_HEARTBEAT}")
+        raise SyntaxInvalid(
+            f"LOGIN field heartbeat must be at most {MOST_HEARTBEAT}, not {said['heartbeat']}"
+        )
     return said

@@ -88,7 +88,7 @@ class NativeConnection(MethodConnection):
             payload = payloads.popleft()
             kind, number = payload[0], payload[1]
             if type(number) is not int or not 0 <= number <= 0xFFFF:
-                raise SyntaxInvalid(f"{short.repr(number)} is no number of a channel")
+                raise SyntaxInvalid(f"{short.repr(number)} is not a valid channel number")
             handle = HANDLERS.get(kind) if type(kind) is int else None
             if handle is None:
                 raise CommandInvalid(f"frame of unknown kind {short.repr(kind)}")
@@ -184,7 +184,7 @@ BY_FRAMES = (
 
 def _method(connection: NativeConnection, number: int, payload: list[Any]) -> None:
     if len(payload) < 3:
-        raise SyntaxInvalid("a method without its number")
+        raise SyntaxInvalid("METHOD frame has no method number")
     code = payload[2]
     known = type(code) is int and 0 <= code < 1 << 32
     ids = (code >> 16, code & 0xFFFF) if known else (0, 0)
@@ -222,12 +222,12 @@ def _content(connection: NativeConnection, number: int, payload: list[Any]) -> N
 
 def _heartbeat(_: NativeConnection, number: int, payload: list[Any]) -> None:
     if number or len(payload) != 2:
-        raise UnexpectedFrame("a heartbeat is on channel 0 and has nothing else")
+        raise UnexpectedFrame("HEARTBEAT must be on channel 0 and have no fields")
 
 
 def _credit(connection: NativeConnection, _: int, payload: list[Any]) -> None:
     if len(payload) != 3 or type(payload[2]) is not int or payload[2] < 0:
-        raise SyntaxInvalid(f"credit is a number of bytes, not {short.repr(payload[2:])}")
+        raise SyntaxInvalid(f"CREDIT must contain a number of bytes, not {short.repr(payload[2:])}")
     connection.deliveries.grant(payload[2])
     connection.outlet.woken()
 

@@ -89,7 +89,7 @@ class Layout:
             except FAILURES as error:
                 fits, why = False, f": {error}"
             if not fits:
-                raise ValueError(f"field {index}: {short.repr(value)} is no {domain}{why}")
+                raise ValueError(f"field {index}: {short.repr(value)} is not a valid {domain}{why}")
 
     def encode(self, values: Iterable[Any]) -> bytes:
         """Encode field values.

@@ -123,13 +123,13 @@ def _check_octet(what: str, value: object) -> None:
     if not isinstance(value, int) or isinstance(value, bool):
         raise TypeError(f"{what}: {short.repr(value)} is not an integer")
     if not 0 <= value <= MAX_OCTET:
-        raise ValueError(f"{what}: {short.repr(value)} is not from 0 to {MAX_OCTET}")
+        raise ValueError(f"{what}: {short.repr(value)} is not between 0 and {MAX_OCTET}")
 
 
 def _check_timestamp(what: str, value: object) -> None:
     if isinstance(value, FarTimestamp):
         if not 0 <= value <= MAX_SECONDS:
-            raise ValueError(f"{what}: {short.repr(value)} is not from 0 to {MAX_SECONDS}")
+            raise ValueError(f"{what}: {short.repr(value)} is not between 0 and {MAX_SECONDS}")
         return
     if not isinstance(value, datetime):
         raise TypeError(f"{what}: {short.repr(value)} is not a datetime")
@@ -206,7 +206,9 @@ def _end_of_flags(data: bytes, offset: int) -> int:
     while True:
         flags = _decode_flags(data, at)
         if flags & ~(known | _MORE):
-            raise SyntaxInvalid(f"property flags 0x{flags:04x} at byte {at} are of no property")
+            raise SyntaxInvalid(
+                f"property flags 0x{flags:04x} at byte {at} include an unknown property"
+            )
         at += 2
         if not flags & _MORE:
             return at

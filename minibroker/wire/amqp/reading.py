@@ -49,7 +49,7 @@ class MalformedFrame(FrameInvalid):
     def __init__(self, kind: int, payload: bytes, rabbitmq: str, why: str) -> None:
         super().__init__(shown(kind, payload, rabbitmq))
         known = kind in (METHOD, HEADER, BODY, HEARTBEAT)
-        self.why = why if known else f"there is no frame of type {kind} in AMQP 0-9-1"
+        self.why = why if known else f"unknown AMQP 0-9-1 frame type {kind}"
 
 
 class FrameReader:
@@ -102,7 +102,7 @@ class FrameReader:
             payload = data[at + 7 : stop]
             if data[stop] != FRAME_END:
                 marker = f"{{invalid_frame_end_marker,{data[stop]}}}"
-                raise MalformedFrame(kind, payload, marker, "a frame that does not end as one")
+                raise MalformedFrame(kind, payload, marker, "frame has an invalid end marker")
             wish = take(kind, channel, payload)
             if wish is not None:
                 return data[at if wish is LATER else stop + 1 :]
@@ -118,7 +118,7 @@ class FrameReader:
                 kind,
                 b"",
                 f"{{frame_too_large,{size},{self.limit - FRAME_OVERHEAD}}}",
-                f"a frame of {size + FRAME_OVERHEAD} bytes, over the limit of {self.limit}",
+                f"frame of {size + FRAME_OVERHEAD} bytes exceeds the limit of {self.limit}",
             )
 
 
@@ -188,7 +188,7 @@ class Contents:
                     content.command.body = b"".join(content.parts)
                 return content.command
         elif kind != HEARTBEAT:
-            raise FrameInvalid(f"there is no frame of type {kind}")
+            raise FrameInvalid(f"unknown frame type {kind}")
         return None
 
     def _header(self, content: _Content, payload: bytes) -> None:
@@ -201,7 +201,7 @@ class Contents:
     def _body(self, content: _Content, payload: bytes) -> None:
         if content.command.header is None or len(payload) > content.waiting:
             raise FrameInvalid(
-                f"a body on channel {content.command.channel} is longer than its header says"
+                f"a body on channel {content.command.channel} is longer than its header announced"
             )
         content.waiting -= len(payload)
         if self._keep_bodies:

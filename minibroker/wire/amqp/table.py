@@ -94,7 +94,7 @@ def encode_timestamp(when: datetime | FarTimestamp) -> bytes:
     # Integer arithmetic: far in the future, a float would round the end of a second up.
     seconds = (when - EPOCH) // SECOND
     if seconds < 0:
-        raise ValueError("no timestamp is before 1970")
+        raise ValueError("a timestamp cannot be before 1970")
     return _pack_u64(seconds)
 
 

@@ -110,11 +110,11 @@ def record_of(value: object) -> Record:
     """Convert a described list to its record. Raises `SyntaxInvalid`."""
     kind = RECORDS.get(value.descriptor) if isinstance(value, Described) else None
     if kind is None:
-        raise SyntaxInvalid(f"{value!r:.100} is nothing that AMQP 1.0 knows")
+        raise SyntaxInvalid(f"{value!r:.100} is not a known AMQP 1.0 composite type")
     items = cast("Described", value).value
     if not isinstance(items, list) or len(items) > len(kind.layout):
         name = kind.__name__.lower()
-        raise SyntaxInvalid(f"{name} is no list of at most {len(kind.layout)} fields")
+        raise SyntaxInvalid(f"{name} must be a list of at most {len(kind.layout)} fields")
     types = (kind, *map(type, items))
     if types not in _fitting and _check(kind, items) and len(_fitting) < FITTING:
         _fitting.add(types)
@@ -129,7 +129,9 @@ def _check(kind: type[Record], items: list[Any]) -> bool:
         if accepted is int and isinstance(item, int) and type(item) is not sent:
             fits, by_types = int(item) in _RANGES[sent], False
         if not fits:
-            raise SyntaxInvalid(f"{field} of {kind.__name__.lower()} may not be {item!r:.100}")
+            raise SyntaxInvalid(
+                f"invalid value for {field} of {kind.__name__.lower()}: {item!r:.100}"
+            )
     return by_types
 
 

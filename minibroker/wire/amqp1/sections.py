@@ -103,7 +103,7 @@ def read(data: bytes, stored: bool = False) -> Sections:
         else:
             _take(made, code, section.value, stored)
     if body < 0:
-        raise SyntaxInvalid("a message without a body")
+        raise SyntaxInvalid("message has no body section")
     if not made.is_data:
         made.body = data[body:]  # the footer stays part of the encoded body
         made.kept.before, made.kept.after = data[bare:body], b""
@@ -192,7 +192,7 @@ def _code(section: object, start: int) -> int:
         code = _NAMES.get(descriptor) if isinstance(descriptor, str) else descriptor
         if isinstance(code, int) and HEADER <= code <= FOOTER:
             return code
-    raise SyntaxInvalid(f"what stands at byte {start} of a message is no section")
+    raise SyntaxInvalid(f"the value at byte {start} of the message is not a section")
 
 
 def _take(made: Sections, code: int, value: Any, stored: bool) -> None:
@@ -204,7 +204,7 @@ def _take(made: Sections, code: int, value: Any, stored: bool) -> None:
             made.properties = record
         return
     if not isinstance(value, dict):
-        raise SyntaxInvalid(f"section 0x{code:02x} of a message is no map")
+        raise SyntaxInvalid(f"message section 0x{code:02x} is not a map")
     if code == APPLICATION:
         made.application = value
     elif not stored and (reason := reserved(value)):
@@ -216,7 +216,9 @@ def _take(made: Sections, code: int, value: Any, stored: bool) -> None:
 def reserved(annotations: dict[Any, Any]) -> str:
     """Return an error text if an annotation key is not an `x-` symbol (part 3, 3.2.10), else ""."""
     other = [name for name in annotations if type(name) is not Symbol or name[:2] != "x-"]
-    return f"annotations are called by symbols 'x-...', not {other!r:.300}" if other else ""
+    return (
+        f"annotation keys must be symbols that start with 'x-', not {other!r:.300}" if other else ""
+    )
 
 
 def section(code: int, value: Any) -> bytes:

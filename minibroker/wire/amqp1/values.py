@@ -221,7 +221,7 @@ def decode(data: bytes, at: int = 0, depth: int = 0) -> tuple[Value, int]:
         code = data[at]
         if not code:
             if depth >= MAX_DEPTH:
-                raise SyntaxInvalid(f"values within values, more than {MAX_DEPTH} of them")
+                raise SyntaxInvalid(f"values are nested more than {MAX_DEPTH} deep")
             descriptor, at = decode(data, at + 1, depth + 1)
             value, at = decode(data, at, depth + 1)
             return Described(descriptor, value), at
@@ -229,9 +229,9 @@ def decode(data: bytes, at: int = 0, depth: int = 0) -> tuple[Value, int]:
     except (IndexError, struct.error):
         raise SyntaxInvalid(f"the value at byte {at} runs past the end") from None
     except KeyError as error:
-        raise SyntaxInvalid(f"0x{error.args[0]:02x} is no type of AMQP 1.0") from None
+        raise SyntaxInvalid(f"0x{error.args[0]:02x} is not an AMQP 1.0 type code") from None
     except UnicodeDecodeError:
-        raise SyntaxInvalid(f"the text at byte {at} is not in its encoding") from None
+        raise SyntaxInvalid(f"the string at byte {at} has an invalid encoding") from None
 
 
 _Reader: TypeAlias = Callable[[bytes, int, int], tuple[Any, int]]
@@ -272,7 +272,7 @@ def _size(data: bytes, at: int, wide: bool) -> tuple[int, int]:
 
 def _read_list(wide: bool, data: bytes, at: int, depth: int) -> tuple[list[Any], int]:
     if depth >= MAX_DEPTH:
-        raise SyntaxInvalid(f"values within values, more than {MAX_DEPTH} of them")
+        raise SyntaxInvalid(f"values are nested more than {MAX_DEPTH} deep")
     size, at = _size(data, at, wide)
     end = at + size
     if end > len(data):
@@ -287,7 +287,9 @@ def _read_list(wide: bool, data: bytes, at: int, depth: int) -> tuple[list[Any],
             item, at = decode(data, at, depth + 1)
         items.append(item)
     if at != end:
-        raise SyntaxInvalid(f"{count} items end at byte {at}, and not at byte {end} as they say")
+        raise SyntaxInvalid(
+            f"{count} items end at byte {at}, but their declared size ends at byte {end}"
+        )
     return items, end
 
 
@@ -298,7 +300,7 @@ def _read_map(wide: bool, data: bytes, at: int, depth: int) -> tuple[dict[Any, A
     try:
         return dict(zip(items[::2], items[1::2], strict=True)), end
     except TypeError:
-        raise SyntaxInvalid(f"the map at byte {at} has a key that is no simple value") from None
+        raise SyntaxInvalid(f"the map at byte {at} has a key that is not a simple value") from None
 
 
 def _read_array(wide: bool, data: bytes, at: int, depth: int) -> tuple[Array, int]:
@@ -314,13 +316,15 @@ def _read_array(wide: bool, data: bytes, at: int, depth: int) -> tuple[Array, in
     item = _DECODERS[data[at]]
     at += 1
     if count > max(end - at, EMPTY_ITEMS):
-        raise SyntaxInvalid(f"an array of {count} items in {end - at} bytes")
+        raise SyntaxInvalid(f"an array of {count} items does not fit in {end - at} bytes")
     items = Array()
     for _ in range(count):
         value, at = item(data, at, depth + 1)
         items.append(Described(descriptor, value) if is_described else value)
     if at != end:
-        raise SyntaxInvalid(f"{count} items end at byte {at}, not at byte {end} as they say")
+        raise SyntaxInvalid(
+            f"{count} items end at byte {at}, but their declared size ends at byte {end}"
+        )
     return items, end
 
 

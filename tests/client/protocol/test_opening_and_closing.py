@@ -69,7 +69,9 @@ def test_both_mechanisms_log_in(connect: Callable[..., Pair], method: str) -> No
 
 
 def test_a_mechanism_that_is_not_offered_is_refused_here(connect: Callable[..., Pair]) -> None:
-    with pytest.raises(AccessRefused, match="does not take login method EXTERNAL, but PLAIN"):
+    with pytest.raises(
+        AccessRefused, match="does not support login method EXTERNAL; it offers PLAIN"
+    ):
         connect(options={"login_method": "EXTERNAL"}).open()
     with pytest.raises(ValueError, match="login_method 'MAGIC'"):
         connect(options={"login_method": "MAGIC"})
@@ -142,7 +144,7 @@ def test_what_comes_for_a_channel_that_is_closed_is_ignored(pair: Pair) -> None:
 def test_an_answer_that_nobody_waits_for_ends_the_connection(
     pair: Pair, channel: ProtocolChannel, number: int
 ) -> None:
-    with pytest.raises(UnexpectedFrame, match="nobody waits for queue.purge-ok"):
+    with pytest.raises(UnexpectedFrame, match="received queue.purge-ok without a matching request"):
         pair.client.method(number, spec.QueuePurgeOk())
 
 

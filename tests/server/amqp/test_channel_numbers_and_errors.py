@@ -350,7 +350,10 @@ def test_who_does_not_answer_a_close_is_dropped(client: Client, clock: ManualClo
     assert not client.server.ending
     clock.advance(0.001)
     assert client.server.aborted
-    assert client.outlet.events[-1][1]["reason"] == "no answer to connection.close"
+    assert (
+        client.outlet.events[-1][1]["reason"]
+        == "timed out waiting for the reply to connection.close"
+    )
 
 
 def test_numbers_of_the_specification_are_in_each_close(client: Client) -> None:

@@ -51,7 +51,7 @@ def test_a_connection_is_closed_once_whatever_else_goes_wrong(client: Client) ->
     client.server.abort("again")
     client.server.fail(SHUTDOWN)
     assert client.said() == []
-    assert reasons(client) == ["the client is gone"]
+    assert reasons(client) == ["the client disconnected"]
 
 
 def test_before_the_protocol_header_there_is_nobody_to_tell(broker: Broker) -> None:

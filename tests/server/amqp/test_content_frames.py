@@ -173,7 +173,7 @@ def test_properties_that_cannot_be_read_end_the_connection(client: Client, heade
 
 
 def test_bytes_behind_the_properties_are_refused() -> None:
-    with pytest.raises(FrameInvalid, match="1 bytes behind the properties"):
+    with pytest.raises(FrameInvalid, match="1 unexpected bytes after the properties"):
         decoded(b"\x00\x00x")
 
 

@@ -68,9 +68,9 @@ def test_any_other_header_is_answered_with_the_one_that_is_spoken_and_the_end(
     assert client.server.ending
     assert not client.server.aborted
     assert client.feed(b"anything more") == []
-    spoken = "AMQP 1.0" if header[5:] == b"\x01\x00\x00" else "another protocol"
+    spoken = "AMQP 1.0" if header[5:] == b"\x01\x00\x00" else "an unsupported protocol"
     assert client.outlet.events == [
-        ("closed", {"reason": f"it speaks {spoken}: {header[:8]!r}", "user": ""})
+        ("closed", {"reason": f"the client uses {spoken}: {header[:8]!r}", "user": ""})
     ]
 
 
@@ -110,7 +110,7 @@ def test_for_amqp_0_8_the_log_names_the_profile_that_speaks_it(
     client.server.receive(header)
     assert client.raw() == PROTOCOL_HEADER
     ((_, told),) = client.outlet.events
-    assert str(told["reason"]).endswith("; the profile rabbitmq-3.13 takes it")
+    assert str(told["reason"]).endswith("; the profile rabbitmq-3.13 accepts it")
 
 
 def test_the_header_may_come_byte_by_byte_and_with_what_follows(broker: Broker) -> None:
@@ -318,7 +318,7 @@ def test_the_least_frame_is_8192_bytes_in_newer_versions(
     close = client.ask(0, spec.ConnectionTuneOk(2047, 8191, 0), spec.ConnectionClose)
     assert close.reply_code == 530
     reason = client.outlet.events[-1][1]["reason"]
-    assert reason == f"{close.reply_text}; the profile rabbitmq-3.13 takes it"
+    assert reason == f"{close.reply_text}; the profile rabbitmq-3.13 accepts it"
     Client(make_broker(profile="rabbitmq-4.2")).open(frame_max=8192)
 
 
@@ -442,7 +442,7 @@ def test_a_handshake_that_takes_longer_than_ten_seconds_is_dropped(
     assert not client.server.aborted
     clock.advance(0.001)
     assert client.server.aborted
-    assert client.outlet.events[-1][1]["reason"] == "the handshake took too long"
+    assert client.outlet.events[-1][1]["reason"] == "handshake timed out"
     assert client.outlet.woken_times
 
 

@@ -619,7 +619,7 @@ def test_only_an_int_is_the_priority_of_a_consumer(client, channel, priority, se
 
 
 def test_a_message_that_cannot_be_encoded_takes_no_credit(client, channel):
-    with pytest.warns(UserWarning, match="only a broker in memory"):
+    with pytest.warns(UserWarning, match="only an in-memory broker"):
         channel.publish("", "q", b"1", Properties(headers={"odd": object()}))
     channel.publish("", "q", b"2")
     client.receiver("/queues/q", credit=1)

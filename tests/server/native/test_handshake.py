@@ -71,11 +71,11 @@ def test_the_frame_is_never_longer_than_the_broker_offers(broker: Broker) -> Non
         ({"mechanism": "MAGIC"}, 503, "unknown authentication mechanism 'MAGIC'"),
         ({"vhost": "nowhere"}, 530, "vhost nowhere not found"),
         ({"frame_max": 100}, 530, "lower than the minimum"),
-        ({"frame_max": -1}, 502, "below 0"),
-        ({"heartbeat": 70_000}, 502, "over 65535"),
-        ({"heartbeat": True}, 502, "heartbeat of LOGIN is True, not int"),
-        ({"vhost": 5}, 502, "vhost of LOGIN is 5, not str"),
-        ({"properties": []}, 502, "properties of LOGIN"),
+        ({"frame_max": -1}, 502, "must be at least 0"),
+        ({"heartbeat": 70_000}, 502, "must be at most 65535"),
+        ({"heartbeat": True}, 502, "LOGIN field heartbeat must be int, not True"),
+        ({"vhost": 5}, 502, "LOGIN field vhost must be str, not 5"),
+        ({"properties": []}, 502, "LOGIN field properties"),
     ],
 )
 def test_a_login_that_is_refused_is_told_why(
@@ -98,7 +98,7 @@ def test_a_login_is_one_map_and_comes_once(broker: Broker) -> None:
     assert close.reply_code == 502
     again = NativeClient(broker).open()
     [[_, _, close]] = again.login()
-    assert (close.reply_code, "comes once" in close.reply_text) == (503, True)
+    assert (close.reply_code, "only allowed once" in close.reply_text) == (503, True)
 
 
 def test_guest_does_not_log_in_from_another_machine(broker: Broker) -> None:

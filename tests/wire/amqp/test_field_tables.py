@@ -252,7 +252,7 @@ def test_tables_and_arrays_are_carried_up_to_the_depth_that_is_checked() -> None
         (
             {"ok": 1, "then": [datetime(1969, 12, 31, 23, 59, 59, tzinfo=UTC)]},
             ValueError,
-            ["'then[0]'", "1969", "no timestamp is before 1970"],
+            ["'then[0]'", "1969", "a timestamp cannot be before 1970"],
         ),
         ({"ok": 1, "huge": Claimed(b"abc")}, ValueError, ["'huge'", "b'abc'", "4294967295"]),
         ([1], TypeError, ["[1] is not a field table"]),

@@ -81,9 +81,9 @@ def test_methods_may_be_taken_where_they_lie() -> None:
 @pytest.mark.parametrize(
     ("data", "why"),
     [
-        (b"\x01\x00\x00\x00\x01\x00\x00\x00", "a frame of 65544 bytes, over the limit of 4096"),
-        (HEARTBEAT_FRAME[:-1] + b"x", "a frame that does not end as one"),
-        (b"HTTP/1.1 400", "there is no frame of type 72 in AMQP 0-9-1"),
+        (b"\x01\x00\x00\x00\x01\x00\x00\x00", "frame of 65544 bytes exceeds the limit of 4096"),
+        (HEARTBEAT_FRAME[:-1] + b"x", "frame has an invalid end marker"),
+        (b"HTTP/1.1 400", "unknown AMQP 0-9-1 frame type 72"),
     ],
 )
 def test_what_is_no_frame_is_named(data: bytes, why: str) -> None:

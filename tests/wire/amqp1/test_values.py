@@ -117,7 +117,7 @@ def test_the_shortest_constructor_is_used() -> None:
 
 def test_a_number_of_items_that_no_bytes_stand_for_is_refused() -> None:
     many = b"\xf0\x00\x00\x00\x05\x7f\xff\xff\xff\x41"  # 2**31 - 1 times true
-    with pytest.raises(SyntaxInvalid, match="an array of 2147483647 items in 0 bytes"):
+    with pytest.raises(SyntaxInvalid, match="an array of 2147483647 items does not fit in 0 bytes"):
         decode(many)
 
 

@@ -59,7 +59,7 @@ def test_a_frame_that_comes_byte_by_byte_is_joined_once() -> None:
 def test_a_size_over_the_limit_is_refused_before_its_payload_comes() -> None:
     reader = Reader(100)
     assert reader.feed(b"\x00\x00\x00") == []
-    with pytest.raises(FrameInvalid, match="frame of 101 bytes is over the limit of 100"):
+    with pytest.raises(FrameInvalid, match="frame of 101 bytes exceeds the limit of 100"):
         reader.feed(b"\x65")
 
 
@@ -150,18 +150,18 @@ def test_every_method_comes_back_as_it_was(method: MethodRecord) -> None:
     ("number", "fields", "text"),
     [
         (50 << 16 | 10, [], "QueueDeclare has 7 fields, not 0"),
-        (50 << 16 | 30, [1, False], "QueuePurge: field 0: 1 is no shortstr"),
-        (50 << 16 | 30, ["é" * 128, False], "no shortstr"),
-        (50 << 16 | 30, ["q", 1], "QueuePurge: field 1: 1 is no bit"),
-        (60 << 16 | 10, [0, 1 << 16, False], "no short"),
-        (60 << 16 | 10, [-1, 0, False], "no long"),
-        (60 << 16 | 80, [1 << 64, False], "no longlong"),
-        (60 << 16 | 80, [True, False], "no longlong"),
-        (10 << 16 | 70, ["x", "y"], "no longstr"),
+        (50 << 16 | 30, [1, False], "QueuePurge: field 0: 1 is not a valid shortstr"),
+        (50 << 16 | 30, ["é" * 128, False], "not a valid shortstr"),
+        (50 << 16 | 30, ["q", 1], "QueuePurge: field 1: 1 is not a valid bit"),
+        (60 << 16 | 10, [0, 1 << 16, False], "not a valid short"),
+        (60 << 16 | 10, [-1, 0, False], "not a valid long"),
+        (60 << 16 | 80, [1 << 64, False], "not a valid longlong"),
+        (60 << 16 | 80, [True, False], "not a valid longlong"),
+        (10 << 16 | 70, ["x", "y"], "not a valid longstr"),
         (50 << 16 | 10, ["q", *[False] * 5, []], "not a field table"),
         (50 << 16 | 10, ["q", *[False] * 5, {"k" * 256: 1}], "longer than 255"),
-        ("x", [], "no number of a method"),
-        (-1, [], "no number of a method"),
+        ("x", [], "not a valid method number"),
+        (-1, [], "not a valid method number"),
     ],
 )
 def test_wrong_fields_are_refused_and_named(

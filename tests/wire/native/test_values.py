@@ -65,7 +65,7 @@ def test_subclasses_and_other_mappings_are_packed_as_what_they_are() -> None:
     assert unpack(pack(given_)) == [[1, 2], {"a": 1}, 3, "t", 0.5, b"r"]
 
 
-@pytest.mark.parametrize(("value", "text"), [(object(), "no AMQP field"), ({1, 2}, "set")])
+@pytest.mark.parametrize(("value", "text"), [(object(), "not an AMQP field"), ({1, 2}, "set")])
 def test_what_no_field_holds_cannot_be_packed(value: object, text: str) -> None:
     with pytest.raises(TypeError, match=text):
         pack(value)
@@ -132,7 +132,7 @@ def test_no_properties_are_no_bytes() -> None:
     ("values", "text"),
     [
         ([], "not a map"), ({"colour": 1}, "'colour' is not known"), ({"type": 1}, "'type'"),
-        ({"type": "x" * 256}, "longer"), ({"priority": 256}, "0 to 255"),
+        ({"type": "x" * 256}, "longer"), ({"priority": 256}, "0 and 255"),
         ({"priority": True}, "an integer"), ({"headers": []}, "not a table"),
         ({"headers": {"k" * 256: 1}}, "field name"), ({"headers": {"a": 1 << 63}}, "64 bits"),
         ({"timestamp": 5}, "not a datetime"), ({"delivery_mode": []}, "."),

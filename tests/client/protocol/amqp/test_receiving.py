@@ -99,11 +99,11 @@ def test_a_delivery_for_nobody_is_dropped(pair: Pair, channel: ProtocolChannel) 
 @pytest.mark.parametrize(
     ("data", "kind", "text"),
     [
-        (b"\x09\x00\x00\x00\x00\x00\x00\xce", FrameInvalid, "no frame of type 9"),
-        (b"\x01\x00\x00\x00\x00\x00\x00\x00", FrameInvalid, "does not end as one"),
-        (b"\x01\x00\x00\x7f\xff\xff\xff\x00", FrameInvalid, "over the limit"),
+        (b"\x09\x00\x00\x00\x00\x00\x00\xce", FrameInvalid, "unknown frame type 9"),
+        (b"\x01\x00\x00\x00\x00\x00\x00\x00", FrameInvalid, "invalid end marker"),
+        (b"\x01\x00\x00\x7f\xff\xff\xff\x00", FrameInvalid, "exceeds the limit"),
         (b"\x01\x00\x00\x00\x00\x00\x04\xff\xff\xff\xff\xce", Exception, "unknown method"),
-        (b"AMQP\x00\x00\x09\x01", FrameInvalid, "another protocol"),
+        (b"AMQP\x00\x00\x09\x01", FrameInvalid, "different protocol version"),
     ],
 )
 def test_what_is_no_frame_ends_the_connection(
@@ -118,7 +118,9 @@ def test_what_is_no_frame_ends_the_connection(
 def test_something_else_at_the_port_is_named(broker: Broker) -> None:
     pair = Pair(broker)
     pair.client.receive(b"HTTP/1.1 400 Bad Request\r\n\r\n")
-    with pytest.raises(FrameInvalid, match="this is not AMQP 0-9-1: it begins with b'HTTP/1.1'"):
+    with pytest.raises(
+        FrameInvalid, match="response is not AMQP 0-9-1: it begins with b'HTTP/1.1'"
+    ):
         pair.client.opened.result()
 
 

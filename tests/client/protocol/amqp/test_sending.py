@@ -53,7 +53,7 @@ def test_a_broker_without_limits_gets_ours(broker: Broker) -> None:
 def test_a_mechanism_that_wants_more_is_not_done(broker: Broker) -> None:
     pair = Pair(broker)
     pair.client.receive(method_frame(0, spec.ConnectionSecure(b"?")))
-    with pytest.raises(NotImplementedByBroker, match="PLAIN wants more"):
+    with pytest.raises(NotImplementedByBroker, match="challenge for login method PLAIN"):
         pair.client.opened.result()
 
 

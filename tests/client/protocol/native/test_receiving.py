@@ -99,7 +99,7 @@ def test_a_part_that_was_not_announced_ends_the_connection(
     pair: Pair, channel: ProtocolChannel
 ) -> None:
     pair.client.receive(frame([PART, 1, b"x"]))
-    with pytest.raises(UnexpectedFrame, match="not announced"):
+    with pytest.raises(UnexpectedFrame, match="without an announced body"):
         pair.client.ensure_open()
 
 

@@ -23,7 +23,7 @@ def test_the_magic_bytes_come_first(broker: Broker) -> None:
 @pytest.mark.parametrize(
     ("data", "text"),
     [
-        (b"MiniBrk\x02", "speaks version 2 of the native protocol, not version 1"),
+        (b"MiniBrk\x02", "uses version 2 of the native protocol; expected version 1"),
         (b"AMQP\x00\x00\x09\x01", "not the native protocol: it begins with b'AMQP"),
         (b"H", "not the native protocol"),
     ],
@@ -85,7 +85,7 @@ def test_what_is_wrong_behind_whole_frames_is_seen_after_them(broker: Broker) ->
 
     pair = Pair(broker, "native").open()
     pair.client.receive(HEARTBEAT_FRAME + b"\xff\xff\xff\xff")
-    with pytest.raises(FrameInvalid, match="over the limit"):
+    with pytest.raises(FrameInvalid, match="exceeds the limit"):
         pair.client.ensure_open()
 
 
