@@ -1,3 +1,5 @@
+"""The arithmetic and the results table of `bench/ratio.py`."""
+
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
@@ -38,17 +40,17 @@ def test_the_spread_of_one_value_is_that_value() -> None:
     assert Spread.of([7]) == Spread(7, 7, 7)
 
 
-def test_there_is_no_spread_of_nothing() -> None:
+def test_spread_of_no_values_raises() -> None:
     with pytest.raises(ValueError, match="no values"):
         Spread.of([])
 
 
-def test_a_limit_is_within_a_target() -> None:
+def test_value_equal_to_the_limit_meets_the_target() -> None:
     assert [at_least(6).met(value) for value in (5.9, 6, 6.1)] == [False, True, True]
     assert [at_most(2).met(value) for value in (1.9, 2, 2.1)] == [True, True, False]
 
 
-def test_a_turn_is_noted_in_seconds_per_unit() -> None:
+def test_turn_is_recorded_in_seconds_per_unit() -> None:
     contender = Contender("a", nothing, 4)
     contender.turn(clock_of(10.0, 12.0))
     assert contender.seconds == [0.5]
@@ -67,7 +69,7 @@ def test_preparing_is_not_timed() -> None:
     assert order == ["prepare", "clock", "run", "clock"]
 
 
-def test_warming_up_notes_nothing() -> None:
+def test_warming_up_records_nothing() -> None:
     contender = with_times("a")
     Race("case", contender).warm_up()
     assert contender.seconds == []
@@ -109,7 +111,7 @@ def rows() -> Iterator[Finding]:
     yield Finding("bytes", Spread(188, 188, 188), at_most(400))
 
 
-def test_the_table_has_a_line_for_each_finding() -> None:
+def test_table_has_a_line_for_each_result() -> None:
     lines = table(rows())
     assert [line.split() for line in lines[2:]] == [
         ["fast", "2.00", "20.00", "Kombu", "10", "9", "to", "11", "at", "least", "6", "met"],

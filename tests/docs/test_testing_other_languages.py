@@ -1,4 +1,4 @@
-"""The programs of docs/testing-other-languages.md, and that nothing is missing there."""
+"""Runs the programs in docs/testing-other-languages.md, and checks that its routes exist."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ def test_the_tests_in_go_pass(folder: Path) -> None:
     assert "--- PASS: TestAnOrderThatIsNotPaidWithinHalfAnHourIsCancelled" in said
 
 
-def test_the_routes_on_the_page_are_there() -> None:
+def test_documented_routes_exist() -> None:
     known = [re.sub(r"{\w+}", "[^/]+", route.path) for route in routes().routes]
     named = re.findall(r"\$control(/[\w/]+)|`(/[\w/]+)`|post\('(/[\w/]+)'", PAGE.read_text())
     paths = {path for found in named for path in found if path}

@@ -1,5 +1,7 @@
-"""What the management node of a queue answers in the stand-in for Azure Service Bus: locks renewed,
-messages settled, scheduled and peeked at by request. Knows the queues, and no link.
+"""A queue's management node in the Azure Service Bus emulator.
+
+It handles requests to renew locks and to settle, schedule and peek at messages. It depends on the
+queues but not on any link.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""The queues of the stand-in for Azure Service Bus: locks, counted deliveries, dead letters and
-delays, and a file that keeps them when the program is killed.
+"""The queues of the Azure Service Bus emulator: locks, delivery counts, dead letters and delays.
 
-Messages are those of python-qpid-proton, which need not be installed to import this.
+A file preserves them when the process is killed. Messages are python-qpid-proton objects, but this
+module can be imported without that package.
 """
 
 from __future__ import annotations

@@ -1,9 +1,11 @@
-"""A stand-in for Azure Service Bus on AMQP 1.0, for tests: queues with locks, dead letters, delays
-and receive-and-delete, as the unmodified azure-servicebus uses them with
-`UseDevelopmentEmulator=true`. No sessions, transactions, deferred receive, topics, rules, and no
-HTTP management.
+"""An Azure Service Bus emulator for tests, over AMQP 1.0.
 
-The nodes: `$cbs` takes any token; `QUEUE`, `QUEUE/$DeadLetterQueue`, and `$management` of each.
+It supports queues with locks, dead letters, delays and receive-and-delete, as the unmodified
+azure-servicebus uses them with `UseDevelopmentEmulator=true`. It has no sessions, transactions,
+deferred receive, topics, rules or HTTP management.
+
+The nodes are `$cbs`, which accepts any token, `QUEUE`, `QUEUE/$DeadLetterQueue`, and a
+`$management` node for each.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Servers of other systems that the client's transports talk to: real ones, and stand-ins for those
-that are not to be had. Each has a directory and a port of its own, on the loopback address alone.
+"""Backend servers for the client's transports: real servers, or emulators where none is available.
 
-A real service takes the place of a system's servers where the environment says where it is
-(`variable` of the class). It is neither started, nor killed, nor ended.
+Each has its own directory and port, and listens on loopback only. If the environment variable named
+by a class's `variable` is set, the real service at that address is used instead. That service is
+never started, killed or stopped.
 """
 
 from __future__ import annotations

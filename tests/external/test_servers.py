@@ -1,4 +1,4 @@
-"""The servers of other systems start, end as in a crash, and start again where they were."""
+"""Backend servers start, can be killed as in a crash, and restart with their port and data."""
 
 from __future__ import annotations
 
@@ -49,13 +49,13 @@ def test_a_server_is_killed_and_started_again_on_its_port(server: ExternalServer
     connected(server).close()
 
 
-def test_what_a_server_took_outlives_a_kill(redis: ExternalServer) -> None:
+def test_stored_data_survives_a_kill(redis: ExternalServer) -> None:
     assert asked(redis, "SET color green") == "+OK"
     redis.restart()
     assert asked(redis, "GET color") == "$5"
 
 
-def test_a_paused_server_answers_once_it_goes_on(redis: ExternalServer) -> None:
+def test_paused_server_responds_after_it_is_resumed(redis: ExternalServer) -> None:
     with connected(redis) as client:
         redis.pause()
         client.sendall(b"PING\r\n")

@@ -1,4 +1,4 @@
-"""What the tests of real clients share: a server of one's own."""
+"""Shared fixtures for the real-client tests: a dedicated server."""
 
 from __future__ import annotations
 

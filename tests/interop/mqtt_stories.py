@@ -1,6 +1,7 @@
-"""What clients of MQTT do and hear, packet by packet: to be compared between two servers.
+"""Packet-level MQTT scenarios, used to compare two servers.
 
-Each story yields what it hears. It reads as many packets as are due, and so never waits in vain.
+Each scenario yields the packets that it receives. It reads exactly as many as it expects, so it
+never waits for a timeout.
 """
 
 from __future__ import annotations

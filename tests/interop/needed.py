@@ -1,5 +1,6 @@
-"""Programs and libraries that a test cannot do without: a missing one skips the test, unless the
-environment says that all of them must be there.
+"""Checks for required programs and libraries.
+
+A missing one skips the test, unless the environment requires all of them to be installed.
 """
 
 from __future__ import annotations

@@ -1,5 +1,7 @@
-"""Server programs for the tests: started in a process group of their own, waited for by a line they
-print, and ended with their children, even when the tests are killed.
+"""Server processes for the tests.
+
+Each starts in its own process group, is ready when it prints a given line, and is stopped with its
+children even if the test run is killed.
 """
 
 from __future__ import annotations

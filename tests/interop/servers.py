@@ -1,8 +1,8 @@
-"""The two AMQP servers that the clients talk to: MiniBroker as its command starts it, and a real
-RabbitMQ. Each has a directory and free loopback ports of its own.
+"""The two AMQP servers that the clients connect to: `minibroker serve` and a real RabbitMQ.
 
-Both are of the version that MINIBROKER_TEST_RABBITMQ names, where a test names none. Without it
-that is 4.2, as in the default profile, or Debian's 3.10 where 4.2 is not installed.
+Each has its own directory and free loopback ports. Unless a test chooses a version, both use the
+one in MINIBROKER_TEST_RABBITMQ. The default is 4.2, like the default profile, or Debian's 3.10 if
+4.2 is not installed.
 """
 
 from __future__ import annotations

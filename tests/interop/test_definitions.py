@@ -1,4 +1,4 @@
-"""RabbitMQ takes the definitions that we write."""
+"""RabbitMQ imports the definitions that MiniBroker exports."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def shop() -> Broker:
 
 
 @pytest.mark.parametrize("users", [True, False], ids=["with users", "without users"])
-def test_rabbitmq_starts_with_what_we_export(tmp_path: Path, users: bool) -> None:
+def test_rabbitmq_starts_with_exported_definitions(tmp_path: Path, users: bool) -> None:
     with shop() as broker:
         if not users:
             broker.delete_user("ann")

@@ -1,4 +1,4 @@
-"""What a headers exchange takes for equal, on MiniBroker and on a real RabbitMQ."""
+"""Which values a headers exchange treats as equal, on MiniBroker and on a real RabbitMQ."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 @pytest.mark.parametrize(
     ("mode", "header"), [("all", "h"), ("any", "h"), ("all-with-x", "x-h"), ("any-with-x", "x-h")]
 )
-def test_each_type_of_header_matches_those_of_the_same_content(
+def test_each_header_type_matches_values_with_the_same_content(
     amqp_server: AmqpServer, name: Callable[[str], str], mode: str, header: str
 ) -> None:
     exchange = name("exchange")

@@ -1,4 +1,4 @@
-"""Clients of MQTT against `minibroker serve --mqtt`, and one that is killed and started again."""
+"""MQTT clients against `minibroker serve --mqtt`, including a kill and restart of the server."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def connect(client: Any, port: int, version: int) -> None:
 
 
 @pytest.mark.parametrize("version", [4, 5])
-def test_nothing_that_was_confirmed_is_lost_when_the_broker_is_killed(
+def test_no_confirmed_message_is_lost_when_the_broker_is_killed(
     tmp_path: Path, version: int
 ) -> None:
     got: set[bytes] = set()
@@ -194,7 +194,7 @@ client.on("message", (topic, body, packet) => {
 """
 
 
-def test_aiomqtt_gets_what_it_publishes(spoken: tuple[str, str]) -> None:
+def test_aiomqtt_receives_its_own_messages(spoken: tuple[str, str]) -> None:
     needed_module("aiomqtt")
     assert run([sys.executable, "-c", AIOMQTT, *spoken], HERE) == "answers/42 yes\n"
 
@@ -209,13 +209,13 @@ def mqtt_js(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return where
 
 
-def test_mqtt_js_gets_what_it_publishes(mqtt_js: Path, spoken: tuple[str, str]) -> None:
+def test_mqtt_js_receives_its_own_messages(mqtt_js: Path, spoken: tuple[str, str]) -> None:
     port, version = spoken
     command = [needed_command("node"), "-e", MQTT_JS, f"mqtt://127.0.0.1:{port}", version]
     assert run(command, mqtt_js) == f"replies/42 yes {'C' if version == '5' else '-'}\n"
 
 
-def test_mqtt_js_does_so_over_websocket(mqtt_js: Path) -> None:
+def test_mqtt_js_works_over_websocket(mqtt_js: Path) -> None:
     needed_module("wsproto")
     with Broker() as broker, broker.listen("127.0.0.1", management=0) as server:
         url = f"{server.management_url}/ws".replace("http:", "ws:")
@@ -292,14 +292,16 @@ def story(port: int) -> list[object]:
 
 
 @pytest.mark.parametrize("other", ["mosquitto", "plugin"])
-def test_clients_see_the_same_of_other_servers(request: pytest.FixtureRequest, other: str) -> None:
+def test_clients_get_the_same_results_from_other_servers(
+    request: pytest.FixtureRequest, other: str
+) -> None:
     with Broker() as broker, broker.listen("127.0.0.1", mqtt=0) as server:
         expected = story(port_of(server.mqtt_url))
     assert story(request.getfixturevalue(other)) == expected
 
 
 @pytest.mark.parametrize("told", STORIES, ids=lambda each: each.__name__)
-def test_the_packets_are_those_of_the_plugin(with_plugin: RabbitMQWithMQTT, told: Any) -> None:
+def test_packets_match_rabbitmqs_mqtt_plugin(with_plugin: RabbitMQWithMQTT, told: Any) -> None:
     with Stage(with_plugin.mqtt_port, with_plugin.url) as stage:
         expected = list(told(stage))
     with (
@@ -310,7 +312,7 @@ def test_the_packets_are_those_of_the_plugin(with_plugin: RabbitMQWithMQTT, told
         assert list(told(stage)) == expected
 
 
-def test_bridges_lead_to_the_plugin_and_from_it(with_plugin: RabbitMQWithMQTT) -> None:
+def test_bridges_work_to_and_from_rabbitmqs_mqtt_plugin(with_plugin: RabbitMQWithMQTT) -> None:
     url = f"mqtt://guest:guest@127.0.0.1:{with_plugin.mqtt_port}/?protocol=5&state_expiry=0"
     bodies = [b"%d" % number for number in range(50)]
     with Broker() as first, Broker() as last:

@@ -1,4 +1,4 @@
-"""Servers that tests start are waited for, and never outlive the tests."""
+"""Tests wait for the servers that they start, and those servers never outlive the test run."""
 
 from __future__ import annotations
 
@@ -36,21 +36,21 @@ def test_a_line_that_matches_is_waited_for(tmp_path: Path) -> None:
     assert server.stop() == -signal.SIGTERM
 
 
-def test_a_server_that_ends_too_early_is_an_error_with_its_words(tmp_path: Path) -> None:
+def test_early_exit_is_an_error_with_the_servers_output(tmp_path: Path) -> None:
     server = started(tmp_path, "echo half; echo failed >&2")
     with pytest.raises(RuntimeError, match="(?s)ended before it was ready: half.*failed"):
         server.wait_for("ready", 10)
     assert server.kill() == 0
 
 
-def test_a_server_that_says_nothing_is_an_error_in_time(tmp_path: Path) -> None:
+def test_silent_server_times_out(tmp_path: Path) -> None:
     server = started(tmp_path, "exec sleep 600")
     with pytest.raises(RuntimeError, match=r"not ready after 0\.01 s"):
         server.wait_for("ready", 0.01)
     server.kill()
 
 
-def test_a_server_that_does_not_listen_is_killed_with_its_children(tmp_path: Path) -> None:
+def test_server_that_ignores_sigterm_is_killed_with_its_children(tmp_path: Path) -> None:
     server = started(tmp_path, "trap '' TERM; sleep 600 & echo child $!; wait; wait")
     child = os.pidfd_open(int(server.wait_for(r"child (\d+)", 10)[1]))
     assert server.stop(timeout=0.1) == -signal.SIGKILL

@@ -1,4 +1,4 @@
-"""Suites on the fixtures of the test kit, run on a real RabbitMQ."""
+"""Suites that use the test kit's fixtures, run on a real RabbitMQ."""
 
 from __future__ import annotations
 
@@ -119,7 +119,7 @@ def test_unsettled(broker, channel):
 
 
 @pytest.mark.parametrize("amqp_server", ["rabbitmq"], indirect=True)
-def test_a_suite_passes_skips_and_fails_as_it_says(
+def test_suite_passes_skips_and_fails_as_expected(
     amqp_server: AmqpServer, pytester: pytest.Pytester
 ) -> None:
     pytester.makefile(".ini", pytest=CONFIG)
@@ -146,7 +146,7 @@ SKIPPED = "broker_clock.advance: the clock of a real broker cannot be moved"
 
 
 @pytest.mark.parametrize("amqp_server", ["rabbitmq"], indirect=True)
-def test_the_suite_of_an_order_service_says_the_same_as_on_the_broker_of_the_test_kit(
+def test_order_service_suite_has_the_same_results_as_on_the_test_broker(
     amqp_server: AmqpServer,
 ) -> None:
     """But for the one test that moves the clock, with each client."""

@@ -1,4 +1,4 @@
-"""Connections of Kombu to the broker of the test, and nothing of them left behind."""
+"""Kombu connections to the test's broker, cleaned up after each test."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How Kombu comes to know the transport, mostly in a Python of its own."""
+"""Registering the transport with Kombu, mostly tested in a separate Python process."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def run(code: str) -> str:
         "from kombu import Connection\nfrom kombu.pools import producers",
     ],
 )
-def test_both_names_are_known(code: str) -> None:
+def test_both_url_schemes_are_registered(code: str) -> None:
     use = """
 for url in "minibroker://", "minibroker+memory://":
     with Connection(url) as connection:
@@ -90,7 +90,7 @@ print("minibroker.kombu" in sys.modules, "minibroker.broker" in sys.modules)
     assert run(code) == "True False"
 
 
-def test_who_waits_for_kombu_is_gone_when_kombu_is_there() -> None:
+def test_import_hook_removes_itself_once_kombu_is_imported() -> None:
     code = """
 before = list(sys.meta_path)
 import minibroker.kombu
@@ -103,7 +103,7 @@ print("exec_module" in vars(kombu.transport.__spec__.loader))
     assert run(code).split() == ["1", "True", "kombu.transport", "False"]
 
 
-def test_a_name_that_somebody_else_has_put_there_is_left_alone(
+def test_existing_alias_is_not_overwritten(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     for name in NAMES:
@@ -119,7 +119,7 @@ if not START.exists():  # installed from a wheel
 
 
 @pytest.mark.parametrize("first", ["", "import minibroker.kombu\n", "import kombu.serialization\n"])
-def test_a_program_that_imports_nothing_but_a_connection_finds_it(first: str) -> None:
+def test_program_that_imports_only_connection_finds_the_transport(first: str) -> None:
     code = f"""
 exec(open({str(START)!r}).read())  # as Python does at its start
 assert "minibroker" not in sys.modules
@@ -133,7 +133,7 @@ with Connection("minibroker://") as connection:
     assert run(code) == "1"
 
 
-def test_kombu_works_where_the_package_is_gone() -> None:
+def test_kombu_works_if_the_package_cannot_be_imported() -> None:
     code = f"""
 exec(open({str(START)!r}).read())
 sys.modules["minibroker"] = None
@@ -143,7 +143,7 @@ print("amqp" in kombu.transport.TRANSPORT_ALIASES)
     assert run(code) == "True"
 
 
-def test_the_package_puts_its_file_where_python_reads_it() -> None:
+def test_wheel_installs_the_pth_file() -> None:
     project = Path(__file__).parents[2] / "pyproject.toml"
     wheel = tomllib.loads(project.read_text())["tool"]["hatch"]["build"]["targets"]["wheel"]
     assert wheel["force-include"] == {f"minibroker/kombu/{START.name}": START.name}
@@ -152,12 +152,12 @@ def test_the_package_puts_its_file_where_python_reads_it() -> None:
 # -- the names of the package
 
 
-def test_its_names_are_there_when_they_are_wanted() -> None:
+def test_lazy_attributes_are_available() -> None:
     assert minibroker.kombu.Transport is Transport
     assert set(minibroker.kombu.__all__) <= set(dir(minibroker.kombu))
     assert all(hasattr(minibroker.kombu, name) for name in minibroker.kombu.__all__)
 
 
-def test_a_name_that_is_not_there_is_named() -> None:
+def test_unknown_attribute_is_named_in_the_error() -> None:
     with pytest.raises(AttributeError, match=r"'minibroker\.kombu' has no attribute 'nothing'"):
         _ = minibroker.kombu.nothing

@@ -1,4 +1,4 @@
-"""Which broker is behind a URL, and for how long."""
+"""Which broker a URL refers to, and how long that broker lives."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def ready(broker: Broker, queue: str = "q") -> int:
         return connection.channel().declare_queue(queue, passive=True).message_count
 
 
-def test_a_message_waits_for_its_consumer_after_its_producer_has_gone() -> None:
+def test_message_survives_its_producer_disconnecting() -> None:
     put("minibroker://", "early")
     with kombu.Connection("minibroker+memory://") as connection:
         assert connection.SimpleQueue("q").get(timeout=5).payload == "early"
@@ -42,13 +42,13 @@ def test_each_name_has_a_broker_of_its_own() -> None:
     assert minibroker.kombu.broker("two").vhosts["/"].queues == {}
 
 
-def test_the_broker_behind_a_url_can_be_given_what_the_url_asks_for() -> None:
+def test_broker_of_a_url_can_be_configured_before_connecting() -> None:
     minibroker.kombu.broker("shop").add_vhost("till")
     put("minibroker://shop/till", "a")
     assert "q" in minibroker.kombu.broker("shop").vhosts["till"].queues
 
 
-def test_reset_leaves_nothing_behind_the_urls() -> None:
+def test_reset_discards_the_brokers_of_all_urls() -> None:
     put("minibroker://", "a")
     before = minibroker.kombu.broker()
     minibroker.kombu.reset()
@@ -63,7 +63,7 @@ def test_a_broker_that_was_closed_is_not_found_again() -> None:
     assert ready(minibroker.kombu.broker()) == 1
 
 
-def test_a_broker_in_use_is_behind_the_url_and_stays_open() -> None:
+def test_use_installs_a_broker_and_leaves_it_open() -> None:
     with Broker(clock=ManualClock()) as mine:
         with minibroker.kombu.use(mine) as given:
             assert given is mine
@@ -85,7 +85,7 @@ def test_uses_may_be_nested_and_reset_leaves_them_alone() -> None:
 
 
 @pytest.mark.parametrize("url", ["minibroker://", "minibroker+memory://"])
-def test_a_pool_connects_anew_when_another_broker_is_put_behind_the_url(url: str) -> None:
+def test_pool_reconnects_when_the_broker_is_replaced(url: str) -> None:
     connection = kombu.Connection(url)
 
     def publish() -> None:
@@ -104,7 +104,7 @@ def test_a_pool_connects_anew_when_another_broker_is_put_behind_the_url(url: str
     assert ready(minibroker.kombu.broker()) == 2
 
 
-def test_a_consumer_is_told_that_another_broker_is_behind_its_url() -> None:
+def test_consumer_gets_an_error_when_the_broker_is_replaced() -> None:
     with kombu.Connection("minibroker://") as connection:
         kombu.Consumer(connection, [kombu.Queue("q")], callbacks=[print]).consume()
         with Broker() as other, minibroker.kombu.use(other):
@@ -120,7 +120,7 @@ def forked(brokers: Brokers, names: SharedNames) -> Brokers:
     return brokers
 
 
-def test_a_child_does_not_take_a_copy_of_the_broker_for_the_broker() -> None:
+def test_forked_child_does_not_use_its_copy_of_the_broker() -> None:
     names = SharedNames()
     brokers = Brokers(names)
     parents = brokers.find("mine")
@@ -132,7 +132,7 @@ def test_a_child_does_not_take_a_copy_of_the_broker_for_the_broker() -> None:
     parents.close()
 
 
-def test_a_child_that_resets_begins_afresh() -> None:
+def test_forked_child_gets_a_new_broker_after_reset() -> None:
     names = SharedNames()
     brokers = Brokers(names)
     parents = brokers.find("")
@@ -161,7 +161,7 @@ def test_a_child_that_resets_begins_afresh() -> None:
         ("ann:secret@tests/shop", Address("tests", "shop", "ann")),
     ],
 )
-def test_both_schemes_say_the_same_address(scheme: str, rest: str, address: Address) -> None:
+def test_both_schemes_give_the_same_address(scheme: str, rest: str, address: Address) -> None:
     assert address_of(kombu.Connection(f"{scheme}://{rest}")) == address
 
 
@@ -178,16 +178,16 @@ def test_a_connection_that_switches_to_the_next_url_has_its_address(url: str) ->
     assert connection.transport.driver_name == "minibroker"
 
 
-def test_parameters_count_where_the_url_says_nothing() -> None:
+def test_parameters_fill_in_missing_url_parts() -> None:
     connection = kombu.Connection("minibroker://", userid="ann", virtual_host="shop")
     assert address_of(connection) == Address("", "shop", "ann")
 
 
-def test_what_kombu_shows_as_the_url_means_the_same_broker() -> None:
+def test_url_shown_by_kombu_refers_to_the_same_broker() -> None:
     shown = kombu.Connection("minibroker://").as_uri()
     assert address_of(kombu.Connection(shown)) == Address("", "/", "guest")
 
 
-def test_names_are_told_apart_as_hosts_are() -> None:
+def test_broker_names_are_compared_like_host_names() -> None:
     assert plain_name("TESTS") == "tests"
     assert plain_name(None) == plain_name("localhost") == ""

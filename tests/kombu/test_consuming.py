@@ -1,4 +1,4 @@
-"""Consumers, gets, and what settles a delivery."""
+"""Consumers, gets, and settling deliveries."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def drain(connection: Any) -> None:
             connection.drain_events(timeout=0)
 
 
-def test_a_consumer_gets_what_is_there_and_what_comes(connection: Any, channel: Any) -> None:
+def test_consumer_receives_existing_and_new_messages(connection: Any, channel: Any) -> None:
     put(channel, "1")
     got: list[Any] = []
     assert channel.basic_consume("q", consumer_tag="c", callback=got.append) == "c"
@@ -43,7 +43,7 @@ def test_a_consumer_gets_what_is_there_and_what_comes(connection: Any, channel: 
     }
 
 
-def test_a_rejected_message_comes_again_or_never(connection: Any, channel: Any) -> None:
+def test_rejected_message_is_requeued_or_dropped(connection: Any, channel: Any) -> None:
     put(channel, "1")
     got: list[Any] = []
     channel.basic_consume("q", callback=got.append)
@@ -56,7 +56,7 @@ def test_a_rejected_message_comes_again_or_never(connection: Any, channel: Any) 
     assert len(got) == 2
 
 
-def test_prefetch_holds_back_what_is_not_acked_for(connection: Any, channel: Any) -> None:
+def test_prefetch_limits_unacked_deliveries(connection: Any, channel: Any) -> None:
     put(channel, "1", "2", "3")
     got: list[Any] = []
     channel.basic_qos(0, 2, False)
@@ -68,7 +68,7 @@ def test_prefetch_holds_back_what_is_not_acked_for(connection: Any, channel: Any
     assert [message.body for message in got] == ["1", "2", "3"]
 
 
-def test_recover_brings_back_what_is_unacked(connection: Any, channel: Any) -> None:
+def test_recover_redelivers_unacked_messages(connection: Any, channel: Any) -> None:
     put(channel, "1")
     got: list[Any] = []
     channel.basic_consume("q", callback=got.append)
@@ -79,7 +79,7 @@ def test_recover_brings_back_what_is_unacked(connection: Any, channel: Any) -> N
     assert [message.body for message in got] == ["1"] * 3
 
 
-def test_get_takes_one_or_says_that_there_is_none(channel: Any) -> None:
+def test_get_returns_a_message_or_none(channel: Any) -> None:
     put(channel, "1", "2", priority=4)
     message = channel.basic_get("q")
     assert message.delivery_info["message_count"] == 1
@@ -90,7 +90,7 @@ def test_get_takes_one_or_says_that_there_is_none(channel: Any) -> None:
         channel.basic_get("nothing")
 
 
-def test_what_is_under_way_at_a_cancel_still_goes_to_its_callback(channel: Any) -> None:
+def test_cancel_passes_prefetched_messages_to_the_callback(channel: Any) -> None:
     put(channel, "1", "2")
     got: list[Any] = []
     tag = channel.basic_consume("q", no_ack=True, callback=got.append)
@@ -104,7 +104,7 @@ def test_what_is_under_way_at_a_cancel_still_goes_to_its_callback(channel: Any) 
     assert tag not in channel.no_ack_consumers
 
 
-def test_what_is_under_way_at_a_cancel_outlives_a_callback_that_raises(
+def test_prefetched_messages_survive_a_callback_error_during_cancel(
     connection: Any, channel: Any
 ) -> None:
     put(channel, "1", "bad", "3", "4")
@@ -116,9 +116,7 @@ def test_what_is_under_way_at_a_cancel_outlives_a_callback_that_raises(
     assert got == [1, 3, 4]
 
 
-def test_what_came_without_acks_outlives_an_error_of_its_channel(
-    connection: Any, channel: Any
-) -> None:
+def test_auto_ack_deliveries_survive_a_channel_error(connection: Any, channel: Any) -> None:
     put(channel, "1", "2")
     got: list[Any] = []
     channel.basic_consume("q", no_ack=True, callback=got.append)
@@ -128,7 +126,7 @@ def test_what_came_without_acks_outlives_an_error_of_its_channel(
     assert [message.body for message in got] == ["1", "2"]
 
 
-def test_without_a_callback_a_delivery_goes_back(
+def test_delivery_without_a_callback_is_requeued(
     connection: Any, channel: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     put(channel, "1")
@@ -141,7 +139,9 @@ def test_without_a_callback_a_delivery_goes_back(
     assert channel.queue_declare("q", passive=True).message_count == 1
 
 
-def test_who_hears_that_a_consumer_has_ended_is_told(connection: Any, channel: Any) -> None:
+def test_on_cancel_is_called_when_the_broker_cancels_a_consumer(
+    connection: Any, channel: Any
+) -> None:
     put(channel)
     told: list[str] = []
     channel.basic_consume("q", consumer_tag="c", callback=print, on_cancel=told.append)
@@ -150,7 +150,9 @@ def test_who_hears_that_a_consumer_has_ended_is_told(connection: Any, channel: A
     assert told == ["c"]
 
 
-def test_who_does_not_gets_an_error_that_kombu_recovers_from(connection: Any, channel: Any) -> None:
+def test_broker_cancel_without_on_cancel_raises_a_recoverable_error(
+    connection: Any, channel: Any
+) -> None:
     put(channel)
     channel.basic_consume("q", callback=print)
     channel.queue_delete("q")
@@ -159,21 +161,21 @@ def test_who_does_not_gets_an_error_that_kombu_recovers_from(connection: Any, ch
     assert isinstance(error.value, connection.recoverable_connection_errors)
 
 
-def test_a_tag_is_needed_where_no_answer_tells_it(channel: Any) -> None:
+def test_nowait_consumer_requires_a_tag(channel: Any) -> None:
     put(channel)
     with pytest.raises(ValueError, match="consumer tag"):
         channel.basic_consume("q", nowait=True, callback=print)
     assert channel.basic_consume("q", "c", nowait=True, callback=print) == "c"
 
 
-def test_an_exclusive_consumer_stays_alone(channel: Any) -> None:
+def test_exclusive_consumer_excludes_other_consumers(channel: Any) -> None:
     put(channel)
     channel.basic_consume("q", exclusive=True, callback=print)
     with pytest.raises(exceptions.AccessRefused, match="exclusive use"):
         channel.basic_consume("q", callback=print)
 
 
-def test_the_end_of_a_consumer_is_not_that_of_the_next_one_with_its_tag(
+def test_late_cancel_does_not_affect_a_new_consumer_with_the_same_tag(
     connection: Any, channel: Any
 ) -> None:
     put(channel)

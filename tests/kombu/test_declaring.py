@@ -1,4 +1,4 @@
-"""Exchanges, queues and bindings, by the methods of py-amqp."""
+"""Declaring exchanges, queues and bindings with py-amqp's methods."""
 
 from __future__ import annotations
 
@@ -30,19 +30,19 @@ def test_exchanges_and_queues_are_declared_bound_and_deleted(channel: Any) -> No
         channel.exchange_declare("a", "topic", passive=True)
 
 
-def test_without_waiting_nothing_is_answered(channel: Any) -> None:
+def test_nowait_methods_return_nothing(channel: Any) -> None:
     assert channel.queue_declare("q", nowait=True) is None
     assert channel.queue_purge("q", nowait=True) is None
     assert channel.queue_delete("q", nowait=True) is None
 
 
-def test_the_broker_makes_names(channel: Any) -> None:
+def test_broker_generates_queue_names(channel: Any) -> None:
     queue = kombu.Queue("", exclusive=True, channel=channel)
     queue.queue_declare()
     assert queue.name.startswith("amq.gen-")
 
 
-def test_kombus_own_words_for_limits_become_arguments(channel: Any) -> None:
+def test_kombus_queue_options_become_arguments(channel: Any) -> None:
     queue = kombu.Queue("q", expires=60, message_ttl=1.5, max_length=2, max_priority=9)
     queue(channel).declare()
     declared = channel.inner.vhost.queues["q"].declaration.arguments
@@ -54,7 +54,7 @@ def test_kombus_own_words_for_limits_become_arguments(channel: Any) -> None:
     }
 
 
-def test_what_differs_from_what_is_there_is_refused(channel: Any) -> None:
+def test_inequivalent_redeclaration_is_rejected(channel: Any) -> None:
     channel.queue_declare("q", durable=True)
     with pytest.raises(exceptions.PreconditionFailed, match="inequivalent arg 'durable'") as error:
         channel.queue_declare("q", durable=False)
@@ -67,6 +67,6 @@ def test_a_queue_of_another_connection_is_locked(connection: Any, channel: Any) 
         other.channel().queue_declare("q", exclusive=True)
 
 
-def test_names_of_the_broker_are_refused(channel: Any) -> None:
+def test_reserved_names_are_rejected(channel: Any) -> None:
     with pytest.raises(exceptions.AccessRefused):
         channel.queue_declare("amq.mine")

@@ -1,4 +1,4 @@
-"""The broker's errors as py-amqp's, and what they close."""
+"""Broker errors as py-amqp exceptions, and the channel or connection that each one closes."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_each_error_has_its_exception_with_code_and_text(kind: type[errors.AMQPE
         assert type(made) is exceptions.ERROR_MAP[kind.reply_code]
 
 
-def test_kombu_retries_what_the_broker_could_not_take() -> None:
+def test_errors_without_a_reply_code_are_recoverable_for_kombu() -> None:
     for error in (errors.PublisherBlocked("full"), errors.LogError("disk"), None):
         made = already_closed("connection") if error is None else as_amqp_error(error)
         assert isinstance(made, transport.recoverable_connection_errors)
@@ -50,7 +50,7 @@ def message(channel: Any, body: str = "1") -> Any:
     return channel.prepare_message(body)
 
 
-def test_an_error_closes_the_channel_with_all_that_was_on_it(channel: Any) -> None:
+def test_error_closes_the_channel_and_releases_its_state(channel: Any) -> None:
     channel.queue_declare("q")
     channel.basic_publish(message(channel), "", "q")
     got = channel.basic_get("q")
@@ -64,7 +64,7 @@ def test_an_error_closes_the_channel_with_all_that_was_on_it(channel: Any) -> No
         channel.basic_ack(got.delivery_tag)
 
 
-def test_other_channels_live_on_where_one_is_closed_by_an_error(connection: Any) -> None:
+def test_channel_error_does_not_affect_other_channels(connection: Any) -> None:
     one, other = connection.channel(), connection.channel()
     other.queue_declare("q", exclusive=True)
     with pytest.raises(exceptions.NotFound):
@@ -72,7 +72,7 @@ def test_other_channels_live_on_where_one_is_closed_by_an_error(connection: Any)
     assert other.queue_declare("q", passive=True).queue == "q"
 
 
-def test_a_channel_that_the_broker_closes_says_so_once(connection: Any, channel: Any) -> None:
+def test_channel_closed_by_the_broker_raises_once(connection: Any, channel: Any) -> None:
     for use_it in (
         partial(connection.drain_events, timeout=0),
         partial(channel.queue_declare, "q"),
@@ -84,7 +84,7 @@ def test_a_channel_that_the_broker_closes_says_so_once(connection: Any, channel:
         assert channel.queue_declare("q").queue == "q"
 
 
-def test_a_channel_that_the_broker_closes_says_so_after_its_connection_is_closed_too(
+def test_channel_error_is_raised_even_after_the_connection_closed(
     connection: Any, channel: Any
 ) -> None:
     with channel.inner.guard:
@@ -94,7 +94,7 @@ def test_a_channel_that_the_broker_closes_says_so_after_its_connection_is_closed
         connection.drain_events(timeout=0)
 
 
-def test_an_ack_that_does_not_come_closes_the_channel_when_it_is_time(
+def test_consumer_timeout_closes_the_channel(
     connection: Any, channel: Any, broker_clock: ManualClock
 ) -> None:
     channel.queue_declare("q", auto_delete=False)
@@ -107,7 +107,7 @@ def test_an_ack_that_does_not_come_closes_the_channel_when_it_is_time(
     assert channel.basic_get("q").delivery_info["redelivered"]
 
 
-def test_one_channel_too_many_closes_the_connection_and_says_why(
+def test_exceeding_the_channel_limit_closes_the_connection_with_a_reason(
     connection: Any, channel: Any, behind_the_url: Any
 ) -> None:
     behind_the_url.add_user("guest", channels=1)
@@ -116,7 +116,7 @@ def test_one_channel_too_many_closes_the_connection_and_says_why(
     assert not channel.is_open
 
 
-def test_a_closed_channel_is_closed_for_everything(connection: Any) -> None:
+def test_closed_channel_rejects_every_operation(connection: Any) -> None:
     channel = connection.channel()
     channel.close()
     channel.close()
@@ -135,7 +135,7 @@ def test_flow_cannot_be_stopped_as_in_rabbitmq(channel: Any) -> None:
         channel.flow(False)
 
 
-def test_kombu_gets_its_own_message(connection: Any, channel: Any) -> None:
+def test_deliveries_are_kombu_messages(connection: Any, channel: Any) -> None:
     queue = connection.SimpleQueue("q")
     queue.put({"a": 1}, headers={"h": [1]})
     got = queue.get(timeout=5)

@@ -1,4 +1,4 @@
-"""What a forked child finds behind the URL of its parent."""
+"""Using a parent process's `minibroker://` URL in a forked child."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def test_a_child_cannot_publish_into_its_copy_of_the_broker() -> None:
         assert minibroker.kombu.broker().vhosts["/"].queues["q"].message_count == 1
 
 
-def test_a_child_may_drop_what_it_has_of_its_parents_whoever_holds_the_lock() -> None:
+def test_child_can_drop_inherited_connections_while_the_lock_is_held() -> None:
     held, end = threading.Event(), threading.Event()
 
     def hold() -> None:
@@ -54,7 +54,7 @@ def test_a_child_may_drop_what_it_has_of_its_parents_whoever_holds_the_lock() ->
         assert connection.connected
 
 
-def test_a_child_that_was_there_first_finds_out_that_its_parent_has_the_broker() -> None:
+def test_child_forked_earlier_detects_its_parents_broker() -> None:
     """As the pool of a Celery worker, which is forked before the worker connects."""
     go, gone = os.pipe()
 
@@ -89,7 +89,7 @@ def test_a_process_does_not_see_its_own_names() -> None:
     assert names.process_of("a") is None
 
 
-def test_a_child_sees_what_its_parents_have_now() -> None:
+def test_child_sees_its_ancestors_current_names() -> None:
     names = SharedNames()
     for name in ("", "kept", "gone", "kept"):
         names.add(name)
@@ -109,13 +109,13 @@ def test_a_child_may_take_the_names_for_itself() -> None:
     assert in_a_child(lambda: (names.forget_inherited(), names.process_of("a"))[1]) == "None"
 
 
-def test_what_a_child_adds_is_its_own() -> None:
+def test_names_added_by_a_child_are_its_own() -> None:
     names = SharedNames()
     assert in_a_child(lambda: names.add("a")) == "None"
     assert in_a_child(lambda: names.process_of("a")) == "None"
 
 
-def test_names_beyond_the_memory_are_passed_over() -> None:
+def test_names_beyond_the_shared_memory_are_ignored() -> None:
     names = SharedNames()
     for number in range(SIZE // 8 + 1):
         names.add(str(number))
@@ -124,7 +124,7 @@ def test_names_beyond_the_memory_are_passed_over() -> None:
 
 
 @pytest.mark.parametrize("name", ["", "a", "shop"])
-def test_a_name_that_comes_back_is_there_again(name: str) -> None:
+def test_discarded_name_can_be_added_again(name: str) -> None:
     names = SharedNames()
     names.add(name)
     names.discard(name)

@@ -1,4 +1,4 @@
-"""What Kombu may expect of the transport: logins, failover, options, bindings."""
+"""The transport's contract with Kombu: logins, failover, options and bindings."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ exceptions: Any = import_module("amqp.exceptions")
 pyamqp: Any = import_module("kombu.transport.pyamqp").Transport
 
 
-def test_kombu_may_expect_of_it_what_it_expects_of_rabbitmq() -> None:
+def test_transport_declares_the_same_capabilities_as_pyamqp() -> None:
     transport = kombu.Connection("minibroker://").transport
     assert transport.driver_type == pyamqp.driver_type
     assert (transport.driver_name, transport.driver_version()) == ("minibroker", __version__)
@@ -32,7 +32,7 @@ def test_kombu_may_expect_of_it_what_it_expects_of_rabbitmq() -> None:
             assert getattr(transport, kind) == getattr(pyamqp, kind)
 
 
-def test_a_virtual_host_that_is_not_there_is_named() -> None:
+def test_unknown_virtual_host_is_named_in_the_error() -> None:
     with (
         kombu.Connection("minibroker:///nowhere") as connection,
         pytest.raises(exceptions.NotAllowed, match="vhost nowhere not found"),
@@ -40,7 +40,7 @@ def test_a_virtual_host_that_is_not_there_is_named() -> None:
         connection.connect()
 
 
-def test_a_user_may_do_what_the_broker_lets_it_do() -> None:
+def test_user_permissions_are_enforced() -> None:
     with Broker() as broker, use(broker):
         broker.add_user("till", password="secret")
         broker.set_permissions("till", configure="", write="", read="")
@@ -51,7 +51,7 @@ def test_a_user_may_do_what_the_broker_lets_it_do() -> None:
             connection.channel().queue_declare("q")
 
 
-def test_a_broker_in_use_that_was_closed_refuses_and_kombu_may_try_again() -> None:
+def test_closed_broker_in_use_raises_connection_forced() -> None:
     with Broker() as broker, use(broker):
         broker.close()
         connection = kombu.Connection("minibroker://")
@@ -60,7 +60,7 @@ def test_a_broker_in_use_that_was_closed_refuses_and_kombu_may_try_again() -> No
 
 
 @pytest.mark.parametrize(("profile", "matches"), [("rabbitmq-3.13", False), ("rabbitmq-4.2", True)])
-def test_qos_is_as_in_the_rabbitmq_that_the_broker_is_like(profile: str, matches: bool) -> None:
+def test_qos_semantics_follow_the_emulated_rabbitmq_version(profile: str, matches: bool) -> None:
     with (
         Broker(profile=profile) as broker,
         use(broker),
@@ -70,7 +70,7 @@ def test_qos_is_as_in_the_rabbitmq_that_the_broker_is_like(profile: str, matches
         assert connection.qos_semantics_matches_spec is matches
 
 
-def test_it_takes_over_where_the_url_before_it_leads_nowhere(behind_the_url: TestBroker) -> None:
+def test_transport_is_used_as_a_failover_url(behind_the_url: TestBroker) -> None:
     urls = "minibroker://closed;minibroker://localhost//"
     with Broker() as closed, use(closed, "closed"):
         closed.close()
@@ -79,7 +79,7 @@ def test_it_takes_over_where_the_url_before_it_leads_nowhere(behind_the_url: Tes
             assert connection.connection.broker is behind_the_url
 
 
-def test_channels_are_made_and_closed_by_it(connection: Any) -> None:
+def test_transport_opens_and_closes_channels(connection: Any) -> None:
     transport = connection.transport
     channel = transport.create_channel(connection.connect())
     assert channel.is_open
@@ -88,7 +88,7 @@ def test_channels_are_made_and_closed_by_it(connection: Any) -> None:
     assert transport.get_heartbeat_interval(connection.connection) == 0
 
 
-def test_what_is_collected_is_closed(connection: Any) -> None:
+def test_collect_closes_the_connection(connection: Any) -> None:
     low = connection.connect()
     connection.collect()
     assert low.inner.closed
@@ -96,7 +96,7 @@ def test_what_is_collected_is_closed(connection: Any) -> None:
     assert connection.default_channel.is_open
 
 
-def test_a_loop_with_nothing_to_do_wakes_soon_to_see_whether_it_is_to_end(connection: Any) -> None:
+def test_idle_loop_wakes_regularly_to_check_for_shutdown(connection: Any) -> None:
     loop: Any = pytest.importorskip("kombu.asynchronous").Hub()
     connection.connect()
     connection.register_with_event_loop(loop)
@@ -108,7 +108,7 @@ def test_a_loop_with_nothing_to_do_wakes_soon_to_see_whether_it_is_to_end(connec
     loop.close()
 
 
-def test_a_misspelled_option_is_told_and_one_of_another_transport_is_not() -> None:
+def test_misspelled_option_warns_but_another_transports_option_does_not() -> None:
     options = {"confirm_publsh": True, "visibility_timeout": 3600, "connect_timeout": 1}
     with pytest.warns(UsageWarning, match="did you mean 'confirm_publish'") as told:
         kombu.Connection("minibroker://", transport_options=options).connect()
@@ -118,7 +118,7 @@ def test_a_misspelled_option_is_told_and_one_of_another_transport_is_not() -> No
 # -- looking into the broker
 
 
-def test_all_bindings_are_told_but_those_of_the_default_exchange(
+def test_all_bindings_are_listed_except_the_default_exchanges(
     connection: Any, channel: Any
 ) -> None:
     channel.exchange_declare("x", "headers", auto_delete=False)

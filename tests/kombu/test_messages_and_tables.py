@@ -1,4 +1,4 @@
-"""Messages and tables between py-amqp's forms and the broker's."""
+"""Converting messages and tables between py-amqp's types and the broker's."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def back(record: Properties, body: bytes = b"", auto_decode: bool = True) -> Any
     return message_of(Message("", "q", record, body), auto_decode)
 
 
-def test_all_properties_go_there_and_back() -> None:
+def test_all_properties_round_trip() -> None:
     given = {
         "content_type": "text/plain",
         "content_encoding": "utf-8",
@@ -41,13 +41,13 @@ def test_all_properties_go_there_and_back() -> None:
     assert back(record_of(given)).properties == given
 
 
-def test_what_is_no_property_is_passed_over_and_what_is_none_is_absent() -> None:
+def test_unknown_and_none_properties_are_omitted() -> None:
     record = record_of({"cluster_id": "c", "own": 1, "priority": None})
     assert record.as_dict() == {}
     assert back(record).properties == {}
 
 
-def test_values_arrive_as_py_amqp_has_them() -> None:
+def test_values_arrive_with_py_amqps_types() -> None:
     headers = {
         "naive": NOON.replace(tzinfo=None),
         "aware": NOON,
@@ -92,14 +92,14 @@ def test_nothing_is_shared_between_publisher_and_consumers() -> None:
         ({"timestamp": "noon"}, "timestamp"),
     ],
 )
-def test_what_amqp_cannot_carry_is_refused_as_py_amqp_does(
+def test_unencodable_value_is_rejected_as_in_py_amqp(
     properties: dict[str, Any], names: str
 ) -> None:
     with pytest.raises(amqp.exceptions.FrameSyntaxError, match=names):
         record_of(properties)
 
 
-def test_text_is_encoded_and_says_how() -> None:
+def test_string_body_is_encoded_and_sets_the_content_encoding() -> None:
     plain = amqp.Message("é")
     assert body_of(plain) == "é".encode()
     assert plain.properties["content_encoding"] == "utf-8"
@@ -107,7 +107,7 @@ def test_text_is_encoded_and_says_how() -> None:
     assert body_of(amqp.Message(bytearray(b"b"))) == b"b"
 
 
-def test_a_body_is_text_where_its_encoding_says_so() -> None:
+def test_body_is_decoded_according_to_its_content_encoding() -> None:
     record = Properties(content_encoding="utf-8")
     assert back(record, b"\xc3\xa9").body == "é"
     assert back(record, b"\xff").body == b"\xff"
@@ -116,6 +116,6 @@ def test_a_body_is_text_where_its_encoding_says_so() -> None:
     assert back(Properties(), b"x").body == b"x"
 
 
-def test_no_table_is_no_table() -> None:
+def test_missing_table_becomes_an_empty_table() -> None:
     assert table_of(None) == {}
     assert table_of({}) == {}

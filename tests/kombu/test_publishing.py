@@ -1,4 +1,4 @@
-"""Publishing: confirms, returns, transactions, and a broker that takes nothing."""
+"""Publishing: confirms, returns, transactions, and a blocked broker."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def test_confirms_are_awaited_on_a_channel_that_was_opened_again(confirming: Any
     assert channel.queue_declare("q", passive=True).message_count == 1
 
 
-def test_deliveries_that_come_while_a_confirm_is_awaited_stay_for_later(confirming: Any) -> None:
+def test_deliveries_during_a_confirm_wait_are_kept_for_later(confirming: Any) -> None:
     channel = confirming.channel()
     got: list[Any] = []
     channel.queue_declare("q")
@@ -74,7 +74,7 @@ def test_deliveries_that_come_while_a_confirm_is_awaited_stay_for_later(confirmi
     assert [each.body for each in got] == ["1", "2", "3"]
 
 
-def test_a_confirm_that_another_thread_deals_with_is_not_missed(confirming: Any) -> None:
+def test_confirm_handled_by_another_thread_is_not_missed(confirming: Any) -> None:
     channel = confirming.channel()
     channel.queue_declare("q")
     end = threading.Event()
@@ -95,7 +95,7 @@ def test_a_confirm_that_another_thread_deals_with_is_not_missed(confirming: Any)
     assert channel.queue_declare("q", passive=True).message_count == 200
 
 
-def test_a_confirm_waits_for_a_log(tmp_path: Any) -> None:
+def test_confirm_waits_for_storage(tmp_path: Any) -> None:
     with Broker(data=tmp_path / "log") as durable, use(durable, "durable"):
         options = {"confirm_publish": True}
         with kombu.Connection("minibroker://durable", transport_options=options) as connection:
@@ -108,7 +108,7 @@ def test_a_confirm_waits_for_a_log(tmp_path: Any) -> None:
         assert connection.SimpleQueue("q").get(timeout=5).payload == "kept"
 
 
-def test_confirms_and_refusals_can_be_listened_to(connection: Any, channel: Any) -> None:
+def test_callbacks_receive_acks_and_nacks(connection: Any, channel: Any) -> None:
     channel.confirm_select()
     heard: list[Any] = []
     channel.events["basic_ack"].add(lambda *what: heard.append(("ack", *what)))
@@ -121,7 +121,7 @@ def test_confirms_and_refusals_can_be_listened_to(connection: Any, channel: Any)
     assert heard == [("ack", 1, False), ("nack", 2, False)]
 
 
-def test_a_mandatory_message_that_no_queue_takes_comes_back(connection: Any) -> None:
+def test_unroutable_mandatory_message_is_returned(connection: Any) -> None:
     returned: list[Any] = []
     producer = kombu.Producer(connection, on_return=lambda *what: returned.append(what))
     producer.publish("lost", exchange="amq.direct", routing_key="nowhere", mandatory=True)
@@ -131,7 +131,7 @@ def test_a_mandatory_message_that_no_queue_takes_comes_back(connection: Any) -> 
     assert (exchange, routing_key, back.body) == ("amq.direct", "nowhere", "lost")
 
 
-def test_one_that_nobody_listens_for_is_an_error(connection: Any, confirming: Any) -> None:
+def test_return_without_a_callback_raises(connection: Any, confirming: Any) -> None:
     channel = connection.channel()
     channel.basic_publish(message(channel), "", "nowhere", mandatory=True)
     with pytest.raises(exceptions.ChannelError, match="NO_ROUTE"):
@@ -152,7 +152,7 @@ def test_a_transaction_is_all_or_nothing(channel: Any) -> None:
     assert channel.queue_declare("q", passive=True).message_count == 2
 
 
-def test_a_publish_waits_no_longer_than_its_timeout_for_a_broker_out_of_memory() -> None:
+def test_publish_times_out_during_a_memory_alarm() -> None:
     with (
         Broker(memory_limit=100) as small,
         use(small),

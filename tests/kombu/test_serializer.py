@@ -1,4 +1,4 @@
-"""The serializer `amqp-table`."""
+"""The `amqp-table` serializer."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ VALUE = {
 
 
 @pytest.mark.parametrize("value", [VALUE, [1, "a"], "text", b"bytes", 7, None])
-def test_kombu_has_it_by_its_entry_point_and_gives_back_what_it_was_given(value: Any) -> None:
+def test_serializer_is_registered_by_its_entry_point_and_round_trips(value: Any) -> None:
     kind, encoding, body = serialization.dumps(value, serializer="amqp-table")
     assert (kind, encoding) == ("application/x-amqp-table", "binary")
     assert serialization.loads(body, kind, encoding, accept=[kind]) == value
 
 
-def test_what_has_no_place_in_a_table_is_named() -> None:
+def test_unsupported_value_is_named_in_the_error() -> None:
     with pytest.raises(Exception, match="'body.a'.*of type set"):
         serialization.dumps({"a": {1}}, serializer="amqp-table")

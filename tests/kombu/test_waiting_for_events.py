@@ -1,4 +1,4 @@
-"""A connection waits for what comes: by itself, or in a hub of Kombu."""
+"""Waiting for deliveries and events, directly or in a Kombu hub."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ def kill(connection: Any) -> None:
     connection.connection.inner.close(ConnectionForced("for a reason"))
 
 
-def test_nothing_comes_within_its_time(connection: Any) -> None:
+def test_drain_events_times_out(connection: Any) -> None:
     with pytest.raises(TimeoutError, match=r"within 0\.001 seconds"):
         connection.drain_events(timeout=0.001)
 
 
-def test_who_waits_is_woken_by_what_comes(connection: Any, channel: Any) -> None:
+def test_delivery_wakes_a_waiting_thread(connection: Any, channel: Any) -> None:
     got: list[Any] = []
     channel.queue_declare("q", auto_delete=False)
     channel.basic_consume("q", callback=got.append)
@@ -50,7 +50,7 @@ def test_who_waits_is_woken_by_what_comes(connection: Any, channel: Any) -> None
     assert len(got) == 1
 
 
-def test_who_waits_is_woken_by_the_end(connection: Any) -> None:
+def test_closing_wakes_a_waiting_thread(connection: Any) -> None:
     connection.connect()
     end = threading.Thread(target=kill, args=(connection,))
     end.start()
@@ -59,7 +59,7 @@ def test_who_waits_is_woken_by_the_end(connection: Any) -> None:
     end.join()
 
 
-def test_an_end_is_told_before_kombu_connects_anew(connection: Any, channel: Any) -> None:
+def test_close_raises_an_error_before_kombu_reconnects(connection: Any, channel: Any) -> None:
     kill(connection)
     assert connection.connected  # nobody was told
     with pytest.raises(exceptions.RecoverableConnectionError):
@@ -69,7 +69,9 @@ def test_an_end_is_told_before_kombu_connects_anew(connection: Any, channel: Any
     assert connection.connected
 
 
-def test_what_was_under_way_when_it_ended_is_told_first(connection: Any, channel: Any) -> None:
+def test_pending_deliveries_are_handled_before_the_close_error(
+    connection: Any, channel: Any
+) -> None:
     got: list[Any] = []
     channel.queue_declare("q")
     channel.basic_consume("q", callback=got.append, no_ack=True)
@@ -108,7 +110,7 @@ def test_ensure_recovers_a_consumer_whose_connection_was_killed(
     assert got[0].payload == "a"
 
 
-def test_blocking_and_unblocking_are_told() -> None:
+def test_blocked_and_unblocked_callbacks_are_called() -> None:
     heard: list[Any] = []
     options = {"on_blocked": heard.append, "on_unblocked": lambda: heard.append("free")}
     with (
@@ -125,7 +127,7 @@ def test_blocking_and_unblocking_are_told() -> None:
     assert heard == ["low on memory", "free"]
 
 
-def test_without_anybody_to_tell_they_pass() -> None:
+def test_blocking_events_without_callbacks_are_ignored() -> None:
     with (
         Broker(memory_limit=100) as small,
         use(small),
@@ -150,7 +152,7 @@ def hub() -> Any:
     made.close()
 
 
-def test_a_hub_is_woken_for_what_comes(connection: Any, channel: Any, hub: Any) -> None:
+def test_delivery_wakes_the_hub(connection: Any, channel: Any, hub: Any) -> None:
     got: list[Any] = []
     channel.queue_declare("q", auto_delete=False)
     channel.basic_consume("q", callback=got.append)
@@ -171,7 +173,7 @@ def test_a_hub_is_woken_for_what_comes(connection: Any, channel: Any, hub: Any) 
     publisher.join()
 
 
-def test_a_hub_is_told_of_the_end(connection: Any, hub: Any) -> None:
+def test_closing_wakes_the_hub(connection: Any, hub: Any) -> None:
     connection.connect()
     connection.register_with_event_loop(hub)
     kill(connection)
@@ -185,7 +187,7 @@ def test_a_hub_is_told_of_the_end(connection: Any, hub: Any) -> None:
         run()
 
 
-def test_a_hub_that_does_not_watch_any_more_is_left_alone(connection: Any, hub: Any) -> None:
+def test_unregistered_hub_is_not_woken(connection: Any, hub: Any) -> None:
     connection.connect()
     connection.register_with_event_loop(hub)
     assert len(hub.readers) == 1
@@ -218,7 +220,7 @@ def ready(pipe: Pipe) -> bool:
     return bool(select.select([pipe.fileno()], [], [], 0)[0])
 
 
-def test_it_is_ready_from_a_write_until_it_is_cleared(pipe: Pipe) -> None:
+def test_pipe_is_readable_from_a_write_until_it_is_cleared(pipe: Pipe) -> None:
     assert not ready(pipe)
     pipe.write()
     assert ready(pipe)
@@ -229,14 +231,14 @@ def test_it_is_ready_from_a_write_until_it_is_cleared(pipe: Pipe) -> None:
     assert ready(pipe)
 
 
-def test_it_never_fills(pipe: Pipe) -> None:
+def test_pipe_never_fills(pipe: Pipe) -> None:
     for _ in range(100_000):
         pipe.write()
     pipe.clear()
     assert not ready(pipe)
 
 
-def test_it_gives_its_descriptors_back() -> None:
+def test_pipe_closes_its_descriptors() -> None:
     made = Pipe()
     place = made.fileno()
     made.close()

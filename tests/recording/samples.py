@@ -1,4 +1,4 @@
-"""One event of each kind."""
+"""One sample event of each kind."""
 
 from __future__ import annotations
 

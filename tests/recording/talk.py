@@ -1,4 +1,4 @@
-"""A conversation between a client and a broker, as bytes for a recorder, on channel 1."""
+"""A scripted client-broker conversation on channel 1, fed to a recorder as bytes."""
 
 from __future__ import annotations
 

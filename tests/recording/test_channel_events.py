@@ -1,4 +1,4 @@
-"""A channel as events: each when the broker has agreed, with the names that the client left out."""
+"""Channel events: emitted once the broker has replied, with omitted names filled in."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def one(method: MethodRecord, answer: MethodRecord | None = None) -> Event:
     return event
 
 
-def test_a_declaration_counts_when_the_broker_agrees() -> None:
+def test_declaration_is_recorded_when_the_broker_replies() -> None:
     table = {"x-max-length": 3}
     asked = spec.ExchangeDeclare("e", "topic", False, True, False, True, False, table)
     assert one(asked, spec.ExchangeDeclareOk()) == ExchangeDeclared(
@@ -60,14 +60,14 @@ def test_a_declaration_counts_when_the_broker_agrees() -> None:
     )
 
 
-def test_nothing_counts_that_the_broker_refuses() -> None:
+def test_rejected_request_is_not_recorded() -> None:
     talk = Talk().open()
     talk.client(spec.QueueDeclare("q"))
     talk.server(spec.ChannelClose(406, "PRECONDITION_FAILED", 50, 10))
     assert talk.events == [Closed(*SERVER, 406, "PRECONDITION_FAILED", "queue.declare")]
 
 
-def test_a_request_without_an_answer_counts_at_once() -> None:
+def test_nowait_request_is_recorded_immediately() -> None:
     assert one(spec.QueueDeclare("q", nowait=True)) == QueueDeclared(
         *CLIENT, "q", False, False, False, {}, False, False
     )
@@ -78,7 +78,7 @@ def test_a_request_without_an_answer_counts_at_once() -> None:
     )
 
 
-def test_the_rest_of_the_requests() -> None:
+def test_remaining_request_types_are_recorded() -> None:
     assert one(spec.QueueBind("q", "e", "k"), spec.QueueBindOk()) == Bound(
         *CLIENT, "e", "q", True, "k", {}
     )
@@ -97,7 +97,7 @@ def test_the_rest_of_the_requests() -> None:
     assert one(spec.BasicCancel("tag"), spec.BasicCancelOk("tag")) == Cancelled(*CLIENT, "tag")
 
 
-def test_a_queue_has_the_name_that_the_broker_gave_it_wherever_it_is_meant() -> None:
+def test_server_generated_queue_name_replaces_empty_names() -> None:
     talk = Talk().open()
     # All at once, before any answer: the name is not known yet.
     talk.client(
@@ -123,14 +123,14 @@ def test_a_queue_has_the_name_that_the_broker_gave_it_wherever_it_is_meant() -> 
     assert purged.queue == "amq.gen-1"
 
 
-def test_an_answer_that_never_comes_does_not_hold_up_the_others() -> None:
+def test_missing_reply_does_not_block_later_requests() -> None:
     talk = Talk().open()
     talk.client(spec.QueuePurge("q"), spec.QueueBind("q", "e", "k"))
     talk.server(spec.QueueDeclareOk("q"), spec.QueueBindOk())
     assert [type(each) for each in talk.events] == [Bound]
 
 
-def test_a_passive_declaration_is_no_name_of_the_broker() -> None:
+def test_passive_declaration_is_not_server_named() -> None:
     talk = Talk().open()
     talk.call(spec.QueueDeclare("q"), spec.QueueDeclareOk("q"))
     talk.call(spec.QueueDeclare("", passive=True), spec.QueueDeclareOk("q"))
@@ -138,7 +138,7 @@ def test_a_passive_declaration_is_no_name_of_the_broker() -> None:
     assert (declared.queue, declared.passive, declared.server_named) == ("q", True, False)
 
 
-def test_publishes_are_numbered_from_when_they_are_confirmed() -> None:
+def test_publishes_are_numbered_once_confirms_are_enabled() -> None:
     talk = Talk().open()
     properties = Properties(message_id="m")
     talk.publish("e", "k", b"0")
@@ -157,7 +157,7 @@ def test_publishes_are_numbered_from_when_they_are_confirmed() -> None:
     ]
 
 
-def test_deliveries_know_their_queue_and_answers_their_kind() -> None:
+def test_deliveries_have_their_queue_and_settlements_their_outcome() -> None:
     talk = Talk().open()
     talk.call(spec.BasicConsume("q"), spec.BasicConsumeOk("t"))
     properties = Properties(message_id="m")
@@ -191,7 +191,7 @@ def test_a_message_that_is_fetched_is_a_delivery_without_a_consumer() -> None:
     ]
 
 
-def test_a_delivery_says_whether_it_is_settled_by_being_handed_out() -> None:
+def test_delivery_records_whether_it_is_auto_ack() -> None:
     talk = Talk().open()
     for tag, no_ack in (("t", True), ("u", False)):
         talk.call(spec.BasicConsume("q", tag, no_ack=no_ack), spec.BasicConsumeOk(tag))
@@ -203,13 +203,13 @@ def test_a_delivery_says_whether_it_is_settled_by_being_handed_out() -> None:
     assert [event.no_ack for event in delivered] == [True, False, True, False]
 
 
-def test_a_message_that_comes_back_has_its_reason() -> None:
+def test_returned_message_has_its_reason() -> None:
     talk = Talk().open()
     talk.recorder.received("server", content(spec.BasicReturn(312, "NO_ROUTE", "e", "k"), b"x"))
     assert talk.events == [Returned(*SERVER, "e", "k", 312, "NO_ROUTE", 1, "", Properties(), b"x")]
 
 
-def test_transactions_are_told() -> None:
+def test_transactions_are_recorded() -> None:
     talk = Talk().open()
     talk.client(spec.TxSelect(), spec.TxCommit(), spec.TxRollback())
     assert talk.events == [
@@ -219,7 +219,7 @@ def test_transactions_are_told() -> None:
     ]
 
 
-def test_what_is_sent_on_a_channel_that_the_broker_has_closed_does_not_count() -> None:
+def test_client_methods_after_a_broker_close_are_ignored() -> None:
     talk = Talk().open()
     talk.publish("none", "k")
     talk.server(spec.ChannelClose(404, "NOT_FOUND", 60, 40))
@@ -230,14 +230,14 @@ def test_what_is_sent_on_a_channel_that_the_broker_has_closed_does_not_count() -
     assert [type(each) for each in talk.events] == [Published, Closed, Opened, Published]
 
 
-def test_what_the_broker_still_sends_on_a_channel_that_the_client_closes_does_not_count() -> None:
+def test_broker_methods_after_a_client_close_are_ignored() -> None:
     talk = Talk().open()
     talk.client(spec.ChannelClose(200, "bye"))
     talk.server(spec.BasicAck(1), spec.ChannelCloseOk())
     assert talk.events == [Closed(*CLIENT, 200, "bye", "")]
 
 
-def test_a_new_channel_of_the_same_number_knows_nothing_of_the_old_one() -> None:
+def test_reused_channel_number_starts_with_fresh_state() -> None:
     talk = Talk().open()
     talk.client(spec.ConfirmSelect())
     talk.call(spec.QueueDeclare(), spec.QueueDeclareOk("amq.gen-1"))
@@ -252,14 +252,14 @@ def test_a_new_channel_of_the_same_number_knows_nothing_of_the_old_one() -> None
 @pytest.mark.parametrize(
     "method", [spec.BasicQos(0, 1), spec.ChannelFlow(), spec.AccessRequest("/data")]
 )
-def test_the_rest_amounts_to_nothing(method: MethodRecord) -> None:
+def test_other_methods_produce_no_events(method: MethodRecord) -> None:
     talk = Talk().open()
     talk.client(method)
     talk.server(spec.BasicQosOk(), spec.ChannelFlowOk(), spec.AccessRequestOk())
     assert talk.events == []
 
 
-def test_consumers_that_have_ended_are_not_remembered() -> None:
+def test_cancelled_consumers_are_released() -> None:
     talk = Talk().open()
     for tag in "ab":
         talk.call(spec.BasicConsume("q", tag), spec.BasicConsumeOk(tag))

@@ -1,4 +1,4 @@
-"""A connection as events: its beginning, its end, and what is not about a channel."""
+"""Connection-level events: opening, closing, blocking and unreadable data."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from minibroker.wire.amqp.frames import method_frame
 from .talk import Talk, content, greeting
 
 
-def test_a_connection_is_opened_when_the_broker_says_so() -> None:
+def test_connection_is_opened_on_the_brokers_reply() -> None:
     talk = Talk()
     client, server = greeting("test")
     talk.recorder.received("client", client)
@@ -20,7 +20,7 @@ def test_a_connection_is_opened_when_the_broker_says_so() -> None:
     assert talk.events == [Opened(1, 0, "client", 0.0, "test", "Test")]
 
 
-def test_a_name_of_the_connection_is_better_than_the_clients() -> None:
+def test_connection_name_is_preferred_over_the_product_name() -> None:
     talk = Talk()
     names = {"product": "Test", "connection_name": "orders"}
     talk.recorder.received("client", b"AMQP\x00\x00\x09\x01")
@@ -38,7 +38,7 @@ def test_secrets_are_in_no_event() -> None:
 
 
 @pytest.mark.parametrize("sender", ["client", "server"])
-def test_a_close_has_code_text_and_what_it_is_about(sender: str) -> None:
+def test_close_has_its_code_text_and_failed_method(sender: str) -> None:
     talk = Talk().open()
     send = talk.client if sender == "client" else talk.server
     send(spec.ConnectionClose(540, "no", 60, 40), channel=0)
@@ -47,7 +47,7 @@ def test_a_close_has_code_text_and_what_it_is_about(sender: str) -> None:
     assert len(talk.events) == 1
 
 
-def test_a_socket_that_ends_without_a_word_is_closed_with_code_0() -> None:
+def test_socket_closed_without_a_handshake_has_code_0() -> None:
     talk = Talk().open()
     talk.recorder.ended("server", "gone")
     talk.recorder.ended("client", "gone, too")
@@ -60,7 +60,7 @@ def test_a_login_that_fails_is_a_close_without_a_virtual_host() -> None:
     assert talk.events == [Closed(1, 0, "server", 0.0, "", 403, "ACCESS_REFUSED")]
 
 
-def test_a_broker_that_blocks_a_connection_is_told_of() -> None:
+def test_blocking_a_connection_is_recorded() -> None:
     talk = Talk().open()
     talk.server(spec.ConnectionBlocked("low on memory"), spec.ConnectionUnblocked(), channel=0)
     assert talk.events == [
@@ -69,7 +69,7 @@ def test_a_broker_that_blocks_a_connection_is_told_of() -> None:
     ]
 
 
-def test_what_cannot_be_read_ends_the_recording_of_the_connection_once(
+def test_unreadable_data_stops_the_recording_once(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     talk = Talk().open()
@@ -96,7 +96,7 @@ def test_the_frame_size_is_limited_as_it_was_negotiated() -> None:
     ("bodies", "published", "delivered"),
     [("all", b"x", b"x"), ("published", b"x", None), ("none", None, None)],
 )
-def test_bodies_are_kept_as_asked_for(
+def test_bodies_are_kept_as_configured(
     bodies: str, published: bytes | None, delivered: bytes | None
 ) -> None:
     talk = Talk(bodies).open()  # type: ignore[arg-type]  # one of the three

@@ -1,4 +1,4 @@
-"""The proxy: what passes through it, and what it tells."""
+"""The recording proxy: forwarding bytes and reporting events."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ def run(main: Callable[[], Awaitable[None]]) -> None:
 
 @settings(max_examples=40)
 @given(CHUNKS, CHUNKS)
-def test_whatever_it_is_passes_unchanged_in_both_directions(
+def test_arbitrary_bytes_pass_unchanged_in_both_directions(
     up: list[bytes], down: list[bytes]
 ) -> None:
     async def main() -> None:
@@ -100,7 +100,7 @@ def test_whatever_it_is_passes_unchanged_in_both_directions(
 
 @settings(max_examples=20)
 @given(st.lists(st.integers(1, 20_000), max_size=8))
-def test_amqp_passes_unchanged_too_however_it_is_cut_and_is_told(cuts: list[int]) -> None:
+def test_amqp_passes_unchanged_and_is_recorded_for_any_chunking(cuts: list[int]) -> None:
     client, server = greeting()
     client += method_frame(1, spec.ChannelOpen())
     client += content(spec.BasicPublish("e", "k"), b"x" * 15_000)
@@ -116,7 +116,7 @@ def test_amqp_passes_unchanged_too_however_it_is_cut_and_is_told(cuts: list[int]
     run(main)
 
 
-def test_what_is_no_amqp_passes_and_is_told_as_not_recorded() -> None:
+def test_non_amqp_data_passes_and_is_reported_as_not_recorded() -> None:
     async def main() -> None:
         async with line() as ends:
             assert await ends.say([b"GET / HTTP/1.1\r\n"], "client") == b"GET / HTTP/1.1\r\n"
@@ -140,7 +140,7 @@ def test_heartbeats_pass_and_are_no_events() -> None:
     run(main)
 
 
-def test_events_are_told_before_the_client_sees_what_the_broker_said() -> None:
+def test_events_are_emitted_before_the_client_receives_the_reply() -> None:
     async def main() -> None:
         async with line() as ends:
             client, server = greeting()
@@ -153,7 +153,7 @@ def test_events_are_told_before_the_client_sees_what_the_broker_said() -> None:
     run(main)
 
 
-def test_a_broker_that_closes_first_is_heard_to_its_last_word() -> None:
+def test_all_data_is_forwarded_when_the_broker_closes_first() -> None:
     async def main() -> None:
         async with line() as ends:
             ends.client[1].write(greeting()[0])
@@ -168,7 +168,7 @@ def test_a_broker_that_closes_first_is_heard_to_its_last_word() -> None:
     run(main)
 
 
-def test_a_client_that_breaks_off_is_told_with_code_0_and_the_broker_sees_the_end() -> None:
+def test_client_abort_is_recorded_with_code_0_and_reaches_the_broker() -> None:
     async def main() -> None:
         async with line() as ends:
             client, server = greeting()
@@ -189,7 +189,7 @@ def test_a_client_that_breaks_off_is_told_with_code_0_and_the_broker_sees_the_en
     run(main)
 
 
-def test_a_broker_that_does_not_close_is_not_waited_for_for_ever(
+def test_waiting_for_the_broker_to_close_times_out(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(proxy, "GRACE", 0.01)
@@ -203,7 +203,7 @@ def test_a_broker_that_does_not_close_is_not_waited_for_for_ever(
     run(main)
 
 
-def test_closing_the_proxy_ends_its_connections_and_says_so() -> None:
+def test_closing_the_proxy_closes_and_records_its_connections() -> None:
     async def main() -> None:
         async with line() as ends:
             ends.client[1].write(greeting()[0])
@@ -238,7 +238,7 @@ def test_a_listener_that_fails_ends_the_recording_and_nothing_else(
     assert "it is broken" in caplog.text
 
 
-def test_the_end_of_a_turn_is_told_when_all_of_it_was() -> None:
+def test_turn_ended_is_called_after_all_events_of_a_read() -> None:
     turns: list[int] = []
     events: list[Event] = []
 
@@ -255,7 +255,7 @@ def test_the_end_of_a_turn_is_told_when_all_of_it_was() -> None:
     run(main)
 
 
-def test_time_is_what_it_is_given() -> None:
+def test_events_use_the_configured_clock() -> None:
     async def main() -> None:
         async with line(now=lambda: 42.0) as ends:
             data = greeting()[0] + content(spec.BasicPublish("e", "k"), b"x")
@@ -265,7 +265,7 @@ def test_time_is_what_it_is_given() -> None:
     run(main)
 
 
-def test_a_client_is_turned_away_while_the_broker_is_not_there(
+def test_client_is_disconnected_while_the_broker_is_unreachable(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def main() -> None:
@@ -285,7 +285,7 @@ def test_a_client_is_turned_away_while_the_broker_is_not_there(
     run(main)
 
 
-def test_a_broker_that_does_not_answer_cannot_be_reached(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_connecting_to_an_unresponsive_broker_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(proxy, "CONNECTING", 0.0)
 
     async def main() -> None:
@@ -295,7 +295,7 @@ def test_a_broker_that_does_not_answer_cannot_be_reached(monkeypatch: pytest.Mon
     run(main)
 
 
-def test_urls_are_for_clients() -> None:
+def test_urls_point_clients_to_the_proxy() -> None:
     async def main() -> None:
         upstream = "amqps://ann:p%40ss@host/test"
         async with RecordingProxy(upstream, print) as between:
@@ -309,7 +309,7 @@ def test_urls_are_for_clients() -> None:
     run(main)
 
 
-def test_a_port_that_is_taken_is_an_error_of_the_system() -> None:
+def test_port_in_use_raises_os_error() -> None:
     async def main() -> None:
         with socket.create_server(("127.0.0.1", 0)) as taken:
             port = taken.getsockname()[1]
@@ -352,7 +352,7 @@ def test_a_url_has_its_parts_and_is_shown_without_a_password(
 @pytest.mark.parametrize(
     "url", ["", "host", "http://u:secret@host", "amqp://", "amqp://u:secret@host:port", "amqp://["]
 )
-def test_anything_else_is_refused_without_the_password(url: str) -> None:
+def test_invalid_url_is_rejected_without_the_password(url: str) -> None:
     with pytest.raises(ValueError, match="the upstream is not amqp://host or amqps://host") as seen:
         Upstream.parse(url)
     assert "secret" not in str(seen.value)

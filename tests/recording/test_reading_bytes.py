@@ -1,4 +1,4 @@
-"""One direction of a connection, in any chunks."""
+"""Decoding one direction of a connection from arbitrary chunks."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def fed(pieces: list[bytes], keep_bodies: bool = True) -> list[Command]:
     return [command for piece in pieces for command in stream.feed(piece)]
 
 
-def test_methods_and_contents_come_out_whole() -> None:
+def test_methods_and_contents_are_reassembled() -> None:
     commands = fed([CONVERSATION])
     assert [type(each.method).__name__ for each in commands] == [
         "ConnectionStartOk", "ConnectionSecureOk", "ConnectionTuneOk", "ConnectionOpen",
@@ -51,7 +51,7 @@ def test_methods_and_contents_come_out_whole() -> None:
     assert last.body == b"x"
 
 
-def test_it_does_not_matter_where_the_bytes_are_cut(every: int) -> None:
+def test_result_does_not_depend_on_where_the_bytes_are_split(every: int) -> None:
     whole = fed([CONVERSATION])
     for at in range(1, len(CONVERSATION), every):
         assert fed([CONVERSATION[:at], CONVERSATION[at:]]) == whole
@@ -59,18 +59,18 @@ def test_it_does_not_matter_where_the_bytes_are_cut(every: int) -> None:
 
 
 @given(st.lists(st.integers(1, len(CONVERSATION) - 1), max_size=20))
-def test_nor_how_often(cuts: list[int]) -> None:
+def test_result_does_not_depend_on_how_often_the_bytes_are_split(cuts: list[int]) -> None:
     edges = [0, *sorted(cuts), len(CONVERSATION)]
     pieces = [CONVERSATION[a:b] for a, b in pairwise(edges)]
     assert fed(pieces) == fed([CONVERSATION])
 
 
-def test_bodies_are_only_measured_where_nobody_wants_them() -> None:
+def test_only_sizes_are_recorded_without_keep_bodies() -> None:
     commands = [each for each in fed([CONVERSATION], keep_bodies=False) if each.method == PUBLISH]
     assert [(each.body, each.size) for each in commands] == [(None, 12000), (None, 0), (None, 1)]
 
 
-def test_what_a_client_logs_in_with_does_not_come_out() -> None:
+def test_credentials_are_not_decoded() -> None:
     commands = fed([CONVERSATION])
     assert SECRET not in repr(commands).encode()
     assert "dontwritethis" not in repr(commands)
@@ -85,7 +85,7 @@ def test_what_a_client_logs_in_with_does_not_come_out() -> None:
         b"\x01\x00\x00" + struct.pack(">IHHI", 8 + len(SECRET), 10, 11, 99) + SECRET + b"\xce",
     ],
 )
-def test_nor_is_it_in_an_error(login: bytes) -> None:
+def test_credentials_do_not_appear_in_errors(login: bytes) -> None:
     stream = Stream(from_client=True)
     with pytest.raises(Unreadable) as raised:
         list(stream.feed(PROTOCOL_HEADER + login))
@@ -123,13 +123,13 @@ def test_nor_is_it_in_an_error(login: bytes) -> None:
         ),
     ],
 )
-def test_what_cannot_be_read_is_named(data: bytes, said: str) -> None:
+def test_unreadable_data_is_named_in_the_error(data: bytes, said: str) -> None:
     for pieces in ([data], [data[at : at + 1] for at in range(len(data))]):
         with pytest.raises(Unreadable, match=said):
             fed(pieces)
 
 
-def test_what_came_before_is_told_first() -> None:
+def test_earlier_commands_are_yielded_before_an_error() -> None:
     stream = Stream(from_client=False)
     commands = stream.feed(method_frame(1, spec.ChannelOpenOk()) + b"\x09" * 8)
     assert next(commands) == Command(1, spec.ChannelOpenOk())
@@ -137,7 +137,7 @@ def test_what_came_before_is_told_first() -> None:
         next(commands)
 
 
-def test_the_limit_of_a_frame_is_what_was_negotiated() -> None:
+def test_frame_size_limit_is_the_negotiated_one() -> None:
     data = content(PUBLISH, bytes(3_000_000), frame_max=0)
     stream = Stream(from_client=False)
     with pytest.raises(Unreadable, match="over the limit"):

@@ -1,4 +1,4 @@
-"""The proxy in a thread, between real clients and real brokers."""
+"""`HostedProxy` between real clients and real brokers."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def in_process() -> Iterator[Recorded]:
         found.proxy.close()
 
 
-def test_what_a_client_does_is_told(recorded: Recorded) -> None:
+def test_client_operations_are_recorded(recorded: Recorded) -> None:
     with recorded.pika() as connection:
         channel = connection.channel()
         queue = channel.queue_declare("", exclusive=True).method.queue
@@ -103,7 +103,7 @@ def test_what_a_client_does_is_told(recorded: Recorded) -> None:
     assert times == sorted(times)
 
 
-def test_it_is_known_what_is_to_be_cleaned_up(
+def test_topology_lists_the_objects_left_to_clean_up(
     recorded: Recorded, amqp_server: AmqpServer, name: Callable[[str], str]
 ) -> None:
     kept, deleted, exchange = name("kept"), name("deleted"), name("exchange")
@@ -127,7 +127,7 @@ def test_it_is_known_what_is_to_be_cleaned_up(
     assert [each.destination for each in left.bindings.values()] == [kept]
 
 
-def test_a_client_of_another_make_is_told_in_the_same_words(
+def test_another_client_library_produces_the_same_events(
     recorded: Recorded, name: Callable[[str], str]
 ) -> None:
     queue = name("queue")
@@ -148,7 +148,7 @@ def test_a_client_of_another_make_is_told_in_the_same_words(
     assert (delivered.queue, delivered.consumer_tag) == (queue, "tag")
 
 
-def test_a_body_of_3_megabytes_passes_whole_and_is_told_whole(recorded: Recorded) -> None:
+def test_body_of_3_megabytes_is_forwarded_and_recorded_intact(recorded: Recorded) -> None:
     body = bytes(range(256)) * 12_000
     with recorded.pika() as connection:
         channel = connection.channel()
@@ -185,7 +185,7 @@ def test_many_connections_at_once_are_kept_apart(in_process: Recorded) -> None:
     assert all(len(keys) == 50 and len(set(keys)) == 1 for keys in by_connection.values())
 
 
-def test_a_wrong_password_is_the_brokers_to_refuse_and_is_told_nowhere(
+def test_wrong_password_is_rejected_by_the_broker_and_never_recorded(
     recorded: Recorded,
 ) -> None:
     wrong = pika.PlainCredentials("guest", "dontwritethis")
@@ -198,7 +198,7 @@ def test_a_wrong_password_is_the_brokers_to_refuse_and_is_told_nowhere(
     assert "dontwritethis" not in repr(recorded.events)
 
 
-def test_a_broker_behind_tls_is_reached_without_it(tmp_path: Path) -> None:
+def test_plain_clients_reach_a_tls_broker(tmp_path: Path) -> None:
     authority = needed_module("trustme").CA()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert("localhost").configure_cert(context)
@@ -216,14 +216,14 @@ def test_a_broker_behind_tls_is_reached_without_it(tmp_path: Path) -> None:
         assert [each.body for each in found.of(Published)] == [b"x"]
 
 
-def test_it_does_not_start_without_a_broker() -> None:
+def test_proxy_does_not_start_without_a_broker() -> None:
     with pytest.raises(OSError, match="amqp://127.0.0.1:1 cannot be reached"):
         HostedProxy("amqp://guest:guest@127.0.0.1:1", print)
     with pytest.raises(ValueError, match="is not amqp://host"):
         HostedProxy("http://host", print)
 
 
-def test_it_says_what_it_is_and_closing_twice_is_fine() -> None:
+def test_proxy_has_a_repr_and_closing_twice_does_nothing() -> None:
     with Broker() as broker, broker.listen(port=0) as server:
         with HostedProxy(server.url, print) as proxy:
             assert repr(proxy) == f"<HostedProxy {proxy.url} for {server.url}>"

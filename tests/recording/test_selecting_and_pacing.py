@@ -1,4 +1,4 @@
-"""What is published again, and when."""
+"""Selecting messages for replay, and pacing them."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def keys(events: list[Event], selection: Selection | None = None) -> list[str]:
     return [each.routing_key for each in publishes(events, selection)]
 
 
-def test_all_messages_are_taken_and_nothing_else() -> None:
+def test_all_publishes_and_no_other_events_are_selected() -> None:
     assert keys([*SAMPLES, ONE, TWO, THREE]) == ["k", "eu.new", "us.new", "jobs"]
 
 
@@ -40,7 +40,7 @@ def test_messages_can_be_selected(selection: Selection, taken: list[str]) -> Non
     assert keys([ONE, TWO, THREE], selection) == taken
 
 
-def test_messages_of_a_transaction_come_when_it_is_committed() -> None:
+def test_transactional_messages_appear_at_the_commit() -> None:
     later: Origin = (1, 2, "client", 50.0, "/")
     elsewhere = published(key="other", channel=3)
     events = [
@@ -92,7 +92,7 @@ def played(speed: float | None, slow: float = 0.0) -> tuple[list[float], list[fl
     return times, time.waits
 
 
-def test_the_first_message_is_published_at_once_and_the_others_as_they_were() -> None:
+def test_first_message_is_immediate_and_the_rest_keep_their_timing() -> None:
     assert played(1.0) == ([0.0, 0.01, 0.02], [0.0, 0.01, 0.01])
 
 
@@ -102,12 +102,12 @@ def test_time_can_be_scaled() -> None:
     assert played(None) == ([0.0, 0.0, 0.0], [0.0, 0.0, 0.0])
 
 
-def test_what_publishing_takes_is_not_waited_for_again() -> None:
+def test_time_spent_publishing_is_subtracted_from_the_wait() -> None:
     assert played(1.0, slow=0.004) == ([0.0, 0.01, 0.02], [0.0, 0.006, 0.006])
     assert played(1.0, slow=0.015) == ([0.0, 0.015, 0.03], [0.0, 0.0, 0.0])
 
 
-def test_a_wait_can_end_it_all() -> None:
+def test_wait_callback_can_stop_the_replay() -> None:
     time = Time()
     many = [ONE, TWO, THREE, ONE, TWO]
     assert len(list(paced(many, None, lambda: time.now, time.wait))) == 3

@@ -1,4 +1,4 @@
-"""What events amount to."""
+"""The topology that results from a sequence of events."""
 
 from __future__ import annotations
 
@@ -30,26 +30,26 @@ def made(*events: object, forget: bool = True) -> Topology:
     return topology
 
 
-def test_what_was_declared_and_bound_is_there() -> None:
+def test_declarations_and_bindings_are_tracked() -> None:
     declared = made(published()).vhosts["/"]
     assert declared.exchanges == {"e": EXCHANGE}
     assert declared.queues == {"q": QUEUE}
     assert list(declared.bindings.values()) == [TO_QUEUE, TO_EXCHANGE]
 
 
-def test_virtual_hosts_are_apart() -> None:
+def test_virtual_hosts_are_separate() -> None:
     there: Origin = (1, 2, "client", 0.0, "other")
     topology = made(QueueDeclared(*there, "r", True, False, False, {}, False, False))
     assert list(topology.vhosts["other"].queues) == ["r"]
     assert list(topology.vhosts["/"].queues) == ["q"]
 
 
-def test_what_was_only_looked_for_is_not_there() -> None:
+def test_passive_declarations_are_ignored() -> None:
     topology = made(QueueDeclared(*CLIENT, "r", True, False, False, {}, True, False))
     assert list(topology.vhosts["/"].queues) == ["q"]
 
 
-def test_what_was_deleted_is_gone_with_its_bindings() -> None:
+def test_deletion_removes_the_object_and_its_bindings() -> None:
     declared = made(QueueDeleted(*CLIENT, "q")).vhosts["/"]
     assert declared.queues == {}
     assert list(declared.bindings.values()) == [TO_EXCHANGE]
@@ -66,7 +66,7 @@ def test_a_binding_with_other_arguments_is_another_one() -> None:
     assert list(declared.bindings.values()) == [TO_EXCHANGE, other]
 
 
-def test_an_exclusive_queue_goes_with_its_connection_and_no_other() -> None:
+def test_exclusive_queue_is_removed_only_with_its_own_connection() -> None:
     own = QueueDeclared(*CLIENT, "own", False, True, False, {}, False, False)
     other: Origin = (2, 0, "client", 0.0, "/")
     assert "own" in made(own, Closed(*other, 200, "")).vhosts["/"].queues
@@ -76,14 +76,14 @@ def test_an_exclusive_queue_goes_with_its_connection_and_no_other() -> None:
     assert list(made(own, Closed(*connection, 200, "")).vhosts["/"].queues) == ["q"]
 
 
-def test_nothing_is_forgotten_unless_wanted() -> None:
+def test_deletions_are_ignored_without_forget() -> None:
     deleted = (QueueDeleted(*CLIENT, "q"), ExchangeDeleted(*CLIENT, "e"))
     declared = made(*deleted, forget=False).vhosts["/"]
     assert (list(declared.exchanges), list(declared.queues)) == (["e"], ["q"])
     assert len(declared.bindings) == 2
 
 
-def test_what_is_declared_again_in_another_way_is_told() -> None:
+def test_redeclaration_with_different_settings_is_reported() -> None:
     other = QueueDeclared(*CLIENT, "q", False, False, False, {}, False, False)
     exchange = ExchangeDeclared(*CLIENT, "e", "topic", True, False, False, {"x": 1}, False)
     topology = made(QUEUE, EXCHANGE, other, exchange)

@@ -1,4 +1,4 @@
-"""Traces as files."""
+"""Writing and reading trace files."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def written(path: Path) -> Trace:
     return read_trace(path)
 
 
-def test_what_was_written_is_read_again_as_often_as_one_likes(path: Path) -> None:
+def test_written_events_can_be_read_repeatedly(path: Path) -> None:
     trace = written(path)
     assert trace.header == HEADER
     assert list(trace) == SAMPLES
@@ -50,12 +50,12 @@ def test_events_are_in_the_file_when_they_were_flushed(path: Path) -> None:
     writer.close()
 
 
-def test_only_its_owner_may_read_what_others_have_sent(path: Path) -> None:
+def test_trace_is_readable_only_by_its_owner(path: Path) -> None:
     written(path)
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
 
 
-def test_a_file_that_is_there_is_not_written_over_unless_asked_for(path: Path) -> None:
+def test_existing_file_is_overwritten_only_on_request(path: Path) -> None:
     path.write_text("something else")
     with pytest.raises(FileExistsError):
         TraceWriter(path, HEADER)
@@ -72,7 +72,7 @@ def test_bodies_and_headers_can_be_left_out(path: Path) -> None:
     assert b"body" not in path.read_bytes()
 
 
-def test_a_line_that_was_not_written_whole_is_left_out_and_reported(path: Path) -> None:
+def test_incomplete_last_line_is_skipped_and_reported(path: Path) -> None:
     written(path)
     whole = path.read_bytes()
     last = whole[:-1].rindex(b"\n") + 1
@@ -87,7 +87,7 @@ def test_a_line_that_was_not_written_whole_is_left_out_and_reported(path: Path) 
     assert trace.torn is None
 
 
-def test_a_last_line_without_its_end_counts_if_it_says_all(path: Path) -> None:
+def test_complete_last_line_without_a_newline_is_read(path: Path) -> None:
     written(path)
     path.write_bytes(path.read_bytes()[:-1])
     trace = read_trace(path)
@@ -95,7 +95,7 @@ def test_a_last_line_without_its_end_counts_if_it_says_all(path: Path) -> None:
     assert trace.torn is None
 
 
-def test_damage_before_the_end_is_an_error_that_names_the_line(path: Path) -> None:
+def test_corrupt_line_before_the_end_is_an_error_that_names_it(path: Path) -> None:
     written(path)
     lines = path.read_bytes().splitlines(keepends=True)
     lines[3] = lines[3].replace(b'"type":"topic"', b'"type":1')
@@ -108,18 +108,18 @@ def test_damage_before_the_end_is_an_error_that_names_the_line(path: Path) -> No
 
 
 @pytest.mark.parametrize("content", [b"", b'{"format":"mini', b"hello\n", b"[" * 100_000 + b"\n"])
-def test_a_file_that_is_no_trace_is_an_error_that_names_it(path: Path, content: bytes) -> None:
+def test_file_that_is_not_a_trace_is_an_error_that_names_it(path: Path, content: bytes) -> None:
     path.write_bytes(content)
     with pytest.raises(TraceError, match=str(path)):
         read_trace(path)
 
 
-def test_a_file_that_is_not_there_is_an_error_of_the_system(path: Path) -> None:
+def test_missing_file_raises_os_error(path: Path) -> None:
     with pytest.raises(FileNotFoundError):
         read_trace(path)
 
 
-def test_a_disk_that_is_full_is_an_error_and_what_was_written_is_read(path: Path) -> None:
+def test_full_disk_raises_and_the_written_part_stays_readable(path: Path) -> None:
     writer = TraceWriter(path, HEADER)
     writer.write(SAMPLES[0])
     writer.flush()
@@ -140,7 +140,7 @@ def test_a_disk_that_is_full_is_an_error_and_what_was_written_is_read(path: Path
     assert trace.torn == 3
 
 
-def test_a_file_that_cannot_take_its_first_line_is_closed(path: Path) -> None:
+def test_file_is_closed_if_the_header_cannot_be_written(path: Path) -> None:
     if not Path("/dev/full").exists():
         pytest.skip("there is no /dev/full")
     before = len(list(Path("/proc/self/fd").iterdir()))
@@ -156,13 +156,13 @@ def test_a_trace_may_have_been_saved_by_an_editor(path: Path) -> None:
 
 
 @pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le"])
-def test_a_trace_in_another_encoding_is_told_so(path: Path, encoding: str) -> None:
+def test_trace_in_another_encoding_is_rejected_with_a_hint(path: Path, encoding: str) -> None:
     path.write_bytes(HEADER.line().decode().encode(encoding))
     with pytest.raises(TraceError, match="in UTF-8"):
         read_trace(path)
 
 
-def test_a_pipe_is_refused_and_does_not_pass_for_an_empty_trace() -> None:
+def test_pipe_is_rejected_instead_of_read_as_an_empty_trace() -> None:
     reader, writer = os.pipe()
     with FileIO(reader), FileIO(writer, "w") as pipe:
         pipe.write(HEADER.line())

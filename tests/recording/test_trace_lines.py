@@ -1,4 +1,4 @@
-"""Events as lines of a trace, and back."""
+"""Encoding events as trace lines, and decoding them."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def test_there_is_a_sample_of_each_kind() -> None:
 
 
 @pytest.mark.parametrize("event", SAMPLES, ids=lambda each: type(each).__name__)
-def test_an_event_is_the_same_after_it_was_a_line(event: Event) -> None:
+def test_event_round_trips_through_a_line(event: Event) -> None:
     line = line_of(event)
     assert line.count(b"\n") == 1
     assert line.endswith(b"\n")
@@ -41,7 +41,7 @@ def test_an_event_is_the_same_after_it_was_a_line(event: Event) -> None:
         (None, b"text", "body64"),
     ],
 )
-def test_a_body_is_text_where_it_says_so_and_is(
+def test_body_is_stored_as_text_if_its_type_and_bytes_are_text(
     content_type: str | None, body: bytes, key: str
 ) -> None:
     event = published(body=body, properties=Properties(content_type=content_type))
@@ -53,7 +53,7 @@ def test_a_body_is_text_where_it_says_so_and_is(
     assert event_of(line) == event
 
 
-def test_text_can_be_found_by_who_reads_the_file() -> None:
+def test_text_is_searchable_in_the_file() -> None:
     line = line_of(published(body="grün".encode(), properties=Properties("text/plain")))
     assert '"event":"published"' in line.decode()
     assert '"body":"grün"' in line.decode()
@@ -66,7 +66,7 @@ def test_bodies_can_be_left_out() -> None:
     assert (read.body, read.size) == (None, 6)  # type: ignore[attr-defined]  # it was published
 
 
-def test_deliveries_and_returns_only_refer_to_what_was_published() -> None:
+def test_deliveries_and_returns_only_refer_to_the_published_message() -> None:
     properties = Properties(headers={"n": 1}, message_id="m")
     for event in (
         Delivered(*CLIENT, "q", "t", 1, False, "e", "k", 4, "m", properties, b"body"),
@@ -78,7 +78,7 @@ def test_deliveries_and_returns_only_refer_to_what_was_published() -> None:
         assert event_of(line_of(event)) == replace(event, properties=None, body=None)
 
 
-def test_headers_are_left_out_wherever_they_stand() -> None:
+def test_headers_are_redacted_at_any_depth() -> None:
     headers: Any = {"Token": "secret", "a": {"token": "secret"}, "b": [{"TOKEN": b"s"}, 1], "c": 2}
     event = published(properties=Properties(headers=headers, app_id="a"))
     line = line_of(redacted(event, frozenset({"token"})))
@@ -96,7 +96,7 @@ def test_events_without_headers_are_left_as_they_are() -> None:
         assert redacted(event, frozenset({"token"})) is event
 
 
-def test_keys_of_a_later_time_are_ignored_and_those_of_an_earlier_one_not_missed() -> None:
+def test_unknown_keys_are_ignored_and_optional_keys_may_be_missing() -> None:
     found = json.loads(line_of(SAMPLES[0]))
     del found["client"]
     found["colour"] = "red"
@@ -120,19 +120,19 @@ GOOD = json.loads(line_of(published()))
         ({"body64": 1}, "is not base64"),
     ],
 )
-def test_a_line_that_is_no_event_says_why(change: dict[str, Any], said: str) -> None:
+def test_invalid_line_reports_the_reason(change: dict[str, Any], said: str) -> None:
     with pytest.raises(ValueError, match=said):
         event_of(json.dumps(GOOD | change).encode())
 
 
-def test_a_line_without_a_field_says_which() -> None:
+def test_missing_field_is_named() -> None:
     with pytest.raises(ValueError, match="the event 'published' has no 'exchange'"):
         event_of(json.dumps({**GOOD, "exchange": 1} | {}).replace('"exchange": 1, ', "").encode())
     with pytest.raises(ValueError, match="is no event"):
         event_of(b"[]")
 
 
-def test_a_header_says_the_format_and_its_version_first() -> None:
+def test_header_starts_with_the_format_and_version() -> None:
     header = Header.of_now("amqp://host:5672/", datetime(2026, 1, 1, tzinfo=UTC))
     line = header.line()
     assert line.startswith(b'{"format":"minibroker-trace","version":1,')
@@ -151,7 +151,7 @@ def test_a_header_says_the_format_and_its_version_first() -> None:
         (b'{"format": "minibroker-trace"}', "of version None"),
     ],
 )
-def test_another_header_is_refused(line: bytes, said: str) -> None:
+def test_invalid_header_is_rejected(line: bytes, said: str) -> None:
     with pytest.raises(ValueError, match=said):
         Header.parse(line)
 
@@ -167,13 +167,13 @@ def test_each_kind_of_event_has_a_name_in_a_trace() -> None:
     assert {name for name in KINDS if name.lower() != name or " " in name} == set()
 
 
-def test_all_events_begin_with_where_and_when() -> None:
+def test_all_events_start_with_the_common_fields() -> None:
     common = ["connection", "channel", "sender", "at", "vhost"]
     for kind in KINDS.values():
         assert [each.name for each in fields(kind)][:5] == common
 
 
-def test_bodies_do_not_flood_what_is_printed() -> None:
+def test_repr_omits_bodies() -> None:
     event = Published(1, 1, "client", 0.0, "/", "e", "k", False, 0, 9, PLAIN, b"secret123")
     assert "secret123" not in repr(event)
     assert "routing_key='k'" in repr(event)

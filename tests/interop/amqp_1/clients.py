@@ -1,6 +1,6 @@
-"""Clients of AMQP 1.0: Qpid Proton, rhea, and RabbitMQ's own for Python, which declares itself.
+"""AMQP 1.0 clients: Qpid Proton, rhea, and RabbitMQ's Python client, which declares its topology.
 
-Each function runs one against a server, and checks what it says.
+Each function runs one client against a server and checks its output.
 """
 
 import json

@@ -1,6 +1,6 @@
-"""Programs that speak AMQP 1.0 frame by frame, and return what they saw.
+"""Programs that speak AMQP 1.0 frame by frame and return their observations.
 
-Each waits for the frames that it knows to come, so none depends on time.
+Each waits for the specific frames that it expects, so none depends on timing.
 """
 
 import socket

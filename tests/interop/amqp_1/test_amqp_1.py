@@ -1,4 +1,4 @@
-"""AMQP 1.0 on MiniBroker and on RabbitMQ 4.2: real clients, and programs of single frames."""
+"""AMQP 1.0 on MiniBroker and on RabbitMQ 4.2, with real clients and frame-level programs."""
 
 from contextlib import closing, contextmanager
 from urllib.parse import urlsplit

@@ -1,7 +1,7 @@
-"""Random programs on MiniBroker and on each real RabbitMQ: what clients see is equal.
+"""Random programs give clients the same results on MiniBroker and on each real RabbitMQ.
 
-For each version as many as MINIBROKER_DIFFERENTIAL says; `make differential` tries 5,000. Programs
-that RabbitMQ itself does not answer the same way twice are left out, and must be few.
+MINIBROKER_DIFFERENTIAL sets the number of programs per version; `make differential` runs 5,000.
+Programs that are nondeterministic on RabbitMQ itself are excluded, and must be rare.
 """
 
 from __future__ import annotations
@@ -50,7 +50,9 @@ def test_clients_see_the_same(amqp_server: AmqpServer, seed: int, capsys: Captur
 
 
 @pytest.mark.parametrize("version", [each for each in INSTALLED if each != VERSION])
-def test_they_do_on_the_other_versions(version: str, tmp_path: Path, capsys: Capture) -> None:
+def test_clients_see_the_same_on_the_other_versions(
+    version: str, tmp_path: Path, capsys: Capture
+) -> None:
     """One test for all of a version: its server is started once, however tests are shared out."""
     may_take_long()
     with closing(RabbitMQServer(tmp_path, version=version)) as server:

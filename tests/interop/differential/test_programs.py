@@ -1,7 +1,7 @@
-"""Programs in which MiniBroker once differed from a RabbitMQ.
+"""Regression programs for which MiniBroker once differed from RabbitMQ.
 
-Each file has a shrunk program, the record of what RabbitMQ does and its version, as `minibroker
-differential --save` writes it, under the name of what it is about.
+Each file holds a shrunk program, RabbitMQ's record and its version, as written by `minibroker
+differential --save`. The file name describes the behaviour.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ def check(url: str, file: Path) -> None:
 
 
 @pytest.mark.parametrize("file", SAVED, ids=lambda file: file.stem)
-def test_minibroker_does_what_rabbitmq_does(file: Path) -> None:
+def test_minibroker_matches_the_recorded_rabbitmq_behaviour(file: Path) -> None:
     profile = nearest_profile(SAVED[file]["version"])
     with Broker(profile=profile) as broker, broker.listen("127.0.0.1", 0) as server:
         check(server.url, file)
@@ -50,5 +50,5 @@ def test_minibroker_does_what_rabbitmq_does(file: Path) -> None:
 
 @pytest.mark.parametrize("file", recorded_on(VERSION), ids=lambda file: file.stem)
 @pytest.mark.parametrize("amqp_server", ["rabbitmq"], indirect=True)
-def test_rabbitmq_does_what_was_recorded(amqp_server: AmqpServer, file: Path) -> None:
+def test_rabbitmq_still_matches_its_record(amqp_server: AmqpServer, file: Path) -> None:
     check(amqp_server.url, file)

@@ -1,6 +1,7 @@
-"""A Celery application whose tasks write down what they do, for the tests in this folder.
+"""A Celery application whose tasks log their activity to files, for the tests in this folder.
 
-Started as `celery -A celery_app worker`; where its broker and its files are is in the environment.
+Start it with `celery -A celery_app worker`. Environment variables give the broker URL and the file
+locations.
 """
 
 from __future__ import annotations

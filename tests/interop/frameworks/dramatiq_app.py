@@ -1,4 +1,4 @@
-"""Actors that `test_dramatiq` calls; its workers import it."""
+"""The actors that `test_dramatiq` calls. Its workers import this module."""
 
 from __future__ import annotations
 

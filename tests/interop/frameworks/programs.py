@@ -1,4 +1,4 @@
-"""Worker programs of a framework, in processes of their own, and the notes of their tasks."""
+"""Runs a framework's worker processes and reads the notes that their tasks write."""
 
 from __future__ import annotations
 

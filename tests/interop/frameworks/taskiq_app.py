@@ -1,4 +1,4 @@
-"""Tasks that `test_taskiq` calls by their names; its workers import it."""
+"""The tasks that `test_taskiq` calls by name. Its workers import this module."""
 
 from __future__ import annotations
 

@@ -34,7 +34,7 @@ def application(
 
 
 @pytest.mark.parametrize("pool", ["prefork", "threads"])
-def test_results_retries_groups_and_chains_come_back(application: Application, pool: str) -> None:
+def test_results_retries_groups_and_chains_work(application: Application, pool: str) -> None:
     application.worker(pool)
     assert application.send("add", 2, 3).get(timeout=PATIENCE) == 5
     assert application.send("flaky", 2).get(timeout=PATIENCE) == 2
@@ -53,7 +53,7 @@ def test_countdown_and_eta_are_waited_for(application: Application) -> None:
     assert monotonic() - begun >= 0.9
 
 
-def test_a_task_that_kills_its_process_comes_again(application: Application) -> None:
+def test_task_that_kills_its_process_is_redelivered(application: Application) -> None:
     application.worker("prefork", 1)
     assert application.send("fragile", "word").get(timeout=PATIENCE) == "word"
     assert application.notes() == ["word", "word"]
@@ -74,7 +74,7 @@ def test_a_task_of_a_killed_worker_goes_to_another_one(application: Application)
     assert len(starts) == 2
 
 
-def test_higher_priorities_are_worked_off_first(application: Application) -> None:
+def test_higher_priorities_run_first(application: Application) -> None:
     blocker = application.worker("threads", 1)
     application.send("patient", "blocker")
     until(application.notes, "the start of the task")
@@ -122,7 +122,7 @@ def test_workers_answer_to_inspect_and_obey_control(application: Application) ->
     assert worker.wait(timeout=PATIENCE) == 0
 
 
-def test_events_tell_what_became_of_a_task(application: Application) -> None:
+def test_events_report_the_progress_of_a_task(application: Application) -> None:
     seen: list[tuple[str, str]] = []
 
     def note(event: dict[str, Any]) -> None:

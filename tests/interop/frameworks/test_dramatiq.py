@@ -53,7 +53,7 @@ def send(broker: Any, workers: Workers) -> Callable[..., None]:
     return send
 
 
-def test_what_is_sent_is_worked_on_in_order(workers: Workers, send: Callable[..., None]) -> None:
+def test_messages_are_processed_in_order(workers: Workers, send: Callable[..., None]) -> None:
     words = [f"word {number}" for number in range(50)]
     for word in words:
         send("write", word)
@@ -78,13 +78,13 @@ def test_a_higher_priority_goes_first(workers: Workers, send: Callable[..., None
     assert workers.notes() == ["priority 9", "priority 5", "priority 5", "priority 1"]
 
 
-def test_what_fails_is_tried_again(workers: Workers, send: Callable[..., None]) -> None:
+def test_failed_message_is_retried(workers: Workers, send: Callable[..., None]) -> None:
     workers.start()
     send("flaky", "twice", 1)
     until(lambda: workers.notes() == ["twice", "twice"], "the second try")
 
 
-def test_what_fails_too_often_is_kept_as_a_dead_letter(
+def test_message_is_dead_lettered_after_too_many_failures(
     workers: Workers, send: Callable[..., None], amqp_server: AmqpServer
 ) -> None:
     workers.start()
@@ -100,7 +100,7 @@ def test_what_fails_too_often_is_kept_as_a_dead_letter(
     assert workers.notes() == ["always"] * 3
 
 
-def test_what_a_killed_worker_had_is_done_by_another_one(
+def test_message_of_a_killed_worker_goes_to_another_one(
     workers: Workers, send: Callable[..., None]
 ) -> None:
     killed = workers.start()

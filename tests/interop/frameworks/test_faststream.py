@@ -1,4 +1,4 @@
-"""FastStream's RabbitBroker, in the loop of the test."""
+"""FastStream's `RabbitBroker`, running in the test's event loop."""
 
 # The library may be missing: to the type checker it is no module, and neither are its decorators.
 # mypy: disable-error-code="untyped-decorator"
@@ -55,7 +55,9 @@ def queue(name: Callable[[str], str], what: str = "queue", **options: Any) -> An
     return rabbit.RabbitQueue(name(what), auto_delete=True, **options)
 
 
-def test_a_subscriber_gets_what_its_topic_matches(broker: Any, name: Callable[[str], str]) -> None:
+def test_subscriber_receives_messages_that_match_its_topic(
+    broker: Any, name: Callable[[str], str]
+) -> None:
     exchange = rabbit.RabbitExchange(
         name("exchange"), type=rabbit.ExchangeType.TOPIC, auto_delete=True
     )
@@ -75,9 +77,7 @@ def test_a_subscriber_gets_what_its_topic_matches(broker: Any, name: Callable[[s
     run(broker, work)
 
 
-def test_what_a_handler_returns_is_published_further(
-    broker: Any, name: Callable[[str], str]
-) -> None:
+def test_handler_result_is_published(broker: Any, name: Callable[[str], str]) -> None:
     first, second = queue(name, "first"), queue(name, "second")
     came: asyncio.Queue[int] = asyncio.Queue()
 
@@ -118,7 +118,7 @@ def test_a_request_is_answered_over_direct_reply_to(
     run(broker, work)
 
 
-def test_what_a_handler_gives_back_comes_again(broker: Any, name: Callable[[str], str]) -> None:
+def test_requeued_message_is_redelivered(broker: Any, name: Callable[[str], str]) -> None:
     came: asyncio.Queue[bool] = asyncio.Queue()
     source = queue(name)
 
@@ -135,7 +135,9 @@ def test_what_a_handler_gives_back_comes_again(broker: Any, name: Callable[[str]
     run(broker, work)
 
 
-def test_what_a_handler_fails_on_is_a_dead_letter(broker: Any, name: Callable[[str], str]) -> None:
+def test_message_is_dead_lettered_when_its_handler_fails(
+    broker: Any, name: Callable[[str], str]
+) -> None:
     letters = queue(name, "letters")
     arguments = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": letters.name}
     source = queue(name, "source", arguments=arguments)
@@ -156,7 +158,7 @@ def test_what_a_handler_fails_on_is_a_dead_letter(broker: Any, name: Callable[[s
     run(broker, work)
 
 
-def test_subscribers_come_back_after_a_cut(
+def test_subscribers_recover_after_a_lost_connection(
     amqp_server: AmqpServer, proxy: Proxy, name: Callable[[str], str]
 ) -> None:
     url = amqp_server.url.replace(str(amqp_server.port), str(proxy.port))

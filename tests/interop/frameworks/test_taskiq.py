@@ -70,7 +70,7 @@ def send(amqp_server: AmqpServer, workers: Workers) -> Callable[..., None]:
     return send
 
 
-def test_what_is_sent_is_worked_on_in_order(workers: Workers, send: Callable[..., None]) -> None:
+def test_tasks_are_processed_in_order(workers: Workers, send: Callable[..., None]) -> None:
     for number in range(10):
         send("write", f"word {number}")
     workers.start()
@@ -94,13 +94,13 @@ def test_a_higher_priority_goes_first(workers: Workers, send: Callable[..., None
     assert workers.notes() == ["priority 9", "priority 5", "priority 1"]
 
 
-def test_what_fails_is_tried_again(workers: Workers, send: Callable[..., None]) -> None:
+def test_failed_task_is_retried(workers: Workers, send: Callable[..., None]) -> None:
     workers.start()
     send("flaky", "twice", 1, retry_on_error=True)
     until(lambda: workers.notes() == ["twice", "twice"], "the second try")
 
 
-def test_what_a_killed_worker_had_is_done_by_another_one(
+def test_task_of_a_killed_worker_goes_to_another_one(
     workers: Workers, send: Callable[..., None]
 ) -> None:
     killed = workers.start()
@@ -111,7 +111,7 @@ def test_what_a_killed_worker_had_is_done_by_another_one(
     until(lambda: workers.notes() == ["unlucky", "unlucky"], "the second try")
 
 
-def test_a_worker_whose_connection_is_cut_goes_on(
+def test_worker_recovers_after_a_lost_connection(
     workers: Workers, send: Callable[..., None], proxy: Proxy
 ) -> None:
     workers.start()

@@ -1,4 +1,4 @@
-"""Celery workers in processes of their own, and an application that talks to them."""
+"""Celery worker processes, and an application that sends tasks to them."""
 
 from __future__ import annotations
 

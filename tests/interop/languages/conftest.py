@@ -1,4 +1,4 @@
-"""The programs of each language, built once."""
+"""Builds each language's test programs once."""
 
 from __future__ import annotations
 

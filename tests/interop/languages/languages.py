@@ -1,7 +1,7 @@
-"""The languages: what has to be there, how a program is built, and how it is called.
+"""The client languages: their prerequisites, and how to build and run their programs.
 
-`programs` of a language are in the directory of its name. What building them makes is put into a
-directory that is given, never beside them.
+A language's `programs` are in the directory named after it. Build output goes to a directory that
+the caller provides, never next to the sources.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""What a client of any language does, and what it must have seen: the contract of `programs`.
+"""The contract of `programs`: the scenarios that each client runs, and the expected results.
 
-A program is called with the name of a scenario, the URL of a broker and a prefix for the names of
-all that it declares. It does what the scenario says through its library's own calls, deletes what
-it declared, prints what it saw as one line of JSON, and ends with 0. With anything else it ends
-with an error on standard error. Names are written `.q` here for the prefix and `.q`.
+A program is called with a scenario name, a broker URL and a prefix for all names that it declares.
+It runs the scenario with its library's own API, deletes everything it declared, prints its
+observations as one line of JSON, and exits with 0. On any failure it exits with an error on
+standard error. Here, `.q` means the prefix followed by `.q`.
 """
 
 from __future__ import annotations

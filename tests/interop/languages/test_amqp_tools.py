@@ -78,7 +78,7 @@ def test_a_queue_without_a_name_is_given_one_by_the_server(tool: Tool) -> None:
     assert (deleted.returncode, deleted.stdout) == (0, b"0\n")
 
 
-def test_what_is_published_as_an_argument_or_as_input_is_got(tool: Tool, queue: str) -> None:
+def test_body_can_be_published_from_an_argument_or_standard_input(tool: Tool, queue: str) -> None:
     assert tool("publish", "-r", queue, "-b", "argument").returncode == 0
     assert tool("publish", "-r", queue, body=b"input").returncode == 0
     assert got(tool, queue) == b"argument"
@@ -101,7 +101,7 @@ def test_properties_are_carried(tool: Tool, amqp_server: AmqpServer, queue: str)
     assert properties.headers == {"kind": "order"}
 
 
-def test_a_message_is_not_persistent_by_itself(
+def test_message_is_not_persistent_by_default(
     tool: Tool, amqp_server: AmqpServer, queue: str
 ) -> None:
     assert tool("publish", "-r", queue, "-b", "m").returncode == 0
@@ -109,7 +109,7 @@ def test_a_message_is_not_persistent_by_itself(
     assert (properties.delivery_mode, properties.content_type) == (1, None)
 
 
-def test_getting_from_an_empty_queue_ends_with_2(tool: Tool, queue: str) -> None:
+def test_getting_from_an_empty_queue_exits_with_2(tool: Tool, queue: str) -> None:
     answer = tool("get", "-q", queue)
     assert (answer.returncode, answer.stdout) == (2, b"")
 
@@ -119,7 +119,7 @@ def test_a_body_of_many_frames_is_carried(tool: Tool, queue: str) -> None:
     assert got(tool, queue) == LONG
 
 
-def test_a_command_is_run_for_each_message_until_there_were_enough(tool: Tool, queue: str) -> None:
+def test_command_runs_for_each_message_up_to_the_count(tool: Tool, queue: str) -> None:
     for body in ("one", "two", "three"):
         tool("publish", "-r", queue, "-b", body)
     consumed = tool("consume", "-q", queue, "-c", "2", "-p", "1", "sed", "s/$/;/")
@@ -135,7 +135,7 @@ def test_a_message_whose_command_fails_is_kept(tool: Tool, queue: str) -> None:
     assert got(tool, queue) == b"kept"
 
 
-def test_a_consumer_gets_what_an_exchange_routes_to_it(
+def test_consumer_receives_messages_routed_by_an_exchange(
     tool: Tool, amqp_server: AmqpServer, name: Name, tmp_path: Path
 ) -> None:
     key = name("key")
@@ -154,7 +154,7 @@ def test_a_consumer_gets_what_an_exchange_routes_to_it(
         consumer.kill()
 
 
-def test_deleting_a_queue_tells_how_many_messages_it_had(tool: Tool, name: Name) -> None:
+def test_deleting_a_queue_reports_its_message_count(tool: Tool, name: Name) -> None:
     queue = name("gone")
     tool("declare-queue", "-q", queue, "-d")
     tool("publish", "-r", queue, "-b", "m")
@@ -186,7 +186,7 @@ def test_deleting_a_queue_tells_how_many_messages_it_had(tool: Tool, name: Name)
     ],
     ids=["get", "consume", "publish", "bind", "declare"],
 )
-def test_what_is_refused_is_shown_with_code_and_text(
+def test_errors_are_shown_with_code_and_text(
     tool: Tool, queue: str, name: Name, arguments: str, error: str
 ) -> None:
     names = {"queue": queue, "missing": name("missing")}

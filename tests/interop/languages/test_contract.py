@@ -1,4 +1,4 @@
-"""Each language: its client does the same as all others, and sees the same on both brokers."""
+"""Each language's client runs the same scenarios and gets the same results on both brokers."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ Name = Callable[[str], str]
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=[scenario.name for scenario in SCENARIOS])
-def test_a_client_sees_what_the_contract_says(
+def test_client_results_match_the_contract(
     program: Command,
     language: Language,
     scenario: Scenario,

@@ -1,4 +1,4 @@
-"""Debian's client for C#, the one real client here that speaks AMQP 0-8."""
+"""Debian's C# client, the only real client here that speaks AMQP 0-8."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from ..needed import needed_command
 PROGRAM = Path(__file__).parent / "csharp" / "Greeting.cs"
 
 
-def test_a_client_of_amqp_0_8_is_served_where_its_rabbitmq_does_that(tmp_path: Path) -> None:
+def test_amqp_0_8_client_is_accepted_where_rabbitmq_accepts_it(tmp_path: Path) -> None:
     program = tmp_path / "greeting.exe"
     compiler, runtime = needed_command("mcs"), needed_command("mono")
     subprocess.run([compiler, "-r:RabbitMQ.Client", f"-out:{program}", PROGRAM], check=True)

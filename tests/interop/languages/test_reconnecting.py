@@ -1,6 +1,4 @@
-"""Each language: a client whose connection is cut connects again and goes on, in the way that its
-library has for it.
-"""
+"""Each language's client reconnects after a lost connection, using its library's own mechanism."""
 
 from __future__ import annotations
 
@@ -24,7 +22,7 @@ def proxy(amqp_server: AmqpServer) -> Iterator[Proxy]:
     proxy.close()
 
 
-def test_a_consumer_comes_back_to_what_it_had_not_acknowledged(
+def test_consumer_receives_its_unacked_messages_after_reconnecting(
     program: Command,
     amqp_server: AmqpServer,
     proxy: Proxy,

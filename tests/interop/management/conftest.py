@@ -1,4 +1,4 @@
-"""A RabbitMQ with its management API, and MiniBroker with its own, for the same questions."""
+"""RabbitMQ and MiniBroker with their HTTP APIs, so that both get the same requests."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Requests that are sent to a RabbitMQ and to MiniBroker, in this order. Only data."""
+"""The requests that are sent to RabbitMQ and to MiniBroker, in order. Data only."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Flower shows the queues of a Celery application, which it asks the HTTP API for."""
+"""Flower shows a Celery application's queues, which it reads from the HTTP API."""
 
 from __future__ import annotations
 

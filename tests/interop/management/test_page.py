@@ -1,3 +1,5 @@
+"""The web UI, pointed at a real RabbitMQ."""
+
 from __future__ import annotations
 
 import subprocess
@@ -16,7 +18,7 @@ if TYPE_CHECKING:
 expect: Any = pytest.importorskip("playwright.sync_api").expect
 
 
-def test_the_page_shows_a_rabbitmq(
+def test_web_ui_works_with_rabbitmq(
     opened: Callable[..., Any],  # noqa: F811 -- the fixture
     real: Managed,
 ) -> None:

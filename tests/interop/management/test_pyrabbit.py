@@ -50,7 +50,7 @@ def test_it_declares_binds_publishes_and_gets(client: Any) -> None:
     assert "q" not in [each["name"] for each in client.get_queues("py")]
 
 
-def test_it_looks_after_users_and_policies(client: Any) -> None:
+def test_it_manages_users_and_policies(client: Any) -> None:
     client.create_user("ann", "secret", tags="monitoring")
     client.set_vhost_permissions("py", "ann", "^a", "", ".*")
     assert client.get_permission("py", "ann")["configure"] == "^a"
@@ -64,7 +64,7 @@ def test_it_looks_after_users_and_policies(client: Any) -> None:
         client.get_queue("py", "none")
 
 
-def test_it_reads_what_there_is(client: Any) -> None:
+def test_it_lists_existing_objects(client: Any) -> None:
     assert client.get_whoami()["name"] == "guest"
     assert client.get_overview()["rabbitmq_version"].startswith(f"{VERSION}.")
     assert len(client.get_nodes()) == 1

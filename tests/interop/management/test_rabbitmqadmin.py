@@ -1,4 +1,4 @@
-"""`rabbitmqadmin` of RabbitMQ 3.10 with each of its verbs, on RabbitMQ and on MiniBroker."""
+"""Every verb of RabbitMQ 3.10's `rabbitmqadmin`, on RabbitMQ and on MiniBroker."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def test_it_declares_and_deletes_virtual_hosts_and_users(admin: Callable[..., st
     assert len(listed(admin, "nodes")) == 1
 
 
-def test_it_declares_and_deletes_what_is_in_a_virtual_host(
+def test_it_declares_and_deletes_objects_in_a_virtual_host(
     admin: Callable[..., str], here: tuple[str, str]
 ) -> None:
     admin(*here, "declare", "exchange", "name=e", "type=topic")
@@ -112,7 +112,7 @@ def test_it_publishes_gets_and_purges(admin: Callable[..., str], managed: Manage
     admin("delete", "queue", "name=pub")
 
 
-def test_it_shows_tables_and_tells_why_something_is_refused(admin: Callable[..., str]) -> None:
+def test_it_shows_tables_and_error_reasons(admin: Callable[..., str]) -> None:
     assert "rabbitmq_version" in admin("show", "overview")
     admin("declare", "queue", "name=shown", "durable=true")
     assert "| shown" in admin("list", "queues", "name", "durable")

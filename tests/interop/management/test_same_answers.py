@@ -1,4 +1,6 @@
-"""The same requests to a RabbitMQ and to MiniBroker: statuses and objects, field by field."""
+"""The same requests to RabbitMQ and to MiniBroker, comparing statuses and objects
+field by field.
+"""
 
 from __future__ import annotations
 
@@ -176,7 +178,7 @@ def test_metrics_have_the_names_and_labels_of_rabbitmq(real: Managed, ours: Mana
     assert not found, "\n".join(found)
 
 
-def test_definitions_are_the_same_after_a_way_through_rabbitmq(real: Managed) -> None:
+def test_definitions_round_trip_through_rabbitmq(real: Managed) -> None:
     def of_shop(definitions: dict[str, Any]) -> dict[str, list[str]]:
         """What both export alike, in an order of its own."""
         lists = ("permissions", "parameters", "policies", "exchanges", "queues", "bindings")

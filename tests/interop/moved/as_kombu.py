@@ -1,10 +1,10 @@
-"""Lets programs that import Kombu get `minibroker_client`: what changing their import does.
+"""Makes `import kombu` load `minibroker_client`, as if a program's imports had been changed.
 
     python -m as_kombu PROGRAM          runs a program
     python -m as_kombu -m PACKAGE.NAME  runs a module
     python -m pytest -p as_kombu        runs tests
 
-What is inside of Kombu and not here, like its event loop, can be imported and does nothing.
+Kombu internals that the client lacks, such as its event loop, can be imported but do nothing.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Which of Kombu's integration tests run with the import changed, and what is left out of them.
+"""The Kombu integration tests that run with changed imports, and the tests that are excluded.
 
-Only data: `test_suite` runs them.
+Data only; `test_suite` runs them.
 """
 
 from __future__ import annotations

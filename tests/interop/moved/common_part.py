@@ -1,6 +1,6 @@
-"""The common part of Kombu's integration tests, for transports that those do not know.
+"""The common part of Kombu's integration tests, applied to transports that Kombu's tests lack.
 
-It lies beside them while it runs; the environment says the URLs.
+This file is copied next to those tests for the run. Environment variables provide the URLs.
 """
 
 from __future__ import annotations

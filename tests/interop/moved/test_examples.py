@@ -1,4 +1,4 @@
-"""Kombu's example programs run when their import is changed."""
+"""Kombu's example programs work after their imports are changed to `minibroker_client`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Kombu's own integration tests pass when their import is changed."""
+"""Kombu's own integration tests pass after their imports are changed to `minibroker_client`."""
 
 from __future__ import annotations
 
@@ -50,14 +50,14 @@ def source(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.parametrize("server", ["minibroker", "rabbitmq"])
-def test_they_pass_on_amqp(
+def test_kombus_tests_pass_on_amqp(
     server: str, source: Path, tmp_path: Path, amqp_servers: Callable[[str], AmqpServer]
 ) -> None:
     may_take_long()
     assert wrong(AMQP, source, place_of("amqp", amqp_servers(server).url), tmp_path) == ""
 
 
-def test_their_common_part_passes_on_other_transports(source: Path, tmp_path: Path) -> None:
+def test_kombus_common_tests_pass_on_other_transports(source: Path, tmp_path: Path) -> None:
     """All at once, as they wait most of their time."""
     may_take_long()
     with ExitStack() as stack:

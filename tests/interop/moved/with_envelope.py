@@ -1,5 +1,6 @@
-"""A plugin for pytest: connections have the option `envelope="kombu"`, with which 0 comes first on
-Redis, as with Kombu.
+"""A pytest plugin that gives all connections the option `envelope="kombu"`.
+
+With it, priority 0 is delivered first on Redis, as in Kombu.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""An order service, written once for each client: what all of them agree on.
+"""The shared definition of an order service that is implemented once per client library.
 
-An order is placed with a confirm. One that fails comes again after a while, by way of a queue with
-a time to live, and is parked after the third try. Prices are asked for by RPC.
+An order is placed with a publisher confirm. A failed order is retried after a delay, through a
+queue with a TTL, and is parked after the third attempt. Prices are requested by RPC.
 """
 
 from __future__ import annotations

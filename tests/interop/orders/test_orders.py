@@ -1,6 +1,6 @@
-"""The order service, tested on the fixtures of the test kit: here on the kit's own broker.
+"""Tests of the order service with the test kit's fixtures, run here on the test broker.
 
-`test_real_broker` runs the same tests on a RabbitMQ.
+`test_real_broker` runs the same tests on RabbitMQ.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ def test_an_order_is_handled_once(shop, broker, broker_consumer):
     broker.assert_queue("orders", ready=0, unacked=0, consumers=1)
 
 
-def test_an_order_outlives_a_restart_and_says_what_it_is(shop, broker):
+def test_order_is_persistent_and_has_its_properties(shop, broker):
     shop.place({"id": 7}, priority=2)
     broker.assert_published(
         "shop",
@@ -66,13 +66,13 @@ def test_an_order_outlives_a_restart_and_says_what_it_is(shop, broker):
     assert order.properties.content_type == "application/json"
 
 
-def test_an_order_for_nowhere_is_an_error(shop, broker):
+def test_unroutable_order_is_an_error(shop, broker):
     with pytest.raises(NotTaken):
         shop.place({"id": 7}, region="moon")
     broker.assert_queue("orders", ready=0)
 
 
-def test_an_order_that_does_not_fit_is_an_error(shop, broker):
+def test_order_for_a_full_queue_is_an_error(shop, broker):
     for number in range(5):
         shop.place({"id": number})
     with pytest.raises(NotTaken):
@@ -80,7 +80,7 @@ def test_an_order_that_does_not_fit_is_an_error(shop, broker):
     broker.assert_queue("orders", bodies=[{"id": number} for number in range(5)])
 
 
-def test_urgent_orders_overtake(shop, broker, broker_consumer):
+def test_urgent_orders_are_handled_first(shop, broker, broker_consumer):
     for number, priority in enumerate([0, 1, 9, 1]):
         shop.place({"id": number}, priority=priority)
     handled = []
@@ -90,7 +90,7 @@ def test_urgent_orders_overtake(shop, broker, broker_consumer):
 
 
 @real_time
-def test_an_order_that_failed_comes_again(hasty, broker, broker_consumer):
+def test_failed_order_is_retried(hasty, broker, broker_consumer):
     tried = []
 
     def fail_once(order):
@@ -150,7 +150,7 @@ def test_two_workers_share_the_orders(shop, broker, broker_consumer):
     assert sorted(handled) == [0, 1, 2, 3]
 
 
-def test_an_order_whose_worker_is_gone_comes_again(shop, broker, broker_consumer):
+def test_order_is_redelivered_when_its_worker_disconnects(shop, broker, broker_consumer):
     begun, handled, end = threading.Event(), [], threading.Event()
 
     def hang(_):
@@ -170,7 +170,7 @@ def test_an_order_whose_worker_is_gone_comes_again(shop, broker, broker_consumer
     assert handled == [{"id": 7}]
 
 
-def test_a_price_comes_to_who_has_asked(shop, broker, broker_consumer):
+def test_price_reply_reaches_the_requester(shop, broker, broker_consumer):
     broker_consumer(shop.answer)
     assert shop.price({"id": 7, "prices": [3, 4]}) == 7
     assert shop.price({"id": 8, "prices": [5]}) == 5

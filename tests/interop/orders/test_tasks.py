@@ -1,4 +1,4 @@
-"""Tasks of Celery about orders, which say the same on both brokers when nobody moves the clock."""
+"""Celery tasks for orders. They never advance the clock, so they pass on both brokers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The libraries that the contract is asked of, each on its own connections."""
+"""The client libraries that run the contract tests, each with its own connections."""
 
 from __future__ import annotations
 

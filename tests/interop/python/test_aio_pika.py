@@ -1,6 +1,4 @@
-"""aio-pika's own ways: robust connections that come back by themselves, iterators, many publishes
-at once, and its pattern of callers and workers.
-"""
+"""aio-pika's own features: robust connections, iterators, concurrent publishes and RPC."""
 
 from __future__ import annotations
 
@@ -49,7 +47,7 @@ async def survives(url: str, name: Name, end: Callable[[], Awaitable[None]]) -> 
             assert (message.body, message.routing_key) == (b"after", "a.c")
 
 
-def test_a_robust_connection_restores_everything_after_a_cut(
+def test_robust_connection_restores_everything_after_a_lost_connection(
     amqp_server: AmqpServer, proxy: Proxy, name: Name
 ) -> None:
     async def cut() -> None:
@@ -67,9 +65,7 @@ def test_a_robust_connection_restores_everything_on_a_server_that_was_killed(
     run(survives(fresh_amqp_server.url, name, restart))
 
 
-def test_an_iterator_ends_with_the_messages_that_are_wanted(
-    amqp_server: AmqpServer, name: Name
-) -> None:
+def test_iterator_stops_after_the_requested_messages(amqp_server: AmqpServer, name: Name) -> None:
     async def main() -> None:
         async with await aio_pika.connect(amqp_server.url) as connection:
             channel = await connection.channel()
@@ -107,7 +103,7 @@ def test_a_thousand_publishes_at_once_are_all_confirmed(
     run(main())
 
 
-def test_a_call_returns_what_the_worker_returns_or_raises_what_it_raises(
+def test_rpc_call_returns_the_workers_result_or_raises_its_error(
     amqp_server: AmqpServer, name: Name
 ) -> None:
     async def double(*, number: int) -> int:

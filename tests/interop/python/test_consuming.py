@@ -1,6 +1,4 @@
-"""Every library: deliveries within the prefetch, settled one way or the other, and the end of
-consumers.
-"""
+"""Every library: prefetch limits, acks, rejects, and consumer cancellation."""
 
 from __future__ import annotations
 
@@ -47,7 +45,7 @@ def test_no_more_messages_are_unacked_than_the_prefetch_allows(
     other.delete_queue(queue)
 
 
-def test_a_requeued_message_comes_again_at_its_place_and_says_so(
+def test_requeued_message_keeps_its_position_and_is_marked_redelivered(
     connect: Connect, amqp_server: AmqpServer, name: Name
 ) -> None:
     channel = connect(amqp_server.url).channel()
@@ -114,7 +112,7 @@ def test_an_expired_message_is_dead_lettered_without_its_expiration(
     assert (death["reason"], death["original-expiration"]) == ("expired", "1")
 
 
-def test_a_consumer_hears_that_its_queue_was_deleted(
+def test_consumer_is_notified_when_its_queue_is_deleted(
     connect: Connect, amqp_server: AmqpServer, name: Name
 ) -> None:
     channel, other = connect(amqp_server.url).channel(), connect(amqp_server.url).channel()
@@ -124,7 +122,7 @@ def test_a_consumer_hears_that_its_queue_was_deleted(
     assert channel.wait_cancelled() == consumer
 
 
-def test_messages_of_a_channel_that_closes_go_back_to_their_queue(
+def test_closing_a_channel_requeues_its_messages(
     connect: Connect, amqp_server: AmqpServer, name: Name
 ) -> None:
     connection = connect(amqp_server.url)

@@ -1,4 +1,4 @@
-"""Kombu's own ways: retries over a restart, a consumer that reconnects, simple queues and pools."""
+"""Kombu's own features: retries across a restart, reconnecting consumers, simple queues, pools."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def reconnecting(connection: Any, queue: Any) -> Any:
     return consumer
 
 
-def test_a_consumer_reconnects_and_goes_on_after_a_cut(
+def test_consumer_reconnects_after_a_lost_connection(
     amqp_server: AmqpServer, proxy: Proxy, name: Name
 ) -> None:
     url = amqp_server.url.replace(str(amqp_server.port), str(proxy.port))

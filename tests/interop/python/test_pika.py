@@ -1,5 +1,6 @@
-"""pika's own ways: a generator of messages, many confirms at once, recover, a channel's prefetch,
-limits and what the server tells of itself.
+"""pika's own features: the message generator, batched confirms, recover and global prefetch.
+
+Also the negotiated limits and the server properties.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ pika = needed_module("pika")
 Name = Callable[[str], str]
 
 
-def test_a_generator_ends_when_nothing_more_comes(amqp_server: AmqpServer, name: Name) -> None:
+def test_generator_ends_when_no_more_messages_arrive(amqp_server: AmqpServer, name: Name) -> None:
     with pika.BlockingConnection(pika.URLParameters(amqp_server.url)) as connection:
         channel = connection.channel()
         queue = channel.queue_declare("", exclusive=True).method.queue
@@ -36,7 +37,7 @@ def test_a_generator_ends_when_nothing_more_comes(amqp_server: AmqpServer, name:
         assert channel.basic_get(queue)[2] == b"4"
 
 
-def test_recover_delivers_again_what_is_unacked(amqp_server: AmqpServer) -> None:
+def test_recover_redelivers_unacked_messages(amqp_server: AmqpServer) -> None:
     with pika.BlockingConnection(pika.URLParameters(amqp_server.url)) as connection:
         channel = connection.channel()
         queue = channel.queue_declare("", exclusive=True).method.queue
@@ -125,7 +126,7 @@ def test_both_sides_agree_on_limits_and_heartbeats(amqp_server: AmqpServer) -> N
         assert channels[0].basic_get(queue, auto_ack=True)[2] == body
 
 
-def test_the_server_tells_its_product_and_what_it_can(amqp_server: AmqpServer) -> None:
+def test_server_announces_its_product_and_capabilities(amqp_server: AmqpServer) -> None:
     with pika.BlockingConnection(pika.URLParameters(amqp_server.url)) as connection:
         said = connection._impl.server_properties
         assert said["product"] == "RabbitMQ"

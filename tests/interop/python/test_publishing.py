@@ -1,6 +1,4 @@
-"""Every library: what is published reaches the queues that are bound, and the publisher hears of
-it.
-"""
+"""Every library: published messages reach the bound queues, and the publisher is notified."""
 
 from __future__ import annotations
 
@@ -18,7 +16,7 @@ if TYPE_CHECKING:
 Name = Callable[[str], str]
 
 
-def test_a_message_takes_the_way_from_exchange_to_exchange_to_queue(
+def test_message_is_routed_through_an_exchange_to_exchange_binding(
     connect: Connect, amqp_server: AmqpServer, name: Name
 ) -> None:
     channel = connect(amqp_server.url).channel()
@@ -39,7 +37,7 @@ def test_a_message_takes_the_way_from_exchange_to_exchange_to_queue(
     channel.delete_exchange(inner)
 
 
-def test_a_headers_exchange_compares_what_the_binding_says(
+def test_headers_exchange_matches_the_binding_arguments(
     connect: Connect, amqp_server: AmqpServer, name: Name
 ) -> None:
     channel = connect(amqp_server.url).channel()
@@ -84,7 +82,7 @@ def test_each_of_many_messages_is_confirmed_and_kept_in_order(
     assert [channel.receive().body for _ in range(20)] == [b"%d" % n for n in range(20)]
 
 
-def test_a_mandatory_message_that_no_queue_takes_comes_back(
+def test_unroutable_mandatory_message_is_returned(
     connect: Connect, amqp_server: AmqpServer, name: Name
 ) -> None:
     channel = connect(amqp_server.url).channel()
@@ -96,7 +94,7 @@ def test_a_mandatory_message_that_no_queue_takes_comes_back(
     assert channel.publish("", key, b"dropped") is None
 
 
-def test_what_a_transaction_publishes_is_there_after_the_commit_only(
+def test_transactional_publishes_appear_only_after_the_commit(
     connect: Connect, amqp_server: AmqpServer, name: Name
 ) -> None:
     connection = connect(amqp_server.url)
@@ -135,7 +133,7 @@ def test_a_channel_cannot_be_transactional_and_confirm(
     assert caught.value.code == 406
 
 
-def test_purge_and_delete_say_how_many_messages_there_were(
+def test_purge_and_delete_return_the_message_count(
     connect: Connect, amqp_server: AmqpServer, name: Name
 ) -> None:
     channel = connect(amqp_server.url).channel()

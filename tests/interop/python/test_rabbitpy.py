@@ -1,6 +1,4 @@
-"""rabbitpy's own ways: functions that do everything at once, a generator of messages, and
-transactions as blocks.
-"""
+"""rabbitpy's own features: one-shot functions, the message generator, and transaction blocks."""
 
 from __future__ import annotations
 

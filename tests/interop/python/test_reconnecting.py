@@ -1,4 +1,4 @@
-"""Every library: it notices that a connection ended, and what was promised is there on the next."""
+"""Every library detects a lost connection, and confirmed messages survive a reconnect."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ Name = Callable[[str], str]
 PERSISTENT = {"delivery_mode": 2}
 
 
-def test_after_a_cut_connection_unacked_messages_come_again(
+def test_unacked_messages_are_redelivered_after_a_lost_connection(
     amqp_server: AmqpServer, proxy: Proxy, connect: Connect, name: Name
 ) -> None:
     url = amqp_server.url.replace(str(amqp_server.port), str(proxy.port))
@@ -35,7 +35,7 @@ def test_after_a_cut_connection_unacked_messages_come_again(
     again.delete_queue(queue)
 
 
-def test_a_killed_server_has_what_it_confirmed_when_it_is_started_again(
+def test_confirmed_messages_survive_a_server_kill(
     fresh_amqp_server: AmqpServer, connect: Connect, name: Name
 ) -> None:
     connection = connect(fresh_amqp_server.url)
@@ -59,7 +59,7 @@ def test_a_killed_server_has_what_it_confirmed_when_it_is_started_again(
     assert again.look_at_queue(queue).messages == 0
 
 
-def test_a_server_that_is_stopped_says_goodbye(
+def test_stopping_the_server_sends_connection_close(
     fresh_amqp_server: AmqpServer, connect: Connect
 ) -> None:
     connection = connect(fresh_amqp_server.url)

@@ -1,5 +1,5 @@
-"""Every library: the server's reply codes arrive as the library's errors, and only the channel or
-connection that is to blame closes.
+"""Every library: reply codes become the library's errors, and close only their channel or
+connection.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ def test_an_exclusive_queue_is_locked_for_other_connections(
     assert caught.value.code == 404
 
 
-def test_a_queue_cannot_be_declared_again_in_another_way(
+def test_queue_cannot_be_redeclared_with_different_settings(
     connect: Connect, amqp_server: AmqpServer, name: Name
 ) -> None:
     connection = connect(amqp_server.url)
@@ -70,7 +70,7 @@ def test_an_exchange_that_does_not_exist_closes_the_channel_later(
     assert connection.channel().declare_queue("", exclusive=True).messages == 0
 
 
-def test_a_delivery_that_was_not_made_cannot_be_acknowledged(
+def test_unknown_delivery_tag_cannot_be_acknowledged(
     connect: Connect, amqp_server: AmqpServer, name: Name
 ) -> None:
     connection = connect(amqp_server.url)

@@ -1,4 +1,4 @@
-"""Every library: properties, headers of every kind and bodies of any size come back unchanged."""
+"""Every library: properties, headers of every type and bodies of any size round-trip unchanged."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def plain(value: Any) -> Any:
     return (type(value) in {bool, type(None)}, value)
 
 
-def test_every_property_comes_back(connect: Connect, amqp_server: AmqpServer, name: Name) -> None:
+def test_every_property_round_trips(connect: Connect, amqp_server: AmqpServer, name: Name) -> None:
     channel = connect(amqp_server.url).channel()
     queue = channel.declare_queue(name("queue"), exclusive=True).name
     channel.publish("", queue, b"", PROPERTIES)
@@ -79,7 +79,7 @@ def test_every_property_comes_back(connect: Connect, amqp_server: AmqpServer, na
     assert kept == PROPERTIES
 
 
-def test_headers_of_every_kind_come_back(
+def test_headers_of_every_type_round_trip(
     connect: Connect, amqp_server: AmqpServer, name: Name
 ) -> None:
     channel = connect(amqp_server.url).channel()
@@ -96,7 +96,7 @@ def test_headers_of_every_kind_come_back(
     [(0, 1, 2), (FRAME - 1, FRAME, FRAME + 1, 2 * FRAME), (1024 * 1024,), (10 * 1024 * 1024,)],
     ids=["small", "frame", "1 MiB", "10 MiB"],
 )
-def test_bodies_of_any_size_come_back(
+def test_bodies_of_any_size_round_trip(
     connect: Connect, amqp_server: AmqpServer, name: Name, sizes: tuple[int, ...]
 ) -> None:
     channel = connect(amqp_server.url).channel()

@@ -1,4 +1,4 @@
-"""The example programs in processes of their own, and a look at their queues."""
+"""Runs the example programs as subprocesses, and inspects their queues."""
 
 from __future__ import annotations
 

@@ -64,7 +64,7 @@ def application(
     made.http.close()
 
 
-def test_an_application_that_is_killed_at_work_does_the_rest_when_it_is_started_again(
+def test_killed_application_finishes_its_work_after_a_restart(
     application: Application, connection: Connection
 ) -> None:
     killed = application.start()
@@ -80,7 +80,7 @@ def test_an_application_that_is_killed_at_work_does_the_rest_when_it_is_started_
     application.wait_for(30)
 
 
-def test_orders_that_come_while_the_broker_is_away_are_accepted_when_it_is_back(
+def test_orders_during_a_broker_outage_are_accepted_after_it(
     application: Application, fresh_amqp_server: AmqpServer
 ) -> None:
     application.start()

@@ -38,7 +38,7 @@ def registered(connection: Connection, numbers: Iterable[int]) -> None:
     results.close()
 
 
-def test_a_service_that_is_killed_at_work_does_the_rest_when_it_is_started_again(
+def test_killed_service_finishes_its_work_after_a_restart(
     fresh_amqp_server: AmqpServer, connection: Connection, programs: Programs
 ) -> None:
     program = ("registrations.py", fresh_amqp_server.url)
@@ -54,7 +54,7 @@ def test_a_service_that_is_killed_at_work_does_the_rest_when_it_is_started_again
     registered(connection, range(5, 30))
 
 
-def test_a_service_goes_on_by_itself_when_the_broker_was_killed(
+def test_service_recovers_after_the_broker_is_killed(
     fresh_amqp_server: AmqpServer, connection: Connection, programs: Programs
 ) -> None:
     service = programs.start("ready", "registrations.py", fresh_amqp_server.url)
@@ -70,7 +70,7 @@ def test_a_service_goes_on_by_itself_when_the_broker_was_killed(
 
 
 @pytest.mark.filterwarnings("default")  # FastStream's
-def test_it_takes_turns_with_the_service_of_faststream(
+def test_service_shares_the_work_with_the_faststream_service(
     fresh_amqp_server: AmqpServer, programs: Programs
 ) -> None:
     rabbit = needed_module("faststream.rabbit")

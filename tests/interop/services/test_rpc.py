@@ -64,7 +64,7 @@ def test_a_caller_that_was_killed_and_started_again_gets_its_own_answers(
     answered(caller)
 
 
-def test_calls_outlive_the_broker(
+def test_calls_survive_a_broker_restart(
     fresh_amqp_server: AmqpServer, connection: Connection, programs: Programs
 ) -> None:
     program = ("rpc.py", fresh_amqp_server.url)

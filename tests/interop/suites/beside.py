@@ -1,4 +1,4 @@
-"""Suites that run in a thread while pytest does something else: they wait most of their time."""
+"""Runs third-party suites in a background thread, because they spend most of their time waiting."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""The test suites that clients publish with their source: how each is run, and what is left out.
+"""The test suites published with client libraries: how to run each, and which tests are excluded.
 
-Only data: `runner` runs them. What RabbitMQ scored is from running the same suite on 3.10.8.
+Data only; `runner` runs them. RabbitMQ's results come from running the same suites on 3.10.8.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""The clients' own suites take minutes, a third of the time of all tests if nothing else happens
-meanwhile. So they begin with the first test, and are asked for after the last. Where pytest-xdist
-shares tests out, one of its processes does nothing else, from the beginning.
+"""Schedules the clients' own suites, which take minutes: a third of a sequential test run.
+
+They start in the background with the first test, and their results are collected after the last.
+Under pytest-xdist, one worker runs only these suites, from the start.
 """
 
 from __future__ import annotations

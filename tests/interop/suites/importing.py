@@ -1,7 +1,7 @@
-"""Changes what the source of a program imports: `minibroker_client` in the place of Kombu.
+"""Rewrites a program's source to import `minibroker_client` instead of Kombu.
 
-py-amqp's exceptions, which Kombu's users catch by their own names, come from the client, too. The
-names that the imports bind stay as they are, and so does the rest of the program.
+py-amqp's exceptions, which Kombu users catch by name, are imported from the client too. The names
+that the imports bind and the rest of the program are unchanged.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Tests of python-socketio's KombuManager, of which its own suite has none.
+"""Tests for python-socketio's `KombuManager`, which its own suite does not cover.
 
-`packages` puts them into the copy of its source. BROKER_URL says where the broker is.
+`packages` copies them into its source tree. BROKER_URL gives the broker's address.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ def servers(request):
     return both
 
 
-def test_what_a_server_emits_reaches_the_clients_of_another(servers):
+def test_emit_reaches_the_clients_of_another_server(servers):
     one, other = servers
     one.server.emit("news", {"n": 1})
     for each in (one, other):
@@ -83,7 +83,7 @@ def test_a_process_without_clients_can_emit(servers, request):
             each.next(f"from outside {number}")
 
 
-def test_an_answer_finds_back_to_the_server_that_asked(servers):
+def test_reply_reaches_the_requesting_server(servers):
     one, other = servers
     answers = queue.Queue()
     one.server.emit("question", {}, to=other.sid, callback=lambda *said: answers.put(said))

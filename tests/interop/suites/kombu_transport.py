@@ -1,6 +1,6 @@
 """The common part of Kombu's integration tests, which all its transports pass, on `minibroker://`.
 
-`catalogue` puts it beside them. What looks at ports and sockets is not here.
+`catalogue` copies this file next to those tests. Tests that inspect ports and sockets are omitted.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Packages that build on Kombu: how their own tests run with `minibroker_client` in its place.
+"""Packages built on Kombu, and how to run their tests with `minibroker_client` instead.
 
-Only data, as `catalogue`. Kombu is not there when they run.
+Data only, like `catalogue`. Kombu is not available while they run.
 """
 
 from __future__ import annotations

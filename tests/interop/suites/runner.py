@@ -1,6 +1,6 @@
-"""Fetches a client's source, runs the tests in it against a server, and says what came of them.
+"""Downloads a client's source, runs its tests against a server, and reports the results.
 
-Source and environments are kept below the user's cache directory, by contents.
+Sources and environments are cached in the user's cache directory, keyed by content.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Clients' own tests, as they are published, against MiniBroker."""
+"""Runs the client libraries' published test suites against MiniBroker."""
 
 from __future__ import annotations
 

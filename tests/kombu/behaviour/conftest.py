@@ -1,4 +1,4 @@
-"""Celery in this process: an application with its tasks, and workers in threads."""
+"""An in-process Celery application with its tasks, and workers in threads."""
 
 from __future__ import annotations
 

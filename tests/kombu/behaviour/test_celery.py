@@ -1,4 +1,4 @@
-"""Celery with workers in this process: tasks, retries, priorities and acks as over RabbitMQ."""
+"""Celery with in-process workers: tasks, retries, priorities and acks behave as on RabbitMQ."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.filterwarnings("default")  # theirs
 
 
 @pytest.mark.parametrize("pool", ["solo", "threads"])
-def test_results_retries_groups_and_chains_come_back(application: Application, pool: str) -> None:
+def test_results_retries_groups_and_chains_work(application: Application, pool: str) -> None:
     with application.worker(pool):
         assert application.add.delay(2, 3).get(timeout=PATIENCE) == 5
         assert application.flaky.delay(2, 0).get(timeout=PATIENCE) == 2
@@ -36,7 +36,7 @@ def test_results_retries_groups_and_chains_come_back(application: Application, p
     application.broker.assert_queue("celery", ready=0, unacked=0)
 
 
-def test_a_chord_comes_together(application: Application) -> None:
+def test_chord_joins_its_results(application: Application) -> None:
     application.app.conf.result_backend = "cache+memory://"
     application.app.conf.result_backend_always_retry = False
 
@@ -59,7 +59,7 @@ def test_tasks_that_are_sent_before_there_is_a_worker_wait_for_it(
         assert result.get(timeout=PATIENCE) == 2
 
 
-def test_the_urgent_task_goes_first(application: Application) -> None:
+def test_higher_priority_task_runs_first(application: Application) -> None:
     last = None
     for priority in (0, 3, 9, 6):
         last = application.note.apply_async((priority,), priority=priority)
@@ -70,7 +70,7 @@ def test_the_urgent_task_goes_first(application: Application) -> None:
     assert application.done == [9, 6, 3, 0]
 
 
-def test_a_late_ack_comes_after_the_task_and_a_usual_one_before(application: Application) -> None:
+def test_late_ack_follows_the_task_and_a_normal_ack_precedes_it(application: Application) -> None:
     with application.worker("threads"):
         result = application.slow.delay()
         assert application.started.wait(PATIENCE)
@@ -89,7 +89,7 @@ def test_a_late_ack_comes_after_the_task_and_a_usual_one_before(application: App
         assert result.get(timeout=PATIENCE) == "done"
 
 
-def test_a_task_with_a_late_ack_comes_again_when_its_worker_has_lost_its_connection(
+def test_late_ack_task_is_redelivered_after_a_lost_connection(
     application: Application,
 ) -> None:
     with application.worker("threads") as worker:
@@ -120,7 +120,7 @@ def test_a_task_that_is_rejected_is_dead_lettered(application: Application) -> N
     assert application.broker.messages("dead")[0].headers["task"] == "refuse"
 
 
-def test_what_expires_before_a_worker_comes_is_not_done(
+def test_task_that_expires_before_a_worker_starts_is_not_run(
     application: Application, broker_clock: ManualClock
 ) -> None:
     kombu: Any = import_module("kombu")
@@ -132,7 +132,7 @@ def test_what_expires_before_a_worker_comes_is_not_done(
     assert application.done == []
 
 
-def test_a_retry_in_half_an_hour_comes_when_the_test_says_so(
+def test_retry_in_half_an_hour_runs_when_the_clock_is_advanced(
     application: Application, broker_clock: ManualClock
 ) -> None:
     """Celery leaves a countdown to the broker where its queues are quorum queues."""
@@ -165,14 +165,14 @@ def test_a_retry_in_half_an_hour_comes_when_the_test_says_so(
     assert application.done == [0, 1, 2]
 
 
-def test_a_worker_comes_back_when_its_connection_was_closed(application: Application) -> None:
+def test_worker_reconnects_after_its_connection_is_closed(application: Application) -> None:
     with application.worker("threads") as worker:
         assert application.add.delay(1, 1).get(timeout=PATIENCE) == 2
         worker.consumer.connection.connection.inner.close(ConnectionForced("by an operator"))
         assert application.add.delay(2, 2).get(timeout=PATIENCE) == 4
 
 
-def test_what_tasks_do_is_there_to_ask_about(
+def test_task_messages_are_visible_to_the_test_kit(
     application: Application, behind_the_url: TestBroker
 ) -> None:
     with application.worker():

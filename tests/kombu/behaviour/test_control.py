@@ -1,4 +1,4 @@
-"""Celery's remote control and events within one process: what its `memory://` does not have."""
+"""Celery's remote control and events in one process, which Kombu's `memory://` lacks."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_workers_answer_to_inspect(application: Application, inspect: Callable[.
         assert task["request"]["name"] == "flaky"
 
 
-def test_every_worker_is_told_and_one_can_be_meant(application: Application) -> None:
+def test_broadcast_reaches_all_workers_or_a_chosen_one(application: Application) -> None:
     control = application.app.control
     with (
         application.worker(hostname="one@test"),
@@ -49,7 +49,7 @@ def test_every_worker_is_told_and_one_can_be_meant(application: Application) -> 
         assert answers == [{"two@test": {"ok": "pong"}}]
 
 
-def test_a_task_that_was_revoked_is_not_done(application: Application) -> None:
+def test_revoked_task_is_not_run(application: Application) -> None:
     with application.worker("threads", concurrency=1):
         slow = application.slow.delay()
         assert application.started.wait(PATIENCE)
@@ -63,7 +63,7 @@ def test_a_task_that_was_revoked_is_not_done(application: Application) -> None:
     assert application.done == []
 
 
-def test_a_worker_consumes_from_further_queues_when_it_is_told_to(
+def test_worker_adds_a_consumer_on_request(
     application: Application,
 ) -> None:
     with application.worker("threads"):
@@ -74,7 +74,7 @@ def test_a_worker_consumes_from_further_queues_when_it_is_told_to(
         application.broker.assert_queue("more", consumers=0)
 
 
-def test_events_tell_what_becomes_of_a_task(application: Application) -> None:
+def test_events_report_the_progress_of_a_task(application: Application) -> None:
     seen: list[tuple[str, str]] = []
     ready, done = threading.Event(), threading.Event()
 

@@ -1,4 +1,4 @@
-"""Flower, in a process of its own, watches workers of this one: they share a served broker."""
+"""Flower, in its own process, monitors this process's workers through a broker over TCP."""
 
 from __future__ import annotations
 

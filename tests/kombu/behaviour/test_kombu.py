@@ -1,4 +1,4 @@
-"""What Kombu's `memory://` does not do, or does otherwise than RabbitMQ, with Kombu's objects."""
+"""Kombu features that its `memory://` transport lacks or implements differently from RabbitMQ."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def bodies(connection: Any, queue: str) -> list[Any]:
     return found
 
 
-def test_the_urgent_goes_first(connection: Any) -> None:
+def test_higher_priority_is_delivered_first(connection: Any) -> None:
     producer = kombu.Producer(connection)
     jobs = kombu.Queue("jobs", max_priority=9)
     for priority in (0, 9, 5, 9, None):
@@ -39,7 +39,7 @@ def test_the_urgent_goes_first(connection: Any) -> None:
     assert bodies(connection, "jobs") == [9, 9, 5, 0, None]
 
 
-def test_what_is_too_old_is_gone_when_the_test_says_so(
+def test_message_expires_when_the_clock_is_advanced(
     connection: Any, broker_clock: ManualClock
 ) -> None:
     producer = kombu.Producer(connection)
@@ -54,7 +54,7 @@ def test_what_is_too_old_is_gone_when_the_test_says_so(
     assert bodies(connection, "half") == []
 
 
-def test_what_is_rejected_is_dead_lettered_with_its_history(
+def test_rejected_message_is_dead_lettered_with_its_history(
     connection: Any, behind_the_url: TestBroker
 ) -> None:
     dead = kombu.Queue("dead", kombu.Exchange("dlx", "fanout"))
@@ -72,9 +72,7 @@ def test_what_is_rejected_is_dead_lettered_with_its_history(
     behind_the_url.assert_dead_lettered(reason="rejected")
 
 
-def test_a_retry_ladder_takes_its_time_by_the_clock(
-    connection: Any, broker_clock: ManualClock
-) -> None:
+def test_retry_delays_follow_the_clock(connection: Any, broker_clock: ManualClock) -> None:
     wait = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "work"}
     kombu.Queue("wait", queue_arguments=wait, message_ttl=600)(connection).declare()
     work = kombu.Queue("work")(connection)
@@ -95,7 +93,7 @@ def test_a_retry_ladder_takes_its_time_by_the_clock(
         ("direct", {"routing_key": "k"}, "k", {}),
     ],
 )
-def test_every_type_of_exchange_copies_to_all_that_match(
+def test_every_exchange_type_routes_to_all_matching_queues(
     connection: Any, type: str, binding: Any, routing_key: str, headers: Any
 ) -> None:
     exchange = kombu.Exchange("x", type)
@@ -110,7 +108,7 @@ def test_every_type_of_exchange_copies_to_all_that_match(
     assert [bodies(connection, name) for name in "abc"] == [["1"], ["1"], []]
 
 
-def test_a_simple_queue_is_a_queue(connection: Any) -> None:
+def test_simple_queue_puts_and_gets(connection: Any) -> None:
     queue = connection.SimpleQueue("jobs")
     queue.put({"a": 1}, compression="zlib")
     assert len(queue) == 1
@@ -158,7 +156,7 @@ def run(worker: Worker) -> threading.Thread:
     return thread
 
 
-def test_a_consumer_mixin_works_in_a_thread_and_comes_back(connection: Any) -> None:
+def test_consumer_mixin_works_in_a_thread_and_reconnects(connection: Any) -> None:
     producer = kombu.Producer(connection)
     kombu.Queue("done")(connection).declare()
     with connection.clone() as its_own:

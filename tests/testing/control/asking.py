@@ -1,4 +1,4 @@
-"""A client of the endpoint, of the kind that every language has: requests with JSON."""
+"""A plain JSON-over-HTTP client for the control API, as any language would have."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A broker under test with its endpoint, and somebody who asks it."""
+"""Fixtures: a test broker, its control API, and a client for it."""
 
 from __future__ import annotations
 

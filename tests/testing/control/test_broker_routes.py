@@ -1,4 +1,4 @@
-"""Looking at a broker from another process, publishing, and beginning anew."""
+"""Routes that inspect the broker, publish messages and reset it."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def channel(broker: TestBroker) -> Iterator[Any]:
         connection.close()
 
 
-def test_queues_are_shown_with_what_a_client_has_just_sent(ask: Caller, channel: Any) -> None:
+def test_queue_list_includes_a_clients_latest_changes(ask: Caller, channel: Any) -> None:
     channel.queue_declare("orders", arguments={"x-max-length": 10})
     channel.basic_qos(prefetch_count=1)
     channel.basic_consume("orders", print, consumer_tag="tag")
@@ -78,7 +78,7 @@ def test_exchanges_and_bindings_are_shown(ask: Caller, channel: Any) -> None:
     )
 
 
-def test_what_is_not_there_is_404_and_says_what_is(ask: Caller, channel: Any) -> None:
+def test_unknown_name_is_404_with_the_known_names(ask: Caller, channel: Any) -> None:
     channel.queue_declare("orders")
     for method, path in (
         ("GET", "/queues/order"),
@@ -103,7 +103,7 @@ def test_a_connection_is_shown_and_closed(ask: Caller, channel: Any) -> None:
     assert ask.get("/connections")["connections"] == []
 
 
-def test_a_message_is_published_with_everything_that_it_may_have(ask: Caller, channel: Any) -> None:
+def test_publish_accepts_all_fields(ask: Caller, channel: Any) -> None:
     channel.queue_declare("q")
     said = ask.post(
         "/publish",
@@ -130,7 +130,7 @@ def test_a_message_is_published_with_everything_that_it_may_have(ask: Caller, ch
     assert ask.post("/publish", routing_key="nobody")["unroutable"]
 
 
-def test_a_consumer_gets_what_is_published_from_outside(ask: Caller, channel: Any) -> None:
+def test_consumer_receives_a_message_published_over_http(ask: Caller, channel: Any) -> None:
     got: list[bytes] = []
     channel.queue_declare("q")
     channel.basic_consume("q", lambda *args: got.append(args[3]), auto_ack=True)
@@ -158,7 +158,7 @@ def test_a_consumer_gets_what_is_published_from_outside(ask: Caller, channel: An
         ({"queue": "q"}, 400, "POST /publish has no field 'queue'"),
     ],
 )
-def test_what_cannot_be_published_says_why(
+def test_invalid_publish_reports_the_reason(
     ask: Caller, broker: TestBroker, fields: dict[str, object], status: int, said: str
 ) -> None:
     assert said in ask.refused("POST", "/publish", status, **fields)
@@ -166,12 +166,14 @@ def test_what_cannot_be_published_says_why(
     assert ask.get("/connections")["connections"] == []
 
 
-def test_a_publisher_that_would_have_to_wait_is_told(ask: Caller, broker: TestBroker) -> None:
+def test_publish_fails_immediately_while_publishers_are_blocked(
+    ask: Caller, broker: TestBroker
+) -> None:
     broker.model.gate.shut("disk", lambda: "an example")
     assert "an example" in ask.refused("POST", "/publish", 409, routing_key="q", body="x")
 
 
-def test_a_reset_leaves_nothing_but_what_was_to_stay(
+def test_reset_keeps_only_the_initial_virtual_hosts(
     ask: Caller, broker: TestBroker, channel: Any
 ) -> None:
     channel.exchange_declare("e")
@@ -202,13 +204,13 @@ def test_every_test_can_have_a_virtual_host_of_its_own(ask: Caller, broker: Test
     assert ask.post("/vhosts", name="a b")["url"].endswith("/a%20b")
 
 
-def test_a_virtual_host_that_cannot_be_made_or_deleted_says_why(ask: Caller) -> None:
+def test_invalid_virtual_host_creation_or_deletion_reports_the_reason(ask: Caller) -> None:
     assert "'/' is there already" in ask.refused("POST", "/vhosts", 409, name="/")
     assert "255 bytes" in ask.refused("POST", "/vhosts", 400, name="x" * 256)
     assert "POST /reset empties it" in ask.refused("DELETE", "/vhosts/%2F", 409)
 
 
-def test_many_may_ask_at_once(ask: Caller, broker: TestBroker, channel: Any) -> None:
+def test_concurrent_requests_are_handled(ask: Caller, broker: TestBroker, channel: Any) -> None:
     channel.queue_declare("q")
     url = ask.connection.host, ask.connection.port
 
@@ -227,7 +229,7 @@ def test_many_may_ask_at_once(ask: Caller, broker: TestBroker, channel: Any) -> 
     assert ask.get("/clock")["iso"] == "2026-01-01T00:01:20.000+00:00"
 
 
-def test_a_publish_costs_the_same_however_many_came_before(target, broker: TestBroker) -> None:
+def test_publish_cost_does_not_grow_with_the_history(target, broker: TestBroker) -> None:
     def cost() -> int:
         return len(calls(lambda: routes().answer(target, "POST", "/publish", {})))
 

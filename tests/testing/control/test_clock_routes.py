@@ -1,4 +1,4 @@
-"""Time that passes because another process says so, as a real client sees it."""
+"""Advancing the clock over HTTP, as observed by a real client."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from .asking import Caller
 START = 1_767_225_600_000
 
 
-def test_the_time_is_told_with_the_next_deadline(ask: Caller, broker: TestBroker) -> None:
+def test_clock_reports_the_time_and_the_next_deadline(ask: Caller, broker: TestBroker) -> None:
     assert ask.get("/clock") == {
         "now": START,
         "iso": "2026-01-01T00:00:00.000+00:00",
@@ -54,7 +54,7 @@ def test_half_an_hour_passes_and_a_message_expires_and_is_dead_lettered(
         assert properties.headers["x-death"][0]["reason"] == "expired"
 
 
-def test_time_passes_to_the_next_deadline(ask: Caller, broker: TestBroker) -> None:
+def test_clock_advances_to_the_next_deadline(ask: Caller, broker: TestBroker) -> None:
     with broker.connect() as connection:
         channel = connection.channel()
         for minutes in (20, 5):
@@ -66,7 +66,7 @@ def test_time_passes_to_the_next_deadline(ask: Caller, broker: TestBroker) -> No
         assert ask.get("/clock")["now"] == START + 20 * 60_000
 
 
-def test_the_end_of_a_handshake_is_nothing_to_go_to(ask: Caller, broker: TestBroker) -> None:
+def test_handshake_timeout_does_not_count_as_a_deadline(ask: Caller, broker: TestBroker) -> None:
     parts = urlsplit(broker.url)
     assert parts.hostname is not None
     with socket.create_connection((parts.hostname, parts.port), timeout=20) as made:
@@ -77,7 +77,7 @@ def test_the_end_of_a_handshake_is_nothing_to_go_to(ask: Caller, broker: TestBro
         ask.refused("POST", "/clock/advance_to_next", 409)
 
 
-def test_what_is_no_duration_is_refused_and_no_time_passes(ask: Caller) -> None:
+def test_invalid_duration_is_rejected_and_the_clock_is_unchanged(ask: Caller) -> None:
     wrong: list[object] = ["x", "-1s", "", -1, True, None, [], 1e300, "99999999d"]
     for by in wrong:
         assert "'by'" in ask.refused("POST", "/clock/advance", 400, by=by)
@@ -86,7 +86,7 @@ def test_what_is_no_duration_is_refused_and_no_time_passes(ask: Caller) -> None:
     assert ask.get("/clock")["now"] == START
 
 
-def test_whoever_keeps_the_time_is_told(broker: TestBroker) -> None:
+def test_clock_callback_receives_the_new_time(broker: TestBroker) -> None:
     moved: list[int] = []
     endpoint = serve_control(Target(broker, broker.server, moved=moved.append))
     with Caller(endpoint.url) as ask:
@@ -95,7 +95,7 @@ def test_whoever_keeps_the_time_is_told(broker: TestBroker) -> None:
     assert moved == [START + 1000]
 
 
-def test_the_clock_of_the_system_is_told_and_not_moved() -> None:
+def test_system_clock_is_reported_but_cannot_be_advanced() -> None:
     with TestBroker(clock=SystemClock()) as broker:
         endpoint = serve_control(Target(broker, broker.server))
         with Caller(endpoint.url) as ask:

@@ -1,4 +1,4 @@
-"""The broker that the routes act on: what they find there, and what they say is missing."""
+"""`Target`: lookups, virtual hosts and resets for the broker behind the routes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from minibroker.testing.control.target import number_of
 from .asking import Caller
 
 
-def test_what_is_not_there_is_named_with_what_is(target: Target) -> None:
+def test_failed_lookup_lists_the_known_names(target: Target) -> None:
     with target.broker.connect() as connection:
         connection.channel().declare_queue("orders")
         with pytest.raises(
@@ -35,7 +35,7 @@ def test_what_is_not_there_is_named_with_what_is(target: Target) -> None:
         assert target.connection(str(number_of(connection))) is connection
 
 
-def test_only_a_clock_that_stands_still_can_be_moved(target: Target) -> None:
+def test_only_a_manual_clock_can_be_advanced(target: Target) -> None:
     assert isinstance(target.manual_clock(), ManualClock)
     with (
         TestBroker(clock=SystemClock()) as broker,
@@ -47,7 +47,7 @@ def test_only_a_clock_that_stands_still_can_be_moved(target: Target) -> None:
     assert caught.value.status == 409
 
 
-def test_an_address_has_the_guests_password_while_there_is_a_guest(target: Target) -> None:
+def test_url_has_the_guest_login_while_no_users_are_defined(target: Target) -> None:
     port = target.server.url.rpartition(":")[2].strip("/")
     assert target.url("/") == f"amqp://guest:guest@127.0.0.1:{port}/%2F"
     assert target.url("a/b", native=True) == f"minibroker://guest:guest@127.0.0.1:{port}/a%2Fb"
@@ -57,12 +57,12 @@ def test_an_address_has_the_guests_password_while_there_is_a_guest(target: Targe
     assert target.user() == "ann"
 
 
-def test_a_fresh_name_is_not_taken(target: Target) -> None:
+def test_generated_virtual_host_name_is_unused(target: Target) -> None:
     target.broker.add_vhost("fresh-1")
     assert [target.fresh_name(), target.fresh_name()] == ["fresh-2", "fresh-3"]
 
 
-def test_users_may_do_in_a_new_virtual_host_what_they_may_do_in_the_first_one(
+def test_new_virtual_host_copies_the_permissions_of_the_default_one(
     target: Target,
 ) -> None:
     broker = target.broker
@@ -75,7 +75,7 @@ def test_users_may_do_in_a_new_virtual_host_what_they_may_do_in_the_first_one(
     assert "new" not in broker.users.get("bob").permissions
 
 
-def test_a_reset_brings_back_what_was_to_stay(target: Target) -> None:
+def test_reset_recreates_the_initial_virtual_hosts(target: Target) -> None:
     target.broker.add_vhost("other")
     with target.broker.connect() as connection:
         connection.channel().declare_queue("q")
@@ -85,7 +85,7 @@ def test_a_reset_brings_back_what_was_to_stay(target: Target) -> None:
     assert not target.broker.vhosts["/"].queues
 
 
-def test_without_a_virtual_host_all_of_them_have_to_settle(target: Target, ask: Caller) -> None:
+def test_settle_without_a_virtual_host_waits_for_all_of_them(target: Target, ask: Caller) -> None:
     target.broker.add_vhost("other")
     with target.broker.connect("other") as connection:
         channel = connection.channel()
@@ -101,7 +101,7 @@ def test_without_a_virtual_host_all_of_them_have_to_settle(target: Target, ask: 
 # -- a server that somebody else runs
 
 
-def test_it_is_asked_in_its_loop_and_not_closed() -> None:
+def test_borrowed_server_runs_calls_in_its_loop_and_is_not_closed() -> None:
     async def main() -> None:
         with TestBroker() as broker:
             server = Server(broker)

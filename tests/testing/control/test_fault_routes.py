@@ -1,4 +1,4 @@
-"""Letting a broker fail from another process, as real clients see it."""
+"""Injecting faults over HTTP, as observed by real clients."""
 
 from __future__ import annotations
 
@@ -51,20 +51,22 @@ def test_a_connection_is_closed_after_the_third_publish(ask: Caller, channel: An
     assert ask.get("/queues/q")["ready"] == 3
 
 
-def test_every_action_can_be_asked_for() -> None:
+def test_every_action_is_available_over_http() -> None:
     names = {name for name in vars(Fault) if not name.startswith("_")}
     assert set(ACTIONS) == names - {"call", "times", "optional"}
 
 
 @pytest.mark.parametrize("action", sorted(set(ACTIONS) - {"lose_ack", "out_of_order"}))
-def test_every_action_at_a_publish_is_taken(ask: Caller, broker: TestBroker, action: str) -> None:
+def test_every_action_is_accepted_for_a_publish(
+    ask: Caller, broker: TestBroker, action: str
+) -> None:
     code = 406 if action == "close_channel" else 320
     made = ask.post("/faults", at="publish", do=[action], code=code, duration="5s")
     assert made["do"][0].startswith(f"{action}(")
     assert len(broker.faults.at["publish"]) == 1
 
 
-def test_several_things_can_happen_at_some_or_at_all_of_them(ask: Caller, channel: Any) -> None:
+def test_fault_can_repeat_fire_randomly_and_have_several_actions(ask: Caller, channel: Any) -> None:
     ask.post("/faults", at="publish", number=2, every=True, times=2, do=["deliver_twice", "nack"])
     answers = []
     for _ in range(6):
@@ -79,9 +81,7 @@ def test_several_things_can_happen_at_some_or_at_all_of_them(ask: Caller, channe
         channel.basic_publish("", "q", b"x")
 
 
-def test_what_cannot_be_meant_is_refused_and_leaves_nothing(
-    ask: Caller, broker: TestBroker
-) -> None:
+def test_invalid_fault_is_rejected_and_not_registered(ask: Caller, broker: TestBroker) -> None:
     for fields, said in (
         ({"do": "nack"}, "'at' is wanted"),
         ({"at": "publish"}, "'do' is None: one or several of close_connection"),
@@ -102,7 +102,7 @@ def test_what_cannot_be_meant_is_refused_and_leaves_nothing(
     assert not any(broker.faults.at.values())
 
 
-def test_connections_are_closed_and_cut_at_once(ask: Caller, channel: Any) -> None:
+def test_connections_are_closed_or_aborted_immediately(ask: Caller, channel: Any) -> None:
     (shown,) = ask.get("/connections")["connections"]
     (happened,) = ask.post("/faults/now", connection=str(shown["number"]), do="abort")["happened"]
     assert happened["text"] == f"abort() of {shown['name']}"
@@ -140,7 +140,7 @@ def test_logins_are_refused(ask: Caller, broker: TestBroker) -> None:
     assert "at least one" in ask.refused("POST", "/faults/refuse_logins", 400, times=0)
 
 
-def test_everything_is_taken_back(ask: Caller, broker: TestBroker, channel: Any) -> None:
+def test_all_faults_can_be_removed(ask: Caller, broker: TestBroker, channel: Any) -> None:
     ask.post("/faults", at="publish", do="nack")
     ask.post("/faults/split_writes", size=1)
     assert "a size in bytes, or a seed" in ask.refused("POST", "/faults/split_writes", 400)
@@ -153,7 +153,7 @@ def test_everything_is_taken_back(ask: Caller, broker: TestBroker, channel: Any)
         channel.connection.process_data_events(20)
 
 
-def test_a_reset_tells_which_faults_never_happened(ask: Caller, channel: Any) -> None:
+def test_reset_reports_the_faults_that_never_fired(ask: Caller, channel: Any) -> None:
     ask.post("/faults", at="publish", queue="qq", do="nack")
     ask.refused("POST", "/faults", 400, at="publish", do="close_channel", code=320)
     channel.basic_publish("", "q", b"x")
@@ -181,7 +181,7 @@ def test_the_broker_is_killed_and_started_again(ask: Caller, channel: Any) -> No
     assert ask.get("/queues")["queues"] == []
 
 
-def test_a_log_cannot_be_forgotten(tmp_path: Path) -> None:
+def test_kill_without_keep_is_rejected_with_a_data_directory(tmp_path: Path) -> None:
     with TestBroker(data=tmp_path) as broker:
         endpoint = serve_control(Target(broker, broker.server))
         with Caller(endpoint.url) as ask:

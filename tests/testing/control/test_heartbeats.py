@@ -1,4 +1,4 @@
-"""Clients that want heartbeats, of a broker whose clock stands still."""
+"""Clients with heartbeats on a broker with a manual clock."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Wanting(Client):
         super().send(channel, method)
 
 
-def test_who_wants_heartbeats_hears_some_although_the_clock_stands_still(target: Target) -> None:
+def test_heartbeats_are_sent_although_the_clock_is_stopped(target: Target) -> None:
     port = urlsplit(target.server.url).port
     assert port is not None
     with Client(port) as other, Wanting(port) as wanting:
@@ -49,7 +49,7 @@ def test_who_wants_heartbeats_hears_some_although_the_clock_stands_still(target:
             other.socket.recv(1)
 
 
-def test_nobody_hears_heartbeats_before_the_connection_is_open(target: Target) -> None:
+def test_no_heartbeats_are_sent_before_the_connection_is_open(target: Target) -> None:
     """One is what aiormq takes for the answer to `connection.open`, and gives up."""
     port = urlsplit(target.server.url).port
     assert port is not None
@@ -72,7 +72,7 @@ def test_nobody_hears_heartbeats_before_the_connection_is_open(target: Target) -
         assert looked
 
 
-def test_who_is_held_at_the_gate_stays_excused(target: Target) -> None:
+def test_blocked_connection_stays_exempt_from_the_heartbeat_timeout(target: Target) -> None:
     port = urlsplit(target.server.url).port
     assert port is not None
     with Wanting(port) as held:
@@ -88,7 +88,7 @@ def test_who_is_held_at_the_gate_stays_excused(target: Target) -> None:
         assert excuses
 
 
-def test_nobody_is_gone_who_was_excused(target: Target) -> None:
+def test_exempt_connection_survives_advancing_the_clock(target: Target) -> None:
     client = pika.BlockingConnection(pika.URLParameters(f"{target.broker.url}?heartbeat=10"))
     with excused(target.server):
         target.manual_clock().advance("1h")

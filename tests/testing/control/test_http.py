@@ -1,4 +1,4 @@
-"""The endpoint's HTTP, by bytes where a client would not send them."""
+"""The control API's HTTP handling, using raw bytes for requests that no client would send."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def caller(endpoint: Endpoint) -> Iterator[Caller]:
         yield made
 
 
-def test_the_fields_of_a_query_and_of_a_body_come_through(caller: Caller) -> None:
+def test_query_and_body_fields_reach_the_handler(caller: Caller) -> None:
     assert caller.get("/a/b%2Fc", x="1 2") == {
         "method": "GET",
         "path": "/a/b%2Fc",
@@ -55,7 +55,7 @@ def test_the_fields_of_a_query_and_of_a_body_come_through(caller: Caller) -> Non
     assert caller.done("DELETE", "/a", x="")["fields"] == {"x": ""}
 
 
-def test_what_is_refused_says_why_and_the_connection_goes_on(caller: Caller) -> None:
+def test_error_response_has_a_reason_and_keeps_the_connection_open(caller: Caller) -> None:
     assert caller.call("GET", "/wrong") == (409, {"error": "it is so", "holds": ["a"]})
     made = caller.connection.sock
     assert caller.refused("GET", "/broken", 500).endswith("RuntimeError('an example')")
@@ -74,7 +74,7 @@ def test_what_is_refused_says_why_and_the_connection_goes_on(caller: Caller) -> 
         {"Origin": "null"},
     ],
 )
-def test_a_page_in_a_browser_is_refused(endpoint: Endpoint, headers: dict[str, str]) -> None:
+def test_request_from_a_browser_is_rejected(endpoint: Endpoint, headers: dict[str, str]) -> None:
     port = str(urlsplit(endpoint.url).port)
     sent = {name: value.replace("{port}", port) for name, value in headers.items()}
     for method in ("GET", "POST", "DELETE"):
@@ -82,7 +82,7 @@ def test_a_page_in_a_browser_is_refused(endpoint: Endpoint, headers: dict[str, s
             assert caller.raw(method, "/a", None, {**JSON, **sent})[0] == 403
 
 
-def test_every_name_of_this_machine_is_taken(endpoint: Endpoint) -> None:
+def test_every_loopback_host_name_is_accepted(endpoint: Endpoint) -> None:
     port = urlsplit(endpoint.url).port
     for name in ("localhost", "LOCALHOST", "127.0.0.1", "[::1]"):
         with Caller(endpoint.url) as caller:
@@ -105,7 +105,7 @@ def test_every_name_of_this_machine_is_taken(endpoint: Endpoint) -> None:
         ("OPTIONS", "/a", None, {}, 405, "OPTIONS is not known"),
     ],
 )
-def test_what_cannot_be_understood_is_said(
+def test_malformed_request_reports_the_reason(
     endpoint: Endpoint,
     method: str,
     path: str,
@@ -136,9 +136,7 @@ def test_what_cannot_be_understood_is_said(
         (b"GET /a HTTP/9.9\r\n\r\n", 0),
     ],
 )
-def test_bytes_that_no_client_sends_end_the_connection(
-    endpoint: Endpoint, sent: bytes, status: int
-) -> None:
+def test_invalid_http_closes_the_connection(endpoint: Endpoint, sent: bytes, status: int) -> None:
     parts = urlsplit(endpoint.url)
     assert parts.hostname is not None
     with socket.create_connection((parts.hostname, parts.port), timeout=20) as made:
@@ -151,14 +149,14 @@ def test_bytes_that_no_client_sends_end_the_connection(
     assert b'{"error": ' in (body or head)
 
 
-def test_a_body_that_nobody_wanted_is_not_taken_for_the_next_request(caller: Caller) -> None:
+def test_unused_body_is_not_parsed_as_the_next_request(caller: Caller) -> None:
     for path in ("/a?x=1&x=2", "/wrong"):
         assert caller.raw("POST", path, b'{"y": 1}', JSON)[0] in {400, 409}
         assert caller.raw("POST", path, b"{", JSON)[0] == 400
         assert caller.get("/a")["path"] == "/a"
 
 
-def test_one_that_waits_holds_up_nobody() -> None:
+def test_waiting_request_does_not_block_other_requests() -> None:
     go_on = threading.Event()
 
     def answer(method: str, path: str, fields: dict[str, object]) -> object:
@@ -178,7 +176,7 @@ def test_one_that_waits_holds_up_nobody() -> None:
     endpoint.close()
 
 
-def test_one_that_does_not_wait_for_the_answer_is_no_error(
+def test_client_disconnecting_before_the_response_is_not_an_error(
     capfd: pytest.CaptureFixture[str],
 ) -> None:
     gone, seen = threading.Event(), threading.Event()
@@ -203,7 +201,7 @@ def test_one_that_does_not_wait_for_the_answer_is_no_error(
     assert capfd.readouterr().err == ""
 
 
-def test_it_listens_on_ipv6_too_and_no_more_after_its_end() -> None:
+def test_endpoint_listens_on_ipv6_and_stops_after_close() -> None:
     endpoint = Endpoint(echo, "::1")
     assert endpoint.url.startswith("http://[::1]:")
     with Caller(endpoint.url) as caller:
@@ -222,7 +220,7 @@ def test_a_port_in_use_is_an_error(endpoint: Endpoint) -> None:
         Endpoint(echo, port=port)
 
 
-def test_a_request_that_finds_no_file_descriptor_is_answered_when_there_is_one(
+def test_request_is_answered_once_a_file_descriptor_is_available(
     endpoint: Endpoint, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     accept, left = socket.socket.accept, [OSError(errno.EMFILE, "none")] * 3
@@ -239,7 +237,7 @@ def test_a_request_that_finds_no_file_descriptor_is_answered_when_there_is_one(
     assert line.getMessage().startswith("taking a request failed: [Errno 24] none")
 
 
-def test_an_endpoint_goes_on_after_its_thread_has_failed(
+def test_endpoint_keeps_running_after_an_error_in_its_thread(
     endpoint: Endpoint, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     failed = threading.Event()

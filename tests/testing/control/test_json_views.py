@@ -1,4 +1,4 @@
-"""What is in a broker, as JSON."""
+"""JSON representations of broker objects."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ ARGUMENTS: Table = {
 }
 
 
-def test_every_value_of_a_table_has_a_form_in_json() -> None:
+def test_every_field_value_has_a_json_form() -> None:
     moment = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
     shown = views.of_value(
         {
@@ -53,7 +53,7 @@ def test_every_value_of_a_table_has_a_form_in_json() -> None:
     }
 
 
-def test_a_time_is_shown_to_the_millisecond_as_long_as_there_are_years() -> None:
+def test_time_is_shown_in_milliseconds_up_to_the_year_9999() -> None:
     assert views.iso_time(1_767_225_600_007) == "2026-01-01T00:00:00.007+00:00"
     assert views.iso_time(1 << 60) is None
 
@@ -80,7 +80,7 @@ def asked(connection: LocalConnection) -> TestBroker:
     return connection.keeper
 
 
-def test_what_was_published_is_shown_with_where_it_went(connection: LocalConnection) -> None:
+def test_published_message_is_shown_with_its_queues(connection: LocalConnection) -> None:
     broker = asked(connection)
     (published,) = map(views.of_published, broker.published())
     assert published == {
@@ -100,7 +100,7 @@ def test_what_was_published_is_shown_with_where_it_went(connection: LocalConnect
     }
 
 
-def test_a_message_is_shown_in_its_queue_and_when_it_was_given_up(
+def test_queued_and_dead_lettered_messages_are_shown(
     connection: LocalConnection,
 ) -> None:
     broker = asked(connection)

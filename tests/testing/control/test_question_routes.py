@@ -1,4 +1,4 @@
-"""The questions of the test kit from another process, and what they say when it is not so."""
+"""The test kit's queries and assertions over HTTP, and their failure responses."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def publish(connection: LocalConnection, body: bytes, **properties: object) -> N
     connection.channels[0].publish("", "orders", body, made)
 
 
-def test_what_was_published_is_found_by_what_it_is_like(
+def test_published_messages_are_filtered_by_their_fields(
     ask: Caller, connection: LocalConnection
 ) -> None:
     publish(connection, b"plain", message_id="1", headers={"a": 1})
@@ -53,7 +53,7 @@ def test_what_was_published_is_found_by_what_it_is_like(
     assert "'headers'" in ask.refused("GET", "/published", 400, headers="a")
 
 
-def test_what_was_published_is_asserted(ask: Caller, connection: LocalConnection) -> None:
+def test_published_messages_are_asserted(ask: Caller, connection: LocalConnection) -> None:
     publish(connection, b'{"n": 2}', content_type="application/json", headers={"a": 1, "b": 2})
     one = ask.post("/assert/published", body_json={"n": 2}, headers={"a": 1}, times=1)
     assert one["published"]["body"] == '{"n": 2}'
@@ -74,7 +74,7 @@ def test_what_was_published_is_asserted(ask: Caller, connection: LocalConnection
     assert ask.post("/assert/published", routing_key="invoices", times=0) == {"published": None}
 
 
-def test_what_was_given_up_is_found_and_asserted(ask: Caller, connection: LocalConnection) -> None:
+def test_dead_letters_are_listed_and_asserted(ask: Caller, connection: LocalConnection) -> None:
     publish(connection, b"bad")
     channel = connection.channels[0]
     got = channel.get("orders")
@@ -105,7 +105,7 @@ def test_a_queue_is_asserted(ask: Caller, connection: LocalConnection) -> None:
     assert "'ready' is 'x'" in ask.refused("POST", "/assert/queue", 400, name="orders", ready="x")
 
 
-def test_whoever_holds_something_is_named_until_it_is_settled(
+def test_settle_names_the_holder_of_unacked_messages(
     ask: Caller, broker: TestBroker, connection: LocalConnection
 ) -> None:
     publish(connection, b"held")
@@ -125,7 +125,7 @@ def test_whoever_holds_something_is_named_until_it_is_settled(
         assert ask.post("/settle", vhost="/", timeout=0)["settled"]
 
 
-def test_it_is_emptied_while_clients_stay_connected(
+def test_empty_clears_the_broker_while_clients_stay_connected(
     ask: Caller, connection: LocalConnection
 ) -> None:
     publish(connection, b"old")
@@ -140,7 +140,7 @@ def test_it_is_emptied_while_clients_stay_connected(
     assert "b'held'" in ask.refused("POST", "/empty", 409, timeout=0)
 
 
-def test_errors_that_clients_got_are_told(ask: Caller, broker: TestBroker) -> None:
+def test_errors_sent_to_clients_are_listed(ask: Caller, broker: TestBroker) -> None:
     with pika.BlockingConnection(pika.URLParameters(broker.url)) as client:
         with pytest.raises(pika.exceptions.ChannelClosedByBroker):
             client.channel().queue_declare("none", passive=True)
@@ -149,16 +149,16 @@ def test_errors_that_clients_got_are_told(ask: Caller, broker: TestBroker) -> No
     assert ask.get("/errors", code=406)["errors"] == []
 
 
-def test_where_a_message_would_go_is_explained(ask: Caller, connection: LocalConnection) -> None:
+def test_explain_reports_how_a_message_would_be_routed(
+    ask: Caller, connection: LocalConnection
+) -> None:
     said = ask.post("/explain", routing_key="orders")
     assert said["text"].endswith("goes to queue 'orders'")
     assert said["explanation"]["queues"][0]["name"] == "orders"
     assert ask.post("/explain", exchange="none")["explanation"]["refused"] is not None
 
 
-def test_the_journey_of_a_message_is_told_step_by_step(
-    ask: Caller, connection: LocalConnection
-) -> None:
+def test_journey_lists_the_steps_of_a_message(ask: Caller, connection: LocalConnection) -> None:
     publish(connection, b"x", message_id="7", expiration="60000", correlation_id="c")
     ask.post("/clock/advance", by="1m")
     said = ask.get("/journey", message_id="7")
@@ -172,7 +172,7 @@ def test_the_journey_of_a_message_is_told_step_by_step(
     assert "'message_id' is wanted" in ask.refused("GET", "/journey", 400)
 
 
-def test_what_is_wrong_with_a_topology_is_found(ask: Caller, connection: LocalConnection) -> None:
+def test_lint_reports_topology_findings(ask: Caller, connection: LocalConnection) -> None:
     publish(connection, b"x")
     codes = [each["code"] for each in ask.get("/lint")["findings"]]
     assert "unread-queue" in codes
@@ -197,5 +197,5 @@ def test_a_list_may_have_blanks_and_empty_entries(
 @pytest.mark.parametrize(
     "field", [{"mandatory": 1}, {"mandatory": "yes"}, {"message_id": 7}, {"routing_key": 7}]
 )
-def test_what_no_message_can_have_does_not_pass_for_not_published(ask: Caller, field) -> None:
+def test_assert_not_published_rejects_a_field_of_the_wrong_type(ask: Caller, field) -> None:
     assert repr(*field) in ask.refused("POST", "/assert/not_published", 400, **field)

@@ -1,4 +1,4 @@
-"""The fields of a request, and what is said of wrong ones."""
+"""Parsing request fields, and the errors for invalid ones."""
 
 from __future__ import annotations
 
@@ -14,19 +14,19 @@ def request(**fields: object) -> Request:
     return Request("", fields)
 
 
-def test_fields_are_read_as_what_they_are() -> None:
+def test_fields_are_read_by_type() -> None:
     made = request(a="x", b=1.5, c=3, d=True, e={"x": 1}, vhost="shop")
     assert (made.text("a"), made.number("b"), made.count("c")) == ("x", 1.5, 3)
     assert (made.flag("d"), made.table("e"), made.vhost) == (True, {"x": 1}, "shop")
     assert made.has("a")
 
 
-def test_a_query_has_its_numbers_as_text() -> None:
+def test_numbers_in_a_query_are_parsed_from_strings() -> None:
     assert request(a="1.5").number("a") == 1.5
     assert request(a="7").count("a") == 7
 
 
-def test_what_is_not_there_has_its_default() -> None:
+def test_missing_field_has_its_default() -> None:
     made = request(a=None)
     assert (made.text("a", "x"), made.number("a", 2), made.count("b", 3)) == ("x", 2, 3)
     assert (made.flag("a"), made.table("a"), made.vhost, made.has("a")) == (False, {}, "/", False)

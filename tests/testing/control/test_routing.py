@@ -1,4 +1,4 @@
-"""Which method and path lead where, and the list of all routes."""
+"""Routing by method and path, and the list of all routes."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def test_names_in_a_path_are_decoded_after_it_was_split() -> None:
         ("POST", "/", {"a": 1}, 400, "POST / has no field 'a'; it has none"),
     ],
 )
-def test_what_there_is_not_is_named(
+def test_unknown_path_method_or_field_is_named(
     method: str, path: str, fields: dict[str, object], status: int, said: str
 ) -> None:
     with pytest.raises(HttpError) as caught:
@@ -56,7 +56,7 @@ def test_what_there_is_not_is_named(
 # -- all routes together
 
 
-def test_what_there_is_is_listed(ask: Caller) -> None:
+def test_index_lists_all_routes(ask: Caller) -> None:
     said = ask.get("/")
     assert said["minibroker"] == "test"
     listed = {(each["method"], each["path"]): each for each in said["routes"]}
@@ -77,13 +77,13 @@ def test_no_route_is_hidden_by_another_one() -> None:
         assert table._find(route.method, path)[0] is route
 
 
-def test_every_get_that_needs_nothing_answers(ask: Caller) -> None:
+def test_every_get_without_required_fields_succeeds(ask: Caller) -> None:
     for route in routes().routes:
         if route.method == "GET" and "{" not in route.path and route.path != "/journey":
             assert ask.call("GET", route.path)[0] == 200
 
 
-def test_it_can_be_opened_anywhere_on_this_machine(target: Target) -> None:
+def test_control_api_can_listen_on_a_chosen_loopback_address(target: Target) -> None:
     endpoint = serve_control(target, "::1")
     assert endpoint.url.startswith("http://[::1]:")
     endpoint.close()

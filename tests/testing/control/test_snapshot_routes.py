@@ -1,4 +1,4 @@
-"""The state of a broker, kept under a name and had again."""
+"""Saving and restoring named snapshots over HTTP."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-def test_what_was_saved_is_had_again_any_number_of_times(ask: Caller, broker: TestBroker) -> None:
+def test_snapshot_can_be_restored_repeatedly(ask: Caller, broker: TestBroker) -> None:
     connection = broker.connect()
     connection.channel().declare_queue("q")
     ask.post("/publish", routing_key="q", body="x")
@@ -32,7 +32,7 @@ def test_what_was_saved_is_had_again_any_number_of_times(ask: Caller, broker: Te
         connection.channel()
 
 
-def test_what_was_not_saved_is_named_with_what_was(ask: Caller) -> None:
+def test_unknown_snapshot_error_lists_the_saved_ones(ask: Caller) -> None:
     assert "'name' is wanted" in ask.refused("POST", "/snapshots", 400)
     ask.post("/snapshots", name="a/b")
     text = ask.refused("POST", "/snapshots/a%2Fbc/restore", 404)
@@ -42,7 +42,7 @@ def test_what_was_not_saved_is_named_with_what_was(ask: Caller) -> None:
     assert ask.get("/snapshots") == {"snapshots": []}
 
 
-def test_a_broker_with_a_log_cannot_be_set_back(tmp_path: Path) -> None:
+def test_broker_with_a_data_directory_cannot_be_restored(tmp_path: Path) -> None:
     with TestBroker(data=tmp_path) as broker:
         endpoint = serve_control(Target(broker, broker.server))
         with Caller(endpoint.url) as ask:

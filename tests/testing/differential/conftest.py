@@ -1,4 +1,4 @@
-"""A MiniBroker to be compared with, as RabbitMQ 3.10 and as a later one."""
+"""MiniBroker servers to compare, with the RabbitMQ 3.10 profile and with a later one."""
 
 from __future__ import annotations
 

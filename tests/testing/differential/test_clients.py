@@ -1,4 +1,4 @@
-"""The clients of a program: what they send, what they wait for, and what they may settle."""
+"""The clients of a program: sending operations, awaiting replies and tracking delivery tags."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def test_a_raw_operation_does_not_open_its_channel(client: Client) -> None:
     ]
 
 
-def test_deliveries_are_settled_by_what_the_client_has(client: Client) -> None:
+def test_relative_delivery_tags_refer_to_unsettled_deliveries(client: Client) -> None:
     do(client, "queue.declare", queue="~q")
     do(client, "confirm.select")
     do(client, "basic.publish", routing_key="~q", body="m", times=3)
@@ -109,7 +109,7 @@ def test_deliveries_are_settled_by_what_the_client_has(client: Client) -> None:
     assert list(view.take_deliveries()) == ["~q"]
 
 
-def test_what_does_not_come_is_recorded(client: Client) -> None:
+def test_missing_reply_is_recorded(client: Client) -> None:
     do(client, "confirm.select")
     view = client.channels[1]
     view.count_publish()
@@ -153,7 +153,7 @@ def test_deliveries_are_counted_queue_by_queue(view: ChannelView) -> None:
     assert view.resolve(["oldest", 0], True) == 3, "up to where the order is any"
 
 
-def test_there_may_be_nothing_to_settle(view: ChannelView) -> None:
+def test_tag_without_a_matching_delivery_resolves_to_none(view: ChannelView) -> None:
     deliver(view, "n", 1)
     deliver(view, "unknown", 2)
     assert list(view.take_deliveries()) == ["?", "~n"]
@@ -165,7 +165,7 @@ def test_there_may_be_nothing_to_settle(view: ChannelView) -> None:
     ("tag", "multiple", "left"),
     [(2, False, [1, 3]), (2, True, [3]), (0, True, []), (0, False, [1, 2, 3])],
 )
-def test_what_is_settled_is_so_no_more(
+def test_settled_delivery_is_no_longer_unsettled(
     view: ChannelView, tag: int, multiple: bool, left: list[int]
 ) -> None:
     deliver(view, "a", 1, 2, 3)
@@ -174,7 +174,7 @@ def test_what_is_settled_is_so_no_more(
     assert view.unsettled == left
 
 
-def test_a_rollback_brings_back_what_was_settled(view: ChannelView) -> None:
+def test_rollback_makes_deliveries_unsettled_again(view: ChannelView) -> None:
     view.note_mode("tx.select")
     deliver(view, "a", 1, 2)
     view.take_deliveries()
@@ -210,7 +210,7 @@ def test_a_get_belongs_to_its_queue(view: ChannelView) -> None:
     assert list(view.take_deliveries()) == ["?", "~q"]
 
 
-def test_what_came_outlives_the_channel(view: ChannelView) -> None:
+def test_received_deliveries_survive_a_channel_reset(view: ChannelView) -> None:
     deliver(view, "a", 1)
     view.reset()
     assert list(view.take_deliveries()) == ["~a"]

@@ -1,4 +1,4 @@
-"""Programs on two brokers: whether they differ, and where."""
+"""Comparing programs on two brokers and locating the difference."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def test_a_difference_is_found_and_shrunk(compare_profiles: Callable[..., Compar
     assert kept["record"][0]["0.0"] == kept["expected"]["0.0"]
 
 
-def test_no_socket_is_left_open_when_the_second_broker_is_not_there(address: Address) -> None:
+def test_no_socket_is_leaked_when_the_second_broker_is_unreachable(address: Address) -> None:
     with socket.socket() as nobody:
         nobody.bind(("127.0.0.1", 0))
         with pytest.raises(CannotConnect):
@@ -102,7 +102,7 @@ def always(what: Json) -> Answer:
         (lambda n: 5 if n < 9 else n, always(0), DIFFERENT),
     ],
 )
-def test_a_record_that_differs_is_looked_at_again(
+def test_differing_record_is_checked_again(
     answers: Comparison, monkeypatch: pytest.MonkeyPatch, measure: Answer, target: Answer, kind: str
 ) -> None:
     asked = {answers._measure: 0, answers._target: 0}
@@ -116,7 +116,7 @@ def test_a_record_that_differs_is_looked_at_again(
     assert answers.compare(PROGRAM).kind == kind
 
 
-def test_a_shrunk_program_is_not_one_on_which_the_measure_fails(
+def test_shrinking_avoids_programs_that_crash_the_reference_broker(
     answers: Comparison, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def execute(program: Program, observer: Observer, *_: object) -> list[Json]:
@@ -130,7 +130,7 @@ def test_a_shrunk_program_is_not_one_on_which_the_measure_fails(
 
 
 @pytest.mark.parametrize(("apart", "kind"), [(0, UNSTEADY), (1, DIFFERENT)])
-def test_a_difference_that_only_the_pace_makes_is_none(
+def test_timing_only_difference_is_not_reported(
     answers: Comparison, monkeypatch: pytest.MonkeyPatch, apart: int, kind: str
 ) -> None:
     def execute(program: Program, observer: Observer, *_: object) -> list[Json]:
@@ -142,7 +142,7 @@ def test_a_difference_that_only_the_pace_makes_is_none(
     assert answers.compare(Program([*PROGRAM.operations, twice])).kind == kind
 
 
-def test_patience_is_only_for_what_differs(
+def test_thorough_limits_are_used_only_after_a_difference(
     answers: Comparison, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     seen: list[WaitLimits] = []
@@ -167,13 +167,13 @@ def test_equal_records_have_no_difference() -> None:
     assert first_difference([{"a": [1]}, {}], [{"a": [1]}, {}]) is None
 
 
-def test_the_first_difference_shows_only_what_differs() -> None:
+def test_first_difference_contains_only_the_differing_keys() -> None:
     expected = [{"0.1": [1]}, {"0.1": [1], "0.2": [2]}, {}]
     found = [{"0.1": [1]}, {"0.1": [1], "1.1": [3]}, {"0.1": [9]}]
     assert first_difference(expected, found) == Difference(1, {"0.2": [2]}, {"1.1": [3]})
 
 
-def test_a_difference_is_told_in_lines() -> None:
+def test_difference_is_described_as_text() -> None:
     difference = Difference(1, {"0.1": [{"method": "tx.commit-ok"}]}, {})
     assert describe(DESCRIBED, difference).splitlines() == [
         "program of seed 3:",

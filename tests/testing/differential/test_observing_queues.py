@@ -1,4 +1,4 @@
-"""What is in the queues of a broker, seen from outside of the programs."""
+"""The observer, which inspects a broker's queues from outside the programs."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def declare(link: RawConnection, queue: str, *, exclusive: bool = False) -> None
         pass
 
 
-def test_an_exclusive_queue_is_looked_at_from_its_own_connection(
+def test_exclusive_queue_is_counted_through_its_own_connection(
     address: Address, observer: Observer
 ) -> None:
     clients = [Client(address, Symbols("p")) for _ in range(3)]
@@ -53,7 +53,7 @@ def test_a_queue_is_emptied_and_deleted(
     assert not observer.exists("none")
 
 
-def test_the_log_of_quorum_queues_is_waited_for_and_nothing_stays(address: Address) -> None:
+def test_quorum_barrier_waits_for_the_log_and_is_deleted(address: Address) -> None:
     observer = Observer(address, "token")
     observer.settle_quorum()
     observer.settle_quorum()
@@ -64,7 +64,7 @@ def test_the_log_of_quorum_queues_is_waited_for_and_nothing_stays(address: Addre
     after.close()
 
 
-def test_a_broker_that_closes_the_connection_is_asked_again(
+def test_observer_reconnects_after_the_broker_closes_the_connection(
     address: Address, observer: Observer
 ) -> None:
     declared = spec.ExchangeDeclare("e", "nonsense")
@@ -72,7 +72,7 @@ def test_a_broker_that_closes_the_connection_is_asked_again(
     assert observer.exists("amq.topic")
 
 
-def test_a_connection_that_is_silent_is_made_again(
+def test_observer_reconnects_after_a_timeout(
     address: Address, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     observer = Observer(address, "token")
@@ -92,7 +92,7 @@ def test_a_connection_that_is_silent_is_made_again(
     observer.close()
 
 
-def test_a_broker_that_goes_away_is_not_asked_again() -> None:
+def test_unreachable_broker_raises_cannot_connect() -> None:
     with Broker() as broker, broker.listen("127.0.0.1", 0) as server:
         observer = Observer(Address.parse(server.url), "token")
         server.close(0)
@@ -103,7 +103,7 @@ def test_a_broker_that_goes_away_is_not_asked_again() -> None:
 # -- counts
 
 
-def test_counts_also_behind_queues_that_are_not_there(address: Address, observer: Observer) -> None:
+def test_counts_continue_after_a_missing_queue(address: Address, observer: Observer) -> None:
     client = Client(address, Symbols("p"))
     client.perform(Operation(0, 1, "queue.declare", {"queue": "here"}))
     client.perform(Operation(0, 1, "queue.declare", {"queue": "mine", "exclusive": True}))
@@ -116,7 +116,7 @@ def test_counts_also_behind_queues_that_are_not_there(address: Address, observer
     client.perform(Operation(0, 0, "connection.drop"))
 
 
-def test_the_end_of_the_connection_is_the_last_answer(address: Address) -> None:
+def test_end_of_the_connection_is_the_last_event(address: Address) -> None:
     client = Client(address, Symbols("p"))
     client.connect()
     methods = [spec.QueueDeclare("q"), spec.ExchangeDeclare("e", "nonsense"), spec.QueuePurge("q")]

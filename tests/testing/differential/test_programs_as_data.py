@@ -1,4 +1,4 @@
-"""Programs as data: in JSON, in words, and with symbols for the names of a run."""
+"""Programs as data: JSON, text, and symbols for the names of a run."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ PROGRAM = Program(
 )
 
 
-def test_a_program_comes_back_from_json() -> None:
+def test_program_round_trips_through_json() -> None:
     shown = json.loads(json.dumps(PROGRAM.to_json()))
     assert Program.from_json(shown) == PROGRAM
     assert shown["operations"][1] == {
@@ -30,7 +30,7 @@ def test_a_program_comes_back_from_json() -> None:
     }
 
 
-def test_a_program_that_an_earlier_version_saved_is_the_same() -> None:
+def test_program_in_the_older_saved_format_is_equal() -> None:
     headers = [
         ["n", ["I", 1]], ["s", ["S", "caf\u00e9"]], ["odd", ["S", "\udcff"]], ["b", ["b", 1]],
         ["x", ["x", "00ff"]], ["d", ["D", [2, 150]]], ["a", ["A", [["V", None], ["F", []]]]],
@@ -55,12 +55,12 @@ def test_a_program_that_an_earlier_version_saved_is_the_same() -> None:
         {"operations": [{"on": [0, 1], "do": "tx.select", "if": 1}]},
     ],
 )
-def test_what_is_no_program_is_refused(shown: object) -> None:
+def test_invalid_program_is_rejected(shown: object) -> None:
     with pytest.raises(ValueError, match=r"no program|no operation|other fields|unpack"):
         Program.from_json(shown)
 
 
-def test_a_program_knows_what_it_may_make() -> None:
+def test_program_lists_the_names_it_may_declare() -> None:
     assert PROGRAM.names("queue") == ["~q"]
     assert PROGRAM.names("exchange") == ["~x"]
     assert PROGRAM.uses_quorum()
@@ -98,7 +98,7 @@ def test_names_become_symbols_at_any_depth() -> None:
     ]
 
 
-def test_what_the_server_makes_is_numbered() -> None:
+def test_server_generated_names_are_numbered() -> None:
     names = Symbols("p1-")
     shown = names.symbolic(["amq.gen-Xy_1", "amq.gen-2", "amq.ctag-z", "amq.gen-Xy_1"])
     assert shown == ["<queue-1>", "<queue-2>", "<tag-1>", "<queue-1>"]

@@ -1,4 +1,4 @@
-"""Programs from seeds: what is in them, and how often."""
+"""Programs generated from seeds: their operations and how often each occurs."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def builder() -> ProgramBuilder:
     return ProgramBuilder(Chooser(1), "classic")
 
 
-def test_what_is_done_is_kept_in_order(builder: ProgramBuilder) -> None:
+def test_added_operations_are_kept_in_order(builder: ProgramBuilder) -> None:
     builder.add("tx.select", {}, (0, 2))
     builder.add("basic.publish", {"exchange": ""}, (1, 1), body="m", times=2)
     builder.add("tx.commit", {})
@@ -39,14 +39,14 @@ def test_what_is_done_is_kept_in_order(builder: ProgramBuilder) -> None:
     assert builder.operations[2].connection in {0, 1, 2}
 
 
-def test_what_lives_briefly_is_waited_for() -> None:
+def test_brief_programs_pause_after_each_operation() -> None:
     builder = ProgramBuilder(Chooser(1), "brief")
     builder.add("tx.select", {}, (0, 2))
     selected, pause = builder.operations
     assert (selected.more, pause.method, pause.times) == (True, "pause", PAUSE)
 
 
-def test_names_are_mostly_of_what_there_is(builder: ProgramBuilder) -> None:
+def test_names_mostly_refer_to_declared_objects(builder: ProgramBuilder) -> None:
     assert "amq.direct" in {builder.exchange() for _ in range(MANY)}
     assert "~q1" in {builder.queue() for _ in range(MANY)}
     builder.add("queue.declare", {"queue": "~q7"})
@@ -64,7 +64,7 @@ def test_a_topic_exchange_has_patterns(builder: ProgramBuilder) -> None:
     assert "a.#" not in {builder.key("amq.direct") for _ in range(MANY)}
 
 
-def test_what_has_something_to_settle_is_busy(builder: ProgramBuilder) -> None:
+def test_busy_channel_is_mostly_a_receiving_one(builder: ProgramBuilder) -> None:
     builder.receiving = [(2, 9)]
     assert [builder.busy_channel() for _ in range(MANY)].count((2, 9)) > 0.9 * MANY
 
@@ -82,7 +82,7 @@ def test_a_queue_is_mostly_declared_with_its_own_settings(flavour: str) -> None:
     assert any(each.get("passive") for each in made)
 
 
-def test_flavours_differ_in_what_the_queues_are() -> None:
+def test_flavours_generate_different_queues() -> None:
     def arguments(flavour: str) -> str:
         return repr([QueueMaker(Chooser(n), flavour).declare() for n in range(1000)])
 
@@ -91,14 +91,14 @@ def test_flavours_differ_in_what_the_queues_are() -> None:
     assert "'x-message-ttl': 1," not in arguments("classic")
 
 
-def test_a_server_named_queue_is_exclusive_for_nobody_could_delete_it() -> None:
+def test_server_named_queue_is_exclusive_so_that_it_is_cleaned_up() -> None:
     maker = QueueMaker(Chooser(1), "classic")
     made = [each for each in (maker.declare() for _ in range(1000)) if each["queue"] == ""]
     assert made
     assert all(each["exclusive"] and not each.get("nowait") for each in made)
 
 
-def test_everything_is_done_to_queues_and_exchanges(builder: ProgramBuilder) -> None:
+def test_all_topology_operations_are_generated(builder: ProgramBuilder) -> None:
     builder._unbind()
     assert builder.operations == [], "there is nothing to take back"
     for _ in range(MANY):
@@ -110,7 +110,7 @@ def test_everything_is_done_to_queues_and_exchanges(builder: ProgramBuilder) -> 
     }  # fmt: skip
 
 
-def test_no_binding_outlives_the_queues_and_exchanges_of_a_program(builder: ProgramBuilder) -> None:
+def test_exchange_bindings_never_target_a_builtin_exchange(builder: ProgramBuilder) -> None:
     for _ in range(MANY):
         builder._exchange_bind()
     for each in builder.operations:
@@ -127,7 +127,7 @@ def test_a_headers_exchange_is_bound_with_arguments(builder: ProgramBuilder) -> 
     assert not all("arguments" in each for each in bound)
 
 
-def test_an_unbind_is_mostly_of_what_was_bound(builder: ProgramBuilder) -> None:
+def test_unbind_mostly_matches_an_earlier_bind(builder: ProgramBuilder) -> None:
     builder.add("queue.bind", {"queue": "~q1", "exchange": "amq.topic", "nowait": True})
     for _ in range(MANY):
         builder._unbind()
@@ -138,7 +138,7 @@ def test_an_unbind_is_mostly_of_what_was_bound(builder: ProgramBuilder) -> None:
 # -- messages and channels
 
 
-def test_everything_is_done_with_messages(builder: ProgramBuilder) -> None:
+def test_all_message_operations_are_generated(builder: ProgramBuilder) -> None:
     builder._cancel()
     assert builder.operations == [], "there is nobody to cancel"
     for _ in range(MANY):
@@ -149,7 +149,7 @@ def test_everything_is_done_with_messages(builder: ProgramBuilder) -> None:
     assert any(each.raw for each in builder.operations)
 
 
-def test_a_question_is_answered(builder: ProgramBuilder) -> None:
+def test_direct_reply_to_request_gets_a_reply(builder: ProgramBuilder) -> None:
     builder._reply_to()
     consumed, asked, got, answered, *_ = builder.operations
     assert consumed.arguments["queue"] == REPLY_TO
@@ -158,7 +158,7 @@ def test_a_question_is_answered(builder: ProgramBuilder) -> None:
     assert answered.arguments["routing_key"] == "<reply-1>"
 
 
-def test_transactions_end_mostly_where_they_began(builder: ProgramBuilder) -> None:
+def test_transactions_mostly_end_on_transactional_channels(builder: ProgramBuilder) -> None:
     for _ in range(MANY):
         builder._transact()
     without = len(builder.operations)
@@ -200,7 +200,7 @@ def test_every_operation_can_be_sent() -> None:
         encode_properties(properties_from_json(each.properties))
 
 
-def test_everything_that_a_client_can_do_is_tried() -> None:
+def test_every_client_method_is_generated() -> None:
     done = Counter(each.method for each in OPERATIONS)
     assert set(done) == {
         "access.request", "basic.ack", "basic.cancel", "basic.consume", "basic.get", "basic.nack",
@@ -219,14 +219,14 @@ def test_everything_that_a_client_can_do_is_tried() -> None:
     assert ("exchange.declare", "internal") in flags
 
 
-def test_nothing_is_published_where_others_listen() -> None:
+def test_builtin_exchanges_shared_with_other_clients_are_not_published_to() -> None:
     exchanges = {
         each.arguments["exchange"] for each in OPERATIONS if each.method == "basic.publish"
     }
     assert {each for each in exchanges if each.startswith("amq.")} <= {"amq.direct", "amq.none"}
 
 
-def test_what_lives_for_a_millisecond_is_given_time_to_die() -> None:
+def test_millisecond_ttls_are_followed_by_a_pause() -> None:
     brief = [each for each in PROGRAMS if any(op.method == "pause" for op in each.operations)]
     assert 5 < len(brief) < 60
     for program in brief:
@@ -253,7 +253,7 @@ def test_every_value_can_be_sent() -> None:
             sent({name: value})
 
 
-def test_what_is_rare_comes_too() -> None:
+def test_rare_properties_and_headers_are_generated_too() -> None:
     random = Chooser(1)
     made = [random.properties(KEYS) for _ in range(10 * MANY)]
     assert {name for each in made for name in each} == {

@@ -1,4 +1,4 @@
-"""The connection that programs are sent on: its address, its login, and what comes."""
+"""The raw connection that programs use: addresses, login and receiving."""
 
 from __future__ import annotations
 
@@ -35,13 +35,13 @@ def call(link: RawConnection, method: spec.MethodRecord, channel: int = 1) -> Co
     return incoming
 
 
-def test_methods_go_out_and_come_in(link: RawConnection) -> None:
+def test_methods_are_sent_and_received(link: RawConnection) -> None:
     assert call(link, spec.ChannelOpen()) == Command(1, spec.ChannelOpenOk())
     assert call(link, spec.QueueDeclare("q")).method == spec.QueueDeclareOk("q")
 
 
 @pytest.mark.parametrize("size", [0, 1, 500_000])
-def test_content_comes_whole(link: RawConnection, size: int) -> None:
+def test_content_is_reassembled(link: RawConnection, size: int) -> None:
     call(link, spec.ChannelOpen())
     call(link, spec.QueueDeclare("q"))
     properties = encode_properties(Properties(priority=3))
@@ -51,7 +51,7 @@ def test_content_comes_whole(link: RawConnection, size: int) -> None:
     assert (incoming.header, incoming.body) == (properties, b"x" * size)
 
 
-def test_the_end_is_told_once(link: RawConnection) -> None:
+def test_end_of_the_socket_is_reported_once(link: RawConnection) -> None:
     assert call(link, spec.ChannelFlow(), channel=5).method == spec.ConnectionClose(
         504, "CHANNEL_ERROR - expected 'channel.open'", 20, 20
     )
@@ -62,12 +62,12 @@ def test_the_end_is_told_once(link: RawConnection) -> None:
     link.send(0, spec.ConnectionCloseOk())
 
 
-def test_who_waits_too_long_gets_nothing(link: RawConnection) -> None:
+def test_receive_returns_nothing_after_the_deadline(link: RawConnection) -> None:
     assert link.receive(monotonic() + 0.01) == []
     assert link.receive(monotonic() - 1) == []
 
 
-def test_nobody_there_and_nobody_let_in_cannot_connect(address: Address) -> None:
+def test_closed_port_and_rejected_login_raise_cannot_connect(address: Address) -> None:
     with socket.socket() as nobody:
         nobody.bind(("127.0.0.1", 0))
         with pytest.raises(CannotConnect, match="refused"):
@@ -78,7 +78,7 @@ def test_nobody_there_and_nobody_let_in_cannot_connect(address: Address) -> None
         RawConnection(address._replace(vhost="none"))
 
 
-def test_who_says_nothing_cannot_be_connected_to(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_silent_server_raises_cannot_connect(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("minibroker.testing.differential.raw_connection.TIMEOUT", 0.05)
     with (
         socket.create_server(("127.0.0.1", 0)) as silent,
@@ -95,7 +95,7 @@ def test_an_address_has_five_parts() -> None:
     assert address == ("::1", 5673, "me", "p@ss", "my/vhost")
 
 
-def test_what_is_missing_is_as_rabbitmq_has_it() -> None:
+def test_missing_address_parts_have_rabbitmqs_defaults() -> None:
     assert Address.parse("amqp://localhost") == ("localhost", 5672, "guest", "guest", "/")
     assert Address.parse("amqp://localhost/") == ("localhost", 5672, "guest", "guest", "/")
 

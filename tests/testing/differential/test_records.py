@@ -1,4 +1,4 @@
-"""Programs performed on a broker, and the records of that."""
+"""Running programs on a broker, and the resulting records."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ QUEUE = op("queue.declare", queue="~q")
 PUBLISH = op("basic.publish", routing_key="~q", body="m")
 
 
-def test_what_an_operation_leads_to_is_its_observation(run: Any) -> None:
+def test_observation_contains_the_effects_of_its_operation(run: Any) -> None:
     declared, published, consumed, acked, closed, _, left = run(
         QUEUE, PUBLISH, op("basic.consume", 1, queue="~q", consumer_tag="t"),
         op("basic.ack", 1, delivery_tag=["oldest", 0]),
@@ -63,7 +63,7 @@ def test_what_an_operation_leads_to_is_its_observation(run: Any) -> None:
     assert left == {"left in ~q": [{"method": "basic.get-empty"}]}
 
 
-def test_confirms_returns_and_cancels_are_told(run: Any) -> None:
+def test_confirms_returns_and_cancels_are_recorded(run: Any) -> None:
     full = {"x-max-length": 1, "x-overflow": "reject-publish"}
     records = run(
         op("queue.declare", queue="~q", arguments=full), op("confirm.select"),
@@ -86,11 +86,11 @@ def test_operations_can_follow_at_once(run: Any) -> None:
     assert third["queues"] == {"~q": [1, 0]}
 
 
-def test_what_cannot_be_settled_is_left_out(run: Any) -> None:
+def test_settle_without_a_delivery_is_skipped(run: Any) -> None:
     assert run(op("basic.ack", delivery_tag=["newest", 0]))[0] == {"left out": True}
 
 
-def test_a_dropped_connection_gives_back_what_it_had(run: Any) -> None:
+def test_dropped_connection_requeues_its_deliveries(run: Any) -> None:
     records = run(
         QUEUE, PUBLISH, op("basic.get", 1, queue="~q"), op("connection.drop", 1, 0),
         limits=WaitLimits(pause=0.001),
@@ -99,7 +99,7 @@ def test_a_dropped_connection_gives_back_what_it_had(run: Any) -> None:
     assert records[3] == {"queues": {"~q": [1, 0]}}
 
 
-def test_channels_that_compete_end_one_after_the_other(run: Any) -> None:
+def test_competing_channels_are_closed_one_at_a_time(run: Any) -> None:
     records = run(
         QUEUE,
         op("basic.consume", 1, 1, queue="~q"),
@@ -113,7 +113,7 @@ def test_channels_that_compete_end_one_after_the_other(run: Any) -> None:
     assert records[4]["1.1"] == [{"method": "channel.close-ok"}]
 
 
-def test_what_comes_to_a_connection_that_ends_is_not_compared(run: Any) -> None:
+def test_deliveries_to_a_closing_connection_are_not_compared(run: Any) -> None:
     records = run(
         QUEUE,
         PUBLISH,
@@ -125,7 +125,7 @@ def test_what_comes_to_a_connection_that_ends_is_not_compared(run: Any) -> None:
     assert not any("from" in key for key in records[4])
 
 
-def test_names_that_the_server_makes_are_followed(run: Any) -> None:
+def test_server_generated_names_are_tracked(run: Any) -> None:
     records = run(
         op("queue.declare", queue="", exclusive=True),
         op("basic.publish", routing_key="<queue-1>", body="m"),
@@ -142,13 +142,15 @@ def test_quorum_queues_are_waited_for(run: Any) -> None:
     assert run(quorum, {**PUBLISH, "times": 5})[1]["queues"] == {"~q": [5, 0]}
 
 
-def test_nothing_stays_behind(run: Any, address: Address, observer: Observer) -> None:
+def test_program_leaves_nothing_on_the_broker(
+    run: Any, address: Address, observer: Observer
+) -> None:
     run(op("queue.declare", queue="~q", durable=True), op("exchange.declare", exchange="~x"))
     assert observer.counts([f"{PREFIX}q"], []) == {f"{PREFIX}q": None}
     assert not observer.exists(f"{PREFIX}x")
 
 
-def test_an_answer_that_does_not_come_is_not_waited_for(run: Any) -> None:
+def test_missing_reply_times_out(run: Any) -> None:
     records = run(
         op("channel.flow"),
         op("basic.consume", queue="amq.rabbitmq.reply-to", no_ack=True),

@@ -1,4 +1,4 @@
-"""Programs are cut down to what shows a difference."""
+"""Shrinking a program to the operations that reproduce a difference."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def publishes(program: Program) -> bool:
     return any(each.method == "basic.publish" for each in program.operations)
 
 
-def test_what_is_not_needed_is_left_out() -> None:
+def test_unneeded_operations_are_removed() -> None:
     program = Program([*NOISE, PUBLISH, *NOISE], seed=4)
     smaller = shrink(program, publishes)
     assert smaller == Program(
@@ -30,7 +30,7 @@ def test_what_is_not_needed_is_left_out() -> None:
     )
 
 
-def test_what_is_needed_stays() -> None:
+def test_needed_details_are_kept() -> None:
     def holds(program: Program) -> bool:
         return sum(each.method == "basic.qos" for each in program.operations) >= 3 and any(
             "keep" in each.properties.get("headers", {}) and each.times == 5
@@ -44,14 +44,14 @@ def test_what_is_needed_stays() -> None:
     assert publish.times == 5
 
 
-def test_a_pause_stays_as_long_as_it_is() -> None:
+def test_pause_keeps_its_duration() -> None:
     pause = Operation(0, 1, "pause", times=50)
     assert shrink(Program([pause, *NOISE]), lambda each: pause in each.operations) == Program(
         [pause]
     )
 
 
-def test_it_is_tried_only_so_often() -> None:
+def test_number_of_attempts_is_limited() -> None:
     asked = []
 
     def never(program: Program) -> bool:

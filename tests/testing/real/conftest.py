@@ -1,4 +1,4 @@
-"""A served MiniBroker that stands for the real one: whoever uses it knows only its URL."""
+"""A MiniBroker server that acts as the real broker: the code under test knows only its URL."""
 
 from __future__ import annotations
 

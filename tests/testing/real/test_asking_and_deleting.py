@@ -1,4 +1,4 @@
-"""What is asked of the broker behind the back of the clients."""
+"""The control connection: inspecting and deleting independently of the test's clients."""
 
 from __future__ import annotations
 
@@ -31,11 +31,11 @@ def channel(there: Broker) -> Channel:
     return there.connect(user="bob").channel()
 
 
-def test_it_says_which_broker_that_is(control: ControlConnection) -> None:
+def test_product_names_the_broker(control: ControlConnection) -> None:
     assert control.product().startswith("RabbitMQ ")
 
 
-def test_it_tells_what_there_is(control: ControlConnection, channel: Channel) -> None:
+def test_existence_and_counts_are_reported(control: ControlConnection, channel: Channel) -> None:
     channel.declare_queue("q")
     channel.declare_exchange("e", "fanout")
     channel.publish("", "q", b"1")
@@ -46,9 +46,7 @@ def test_it_tells_what_there_is(control: ControlConnection, channel: Channel) ->
         control.state("r")
 
 
-def test_to_look_into_a_queue_leaves_everything_there_in_order(
-    control: ControlConnection, channel: Channel
-) -> None:
+def test_peek_leaves_all_messages_in_order(control: ControlConnection, channel: Channel) -> None:
     channel.declare_queue("q")
     for body in (b"1", b"2", b"3"):
         channel.publish("", "q", body)
@@ -61,7 +59,7 @@ def test_to_look_into_a_queue_leaves_everything_there_in_order(
     assert control.state("q").message_count == 3
 
 
-def test_to_delete_what_is_not_there_does_nothing(
+def test_deleting_a_missing_object_does_nothing(
     control: ControlConnection, channel: Channel
 ) -> None:
     channel.declare_queue("q")
@@ -73,7 +71,7 @@ def test_to_delete_what_is_not_there_does_nothing(
     assert not control.has("exchange", "e")
 
 
-def test_a_queue_of_another_connection_is_waited_for_and_then_refused(
+def test_deleting_an_exclusive_queue_waits_and_then_raises(
     control: ControlConnection, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     channel.declare_queue("mine", exclusive=True)
@@ -83,7 +81,7 @@ def test_a_queue_of_another_connection_is_waited_for_and_then_refused(
         control.delete("queue", "mine")
 
 
-def test_a_broker_that_does_not_take_the_login_is_an_error_without_the_password(
+def test_rejected_login_raises_without_the_password(
     there: Broker,
 ) -> None:
     with there.listen(port=0) as server:
@@ -97,7 +95,7 @@ def test_a_broker_that_does_not_take_the_login_is_an_error_without_the_password(
         assert error.value.__cause__ is None
 
 
-def test_it_connects_again_when_the_connection_was_lost(
+def test_control_connection_reconnects_after_a_lost_connection(
     control: ControlConnection, there: Broker
 ) -> None:
     assert not control.has("queue", "q")

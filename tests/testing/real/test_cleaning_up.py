@@ -1,4 +1,4 @@
-"""What is deleted behind a test, and what is not."""
+"""Which queues and exchanges are deleted after a test."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def names(there: Broker) -> tuple[list[str], list[str]]:
     return list(vhost.queues), [each for each in vhost.exchanges if each[:4] not in {"", "amq."}]
 
 
-def test_everything_that_a_test_made_is_gone_behind_it(there: Broker, server: RealServer) -> None:
+def test_everything_a_test_created_is_deleted_afterward(there: Broker, server: RealServer) -> None:
     with RealBroker(server) as broker, Connection(broker.url) as connection:
         raw = connection.channel().raw
         raw.call(QueueDeclare("durable", durable=True))
@@ -34,7 +34,7 @@ def test_everything_that_a_test_made_is_gone_behind_it(there: Broker, server: Re
     assert not any(each.name.startswith("connection") for each in there.vhosts["/"].connections)
 
 
-def test_what_was_there_before_is_left_alone(there: Broker, server: RealServer) -> None:
+def test_preexisting_objects_are_kept(there: Broker, server: RealServer) -> None:
     channel = there.connect(user="bob").channel()
     channel.declare_queue("orders")
     channel.declare_exchange("events", "fanout")
@@ -49,7 +49,7 @@ def test_what_was_there_before_is_left_alone(there: Broker, server: RealServer) 
         assert names(there) == (["orders"], ["events"])
 
 
-def test_what_was_there_before_and_is_made_anew_belongs_to_the_test(
+def test_preexisting_object_that_the_test_recreates_is_deleted(
     there: Broker, server: RealServer
 ) -> None:
     there.connect(user="bob").channel().declare_queue("orders")
@@ -72,7 +72,7 @@ def test_another_virtual_host_is_left_alone(there: Broker, server: RealServer) -
     assert list(there.vhosts["other"].queues) == ["q"]
 
 
-def test_what_the_broker_would_not_make_is_not_deleted(server: RealServer) -> None:
+def test_object_whose_declaration_was_rejected_is_not_deleted(server: RealServer) -> None:
     with RealBroker(server) as broker, Connection(broker.url) as connection:
         raw = connection.channel().raw
         with pytest.raises(AccessRefused):

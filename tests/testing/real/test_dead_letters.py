@@ -1,4 +1,4 @@
-"""Deaths by the headers of dead letters: all of them, and none twice."""
+"""Reconstructing deaths from `x-death` headers: all of them, and none twice."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def deaths(*arrivals: Arrival) -> list[tuple[str, str, tuple[str, ...]]]:
     return [(each.queue, each.reason, each.to) for each in given_up(arrivals, "/")]
 
 
-def test_a_dead_letter_tells_what_it_was_before() -> None:
+def test_dead_letter_reveals_the_original_message() -> None:
     (death,) = given_up([arrival("dead", ("q", "rejected", 1)), arrival("q")], "/")
     seen = death
     assert (seen.exchange, seen.routing_key, seen.headers) == ("e", "k", {"mine": 1})
@@ -40,13 +40,13 @@ def test_a_dead_letter_tells_what_it_was_before() -> None:
     assert str(seen) == "queue 'q' (rejected, dead-lettered to 'dead'): b'1'"
 
 
-def test_a_letter_that_went_on_tells_of_every_queue_on_its_way() -> None:
+def test_repeated_dead_lettering_reports_every_queue() -> None:
     assert deaths(arrival("q", ("wait", "expired", 1), ("q", "rejected", 1))) == [
         ("q", "rejected", ("wait",)), ("wait", "expired", ("q",)),
     ]  # fmt: skip
 
 
-def test_what_goes_round_counts_once_for_each_time() -> None:
+def test_dead_letter_cycle_counts_once_per_round() -> None:
     first = arrival("q", ("wait", "expired", 1), ("q", "rejected", 1))
     second = arrival("q", ("wait", "expired", 2), ("q", "rejected", 2))
     rejected = ("q", "rejected", ("wait",))
@@ -56,7 +56,7 @@ def test_what_goes_round_counts_once_for_each_time() -> None:
 
 
 @pytest.mark.parametrize("body", [b"1", b"2"])
-def test_two_messages_are_two_though_they_may_be_equal(body: bytes) -> None:
+def test_two_equal_messages_count_as_two(body: bytes) -> None:
     dead = ("q", "rejected", 1)
     assert len(deaths(arrival("dead", dead), arrival("dead", dead, body=body))) == 2
 
@@ -67,12 +67,12 @@ def test_equal_messages_that_died_at_different_times_are_two() -> None:
     assert len(deaths(first, second)) == 2
 
 
-def test_a_letter_to_two_queues_is_one_death() -> None:
+def test_dead_letter_routed_to_two_queues_is_one_death() -> None:
     dead = ("q", "rejected", 1)
     assert deaths(arrival("a", dead), arrival("b", dead)) == [("q", "rejected", ("a", "b"))]
 
 
 @pytest.mark.parametrize("header", ["text", 1, None, [1, "x"], [{}]])
-def test_a_header_that_a_client_made_up_is_no_error(header: Any) -> None:
+def test_malformed_header_from_a_client_is_not_an_error(header: Any) -> None:
     message = Message("", "q", Properties(headers={"x-death": header}), b"1")
     assert len(given_up([Arrival("q", message)], "/")) <= 1

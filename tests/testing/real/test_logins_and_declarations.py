@@ -1,4 +1,4 @@
-"""The proxy of a test: who logs in, and what is looked after before the broker declares it."""
+"""A test's proxy: login rewriting, and existence checks before declarations."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def proxy(server: RealServer) -> Iterator[RealProxy]:
     made.clean_up()
 
 
-def test_a_declaration_is_asked_about_before_the_broker_has_it(
+def test_existence_is_checked_before_a_declaration_is_forwarded(
     proxy: RealProxy, server: RealServer, there: Broker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked = []
@@ -40,7 +40,7 @@ def test_a_declaration_is_asked_about_before_the_broker_has_it(
     assert asked == [("queue", "q", []), ("exchange", "e", ["q"])]
 
 
-def test_it_has_caught_up_when_it_told_of_everything_that_was_sent(proxy: RealProxy) -> None:
+def test_catch_up_waits_for_everything_that_was_sent(proxy: RealProxy) -> None:
     with Connection(proxy.guest_url) as connection:
         raw = connection.channel().raw
         for number in range(20):
@@ -49,7 +49,7 @@ def test_it_has_caught_up_when_it_told_of_everything_that_was_sent(proxy: RealPr
             assert len(proxy.traffic.published) == number + 1
 
 
-def test_what_is_not_amqp_goes_on_to_the_broker(proxy: RealProxy) -> None:
+def test_non_amqp_data_is_forwarded_to_the_broker(proxy: RealProxy) -> None:
     with socket.create_connection(("127.0.0.1", proxy.port), 5) as raw:
         raw.sendall(b"GET / HTTP/1.1\r\n\r\n")
         assert raw.recv(100).startswith(b"AMQP")
@@ -89,7 +89,7 @@ async def passed_on(data: bytes, size: int = 1000) -> bytes:
     ("mechanism", "response"), [("PLAIN", b"\0guest\0guest"), ("AMQPLAIN", GUEST)]
 )
 @pytest.mark.parametrize("size", [1, 7, 8, 9, 30, 1000])
-def test_guest_becomes_who_the_broker_knows_in_pieces_of_any_size(
+def test_guest_login_is_replaced_for_any_chunk_size(
     mechanism: str, response: bytes, size: int
 ) -> None:
     passed = asyncio.run(passed_on(sent(mechanism, response), size))
@@ -110,11 +110,11 @@ def test_guest_becomes_who_the_broker_knows_in_pieces_of_any_size(
         PROTOCOL_HEADER + b"\x01\0\0\0\0\0\x02\0\0\xce" + bytes(9),
     ],
 )
-def test_all_else_stays_as_it_is(data: bytes) -> None:
+def test_other_data_is_forwarded_unchanged(data: bytes) -> None:
     assert asyncio.run(passed_on(data)) == data
 
 
-def test_a_publish_behind_declarations_without_an_answer_is_seen(proxy: RealProxy) -> None:
+def test_publish_after_nowait_declarations_is_seen(proxy: RealProxy) -> None:
     with pika.BlockingConnection(pika.URLParameters(proxy.guest_url)) as connection:
         channel = connection.channel()
         for name in "abcdefgh":

@@ -1,4 +1,4 @@
-"""To look into a queue of a real broker changes it, a quorum queue most of all."""
+"""Peeking at a real broker's queue has side effects, especially in a quorum queue."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def raw(connect: Connect) -> Any:
     return raw
 
 
-def test_a_quorum_queue_that_has_not_changed_is_looked_into_once(broker: RealBroker, raw) -> None:
+def test_unchanged_quorum_queue_is_peeked_at_once_only(broker: RealBroker, raw) -> None:
     raw.call(QueueDeclare("q", durable=True, arguments=QUORUM | {"x-delivery-limit": 3}))
     raw.publish("", "q", b"1", raw.properties({"headers": {"a": 1}}))
     for _ in range(5):
@@ -40,7 +40,7 @@ def test_a_quorum_queue_that_has_not_changed_is_looked_into_once(broker: RealBro
     broker.assert_queue("q", bodies=[b"3"])
 
 
-def test_a_look_that_has_used_up_the_delivery_limit_skips(
+def test_peek_that_uses_up_the_delivery_limit_skips_the_test(
     broker: RealBroker, raw, monkeypatch
 ) -> None:
     monkeypatch.setattr("minibroker.testing.real.control_connection.BACK", 0)
@@ -50,7 +50,7 @@ def test_a_look_that_has_used_up_the_delivery_limit_skips(
         broker.assert_dead_lettered(times=0)
 
 
-def test_a_dead_letter_that_a_client_publishes_again_is_none(broker: RealBroker, raw) -> None:
+def test_republished_dead_letter_is_not_a_new_death(broker: RealBroker, raw) -> None:
     raw.publish("", "orders", b"1", raw.properties({"expiration": "60000"}))
     raw.reject(raw.get("orders").delivery.tag, requeue=False)
     letter = raw.get("dead").delivery.message
@@ -77,7 +77,7 @@ def test_a_dead_letter_counts_once_also_if_it_is_redelivered_when_first_seen(
 @pytest.mark.parametrize(
     "arguments", [QUORUM | {"x-delivery-limit": 0}, {"x-queue-type": "stream"}], ids=str
 )
-def test_wrong_numbers_fail_also_where_a_look_would_skip(
+def test_wrong_counts_fail_even_where_a_peek_would_skip(
     broker: RealBroker, raw, arguments, monkeypatch
 ) -> None:
     monkeypatch.setattr("minibroker.testing.real.real_broker.PATIENCE", 0)

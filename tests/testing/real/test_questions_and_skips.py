@@ -1,4 +1,4 @@
-"""A real broker as a test has it: it answers like a `TestBroker`, or skips the test."""
+"""`RealBroker` either behaves like a `TestBroker` or skips the test."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def test_the_signatures_are_the_same(name: str) -> None:
     assert real == own
 
 
-def test_it_is_emptied_while_clients_stay_connected(
+def test_empty_clears_the_broker_while_clients_stay_connected(
     either: RealBroker | TestBroker, raw: Any
 ) -> None:
     either.empty()
@@ -73,7 +73,7 @@ def failure(call: Any, *arguments: object, **named: object) -> str:
 
 
 @pytest.mark.usefixtures("raw")
-def test_what_was_published_is_asserted_and_told(either: RealBroker | TestBroker) -> None:
+def test_published_messages_are_asserted_and_reported(either: RealBroker | TestBroker) -> None:
     assert either.assert_published(body={"n": 2}, headers={"a": 1}, times=1).routing_key == "orders"
     assert [each.body for each in either.published()] == [{"n": 1}, {"n": 2}]
     either.assert_not_published(routing_key="other")
@@ -84,7 +84,7 @@ def test_what_was_published_is_asserted_and_told(either: RealBroker | TestBroker
 
 
 @pytest.mark.usefixtures("raw")
-def test_what_is_in_queues_is_asserted_and_told(either: RealBroker | TestBroker) -> None:
+def test_queue_contents_are_asserted_and_reported(either: RealBroker | TestBroker) -> None:
     either.assert_queue("orders", ready=2, unacked=0, consumers=0, bodies=[{"n": 1}, {"n": 2}])
     assert [each.body for each in either.messages("orders")] == [{"n": 1}, {"n": 2}]
     assert failure(either.assert_queue, "orders", ready=3, consumers=0) == (
@@ -99,7 +99,7 @@ def test_what_is_in_queues_is_asserted_and_told(either: RealBroker | TestBroker)
     assert text.endswith(" are: 'dead', 'orders'")
 
 
-def test_what_was_given_up_is_asserted_and_told(either: RealBroker | TestBroker, raw: Any) -> None:
+def test_dead_letters_are_asserted_and_reported(either: RealBroker | TestBroker, raw: Any) -> None:
     tag = raw.get("orders").delivery.tag
     assert [each.body for each in either.unacked("orders")] == [{"n": 1}]
     raw.reject(tag, requeue=False)
@@ -131,12 +131,12 @@ MISSING = ("faults", "save", "fork", "explain", "journey", "lint", "connect", "h
 
 
 @pytest.mark.parametrize("name", MISSING)
-def test_what_it_cannot_do_skips_the_test_by_name(broker: RealBroker, name: str) -> None:
+def test_unsupported_feature_skips_the_test_by_name(broker: RealBroker, name: str) -> None:
     with pytest.raises(pytest.skip.Exception, match=rf"^broker\.{name}: .*\(--minibroker-real\)$"):
         getattr(broker, name)
 
 
-def test_it_has_or_skips_everything_that_a_broker_of_the_tests_has(broker: RealBroker) -> None:
+def test_every_test_broker_attribute_is_supported_or_skips(broker: RealBroker) -> None:
     with TestBroker() as own:
         names = {name for name in (*dir(own), *vars(own)) if not name.startswith("_")}
     for name in names:
@@ -149,14 +149,12 @@ def test_a_connection_that_is_given_the_broker_itself_skips_the_test(broker: Rea
         Connection(broker)
 
 
-def test_what_no_broker_has_it_has_not_either(broker: RealBroker) -> None:
+def test_unknown_attribute_raises_attribute_error(broker: RealBroker) -> None:
     assert not hasattr(broker, "assert_quue")
     assert not hasattr(broker, "__wrapped__")
 
 
-def test_a_queue_that_nobody_else_may_look_into_skips_the_test(
-    broker: RealBroker, connect: Connect
-) -> None:
+def test_exclusive_queue_skips_the_test(broker: RealBroker, connect: Connect) -> None:
     raw = connect().channel().raw
     raw.call(QueueDeclare("mine", exclusive=True))
     with pytest.raises(pytest.skip.Exception, match="^queue 'mine': it is exclusive"):
@@ -191,9 +189,7 @@ def test_an_assertion_of_a_queue_may_take_a_moment_to_come_true(
 # -- what a failed test is told of its broker
 
 
-def test_it_tells_what_was_published_and_what_is_there(
-    broker: RealBroker, connect: Connect
-) -> None:
+def test_summary_lists_published_messages_and_queues(broker: RealBroker, connect: Connect) -> None:
     assert broker._summary() == ""
     raw = connect().channel().raw
     raw.call(QueueDeclare("q"))

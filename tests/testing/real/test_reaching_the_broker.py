@@ -1,4 +1,4 @@
-"""The broker of a run."""
+"""`RealServer`: connecting to the broker of a test run."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker_client import Connection
 
 
-def test_it_tells_which_broker_it_is_without_the_password(server: RealServer) -> None:
+def test_server_describes_the_broker_without_the_password(server: RealServer) -> None:
     assert server.url.startswith("amqp://127.0.0.1:")
     assert server.product.startswith("RabbitMQ ")
     assert "hunter" not in repr(server)
@@ -31,7 +31,7 @@ def test_the_virtual_host_is_that_of_the_url(there: Broker, there_url: str) -> N
     server.close()
 
 
-def test_a_proxy_that_is_closed_is_not_reached_any_more(server: RealServer) -> None:
+def test_closed_proxy_is_unreachable(server: RealServer) -> None:
     front = RealProxy(server)
     for _ in range(2):
         front.clean_up()
@@ -39,14 +39,14 @@ def test_a_proxy_that_is_closed_is_not_reached_any_more(server: RealServer) -> N
         Connection(front.guest_url).connect()
 
 
-def test_to_close_it_twice_does_nothing(there_url: str) -> None:
+def test_closing_twice_does_nothing(there_url: str) -> None:
     server = RealServer(there_url)
     for _ in range(2):
         server.close()
 
 
 @pytest.mark.parametrize("url", ["redis://bob:hunter22@h/", "amqp://bob:hunter22@h:x/", "bob"])
-def test_another_url_is_refused_without_the_password(url: str) -> None:
+def test_non_amqp_url_is_rejected_without_the_password(url: str) -> None:
     with pytest.raises(ValueError, match="amqp://host") as error:
         RealServer(url)
     assert "hunter" not in str(error.value)

@@ -1,4 +1,4 @@
-"""The option of the pytest plugin, in runs of pytest inside of this one."""
+"""The `--minibroker-real` option, tested in nested pytest runs."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def test_the_same_tests_run_and_each_finds_the_broker_empty(
     result.assert_outcomes(passed=4)
 
 
-def test_a_topology_is_declared_before_each_test_and_is_not_its_doing(
+def test_topology_is_declared_before_each_test_and_not_in_its_history(
     project: Project, there: Broker, there_url: str
 ) -> None:
     result = run(
@@ -131,7 +131,7 @@ def test_fails(broker, broker_url, broker_connection):
 """
 
 
-def test_others_are_skipped_with_a_reason_or_fail_with_the_text_and_never_the_password(
+def test_skip_reasons_and_failures_never_show_the_password(
     project: Project, there_url: str
 ) -> None:
     result = run(project, there_url, OTHERS, "--showlocals", "--tb=long", "-vv")
@@ -151,7 +151,7 @@ def test_others_are_skipped_with_a_reason_or_fail_with_the_text_and_never_the_pa
     )
 
 
-def test_tests_of_celery_are_skipped_with_a_reason(project: Project, there_url: str) -> None:
+def test_celery_tests_are_skipped_with_a_reason(project: Project, there_url: str) -> None:
     result = run(
         project,
         there_url,
@@ -186,7 +186,7 @@ def test_tests_of_celery_are_skipped_with_a_reason(project: Project, there_url: 
 
 
 @pytest.mark.parametrize("workers", [(), TWO_PROCESSES])
-def test_a_broker_that_is_not_there_is_one_error_for_the_run(
+def test_unreachable_broker_is_one_error_for_the_run(
     project: Project, there: Broker, workers: tuple[str, ...]
 ) -> None:
     with there.listen(port=0) as server:
@@ -200,7 +200,7 @@ def test_a_broker_that_is_not_there_is_one_error_for_the_run(
     assert "hunter22" not in said
 
 
-def test_a_broker_that_goes_during_the_run_is_one_line_for_each_test(
+def test_broker_lost_during_the_run_is_one_line_per_test(
     project: Project,
 ) -> None:
     project.add_conftest(
@@ -239,12 +239,12 @@ def test_a_broker_that_goes_during_the_run_is_one_line_for_each_test(
     result.stdout.no_fnmatch_line("*During handling*")
 
 
-def test_collecting_reaches_no_broker(project: Project) -> None:
+def test_collecting_does_not_connect_to_the_broker(project: Project) -> None:
     result = run(project, "amqp://127.0.0.1:1/", "def test_it(broker): pass", "--collect-only")
     assert result.ret == 0
 
 
-def test_processes_of_pytest_xdist_may_have_a_virtual_host_each(
+def test_each_xdist_worker_can_have_its_own_virtual_host(
     project: Project, there: Broker, there_url: str
 ) -> None:
     bob = there.users.get("bob")

@@ -1,4 +1,4 @@
-"""Waiting until clients and broker have nothing more to do with each other."""
+"""`settle` on a real broker: waiting until the clients and the broker are idle."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from minibroker.wire.amqp.spec import BasicQos, QueueDeclare
 from .conftest import Connect
 
 
-def test_it_waits_for_a_consumer_that_works(broker: RealBroker, connect: Connect) -> None:
+def test_settle_waits_for_a_busy_consumer(broker: RealBroker, connect: Connect) -> None:
     connection = connect()
     raw = connection.channel().raw
     raw.call(QueueDeclare("q"))
@@ -43,7 +43,7 @@ def test_it_waits_for_a_consumer_that_works(broker: RealBroker, connect: Connect
     broker.assert_queue("q", ready=0, unacked=0, consumers=1)
 
 
-def test_it_drives_a_consumer_in_this_thread(broker: RealBroker, connect: Connect) -> None:
+def test_settle_drives_a_consumer_in_this_thread(broker: RealBroker, connect: Connect) -> None:
     connection = connect()
     raw = connection.channel().raw
     raw.call(QueueDeclare("q"))
@@ -58,7 +58,9 @@ def test_it_drives_a_consumer_in_this_thread(broker: RealBroker, connect: Connec
     assert broker.unacked("q") == []
 
 
-def test_who_holds_what_is_told_when_the_time_is_over(broker: RealBroker, connect: Connect) -> None:
+def test_timeout_reports_the_holders_of_unacked_messages(
+    broker: RealBroker, connect: Connect
+) -> None:
     raw = connect().channel().raw
     raw.call(QueueDeclare("q"))
     for body in (b"1", b"2"):
@@ -81,7 +83,7 @@ def test_who_holds_what_is_told_when_the_time_is_over(broker: RealBroker, connec
         asyncio.run(wait())
 
 
-def test_a_coroutine_waits_while_the_loop_goes_on(broker: RealBroker, connect: Connect) -> None:
+def test_settle_async_does_not_block_the_loop(broker: RealBroker, connect: Connect) -> None:
     raw = connect().channel().raw
     raw.call(QueueDeclare("q"))
     raw.publish("", "q", b"1", raw.properties({}))
@@ -96,7 +98,7 @@ def test_a_coroutine_waits_while_the_loop_goes_on(broker: RealBroker, connect: C
     broker.assert_queue("q", ready=0, unacked=0)
 
 
-def test_a_queue_that_nobody_consumes_is_named(broker: RealBroker, connect: Connect) -> None:
+def test_queue_without_a_consumer_is_named(broker: RealBroker, connect: Connect) -> None:
     raw = connect().channel().raw
     raw.call(QueueDeclare("q"))
     for name in ("q", "other"):
@@ -106,7 +108,7 @@ def test_a_queue_that_nobody_consumes_is_named(broker: RealBroker, connect: Conn
     broker.settle(consumed=["q"])
 
 
-def test_one_name_is_refused_where_a_list_is_wanted(broker: RealBroker) -> None:
+def test_single_string_is_rejected_where_a_list_is_expected(broker: RealBroker) -> None:
     with pytest.raises(TypeError, match="one text where a list is wanted"):
         broker.settle(0, consumed="jobs")
     with pytest.raises(TypeError, match="one text where a list is wanted"):

@@ -1,4 +1,4 @@
-"""What a real broker cannot do or tell skips the test, with a reason."""
+"""A feature that a real broker lacks skips the test, with a reason."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from minibroker.testing.real.skips import REASONS, FetchedMessage, skip
 from minibroker.testing.real.traffic import SentMessage
 
 
-def test_the_reason_names_what_was_asked_for_and_the_option() -> None:
+def test_reason_names_the_feature_and_the_option() -> None:
     with pytest.raises(pytest.skip.Exception) as skipped:
         skip("broker_clock.advance")
     text = "broker_clock.advance: the clock of a real broker cannot be moved (--minibroker-real)"
@@ -26,7 +26,7 @@ def test_the_reason_names_what_was_asked_for_and_the_option() -> None:
         skip("x", "because")
 
 
-def test_each_reason_is_about_something_that_a_test_broker_has() -> None:
+def test_each_reason_refers_to_a_test_broker_feature() -> None:
     with TestBroker() as broker:
         for what in REASONS:
             if what.startswith("broker."):
@@ -36,23 +36,23 @@ def test_each_reason_is_about_something_that_a_test_broker_has() -> None:
 # -- the clock of a real broker
 
 
-def test_it_tells_the_time_of_the_system() -> None:
+def test_real_clock_returns_the_system_time() -> None:
     assert abs(RealClock().now() - time.time() * 1000) < 60_000
 
 
-def test_to_move_it_skips_the_test() -> None:
+def test_advancing_the_clock_skips_the_test() -> None:
     with pytest.raises(pytest.skip.Exception, match=r"broker_clock\.advance: the clock of a real"):
         RealClock().advance("30m")
 
 
-def test_what_no_clock_has_it_has_not_either() -> None:
+def test_unknown_clock_attribute_raises_attribute_error() -> None:
     assert not hasattr(RealClock(), "rewind")
 
 
 # -- what is known of messages, and what is not
 
 
-def test_a_publish_is_known_but_for_where_it_went() -> None:
+def test_published_message_has_everything_except_its_routing() -> None:
     event = Published(2, 3, "client", 1000.7, "/", "e", "k", True, 0, 1, Properties(), b"1")
     seen = SentMessage(event)
     assert str(seen) == "exchange 'e', routing key 'k': b'1'"
@@ -63,7 +63,7 @@ def test_a_publish_is_known_but_for_where_it_went() -> None:
         _ = seen.unroutable
 
 
-def test_a_message_in_a_queue_is_known_but_for_when_it_expires() -> None:
+def test_queued_message_has_everything_except_its_expiry() -> None:
     seen = FetchedMessage(Message("", "q", Properties(), b"1"), redelivered=True)
     assert (seen.body, seen.redelivered) == (b"1", True)
     with pytest.raises(pytest.skip.Exception, match=r"^QueuedMessage\.expires: "):

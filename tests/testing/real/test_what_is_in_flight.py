@@ -1,4 +1,4 @@
-"""What is open between clients and a broker, by the events of a proxy."""
+"""Tracking in-flight messages between clients and a broker from a proxy's events."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def test_a_delivery_is_unacked_until_it_is_settled(seen: Traffic, tell: Tell) ->
     assert seen.in_flight() == []
 
 
-def test_a_publish_with_confirms_waits_for_its_own(seen: Traffic, tell: Tell) -> None:
+def test_publish_is_in_flight_until_it_is_confirmed(seen: Traffic, tell: Tell) -> None:
     publish(tell, b"0")
     publish(tell, b"1", 1)
     publish(tell, b"2", 2)
@@ -95,7 +95,7 @@ def test_a_publish_with_confirms_waits_for_its_own(seen: Traffic, tell: Tell) ->
         ((Recovered, True), 1),
     ],
 )
-def test_nothing_is_open_on_what_was_closed(
+def test_nothing_is_in_flight_after_a_close(
     seen: Traffic, tell: Tell, end: tuple[Any, ...], channel: int
 ) -> None:
     deliver(tell, 1)
@@ -105,7 +105,7 @@ def test_nothing_is_open_on_what_was_closed(
     assert seen.in_flight() == []
 
 
-def test_what_is_in_a_transaction_happens_when_it_is_committed(seen: Traffic, tell: Tell) -> None:
+def test_transactional_operations_apply_at_commit(seen: Traffic, tell: Tell) -> None:
     deliver(tell, 1)
     tell(Selected, "tx")
     publish(tell, b"no")
@@ -122,7 +122,7 @@ def test_what_is_in_a_transaction_happens_when_it_is_committed(seen: Traffic, te
     assert seen.in_flight() == []
 
 
-def test_it_knows_the_queues_that_clients_use(seen: Traffic, tell: Tell) -> None:
+def test_traffic_tracks_the_queues_that_clients_use(seen: Traffic, tell: Tell) -> None:
     declaration: tuple[Any, ...] = (True, False, False, {}, False, False)
     tell(Consuming, "theirs", "t", False, False, {})
     tell(QueueDeclared, "q", *declaration)
@@ -132,7 +132,7 @@ def test_it_knows_the_queues_that_clients_use(seen: Traffic, tell: Tell) -> None
     assert list(seen.queues) == ["theirs", "q"]
 
 
-def test_who_waits_is_told_when_something_happens(seen: Traffic, tell: Tell) -> None:
+def test_wait_returns_on_the_next_event(seen: Traffic, tell: Tell) -> None:
     telling = threading.Timer(0, publish, (tell, b"1"))
     before = seen.changes
     telling.start()

@@ -1,4 +1,4 @@
-"""AMQPStorm, whose connections read in a thread of their own."""
+"""AMQPStorm, whose connections each have a reader thread."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A loop of asyncio in a thread, for the libraries that are made of coroutines."""
+"""An asyncio event loop in a thread, for the asyncio client libraries."""
 
 from __future__ import annotations
 

@@ -1,5 +1,6 @@
-"""What the contract asks of a client library, in AMQP's words: each library is driven by a module
-beside this one, through the calls that its users make.
+"""The interface that the contract tests require of a client library, in AMQP terms.
+
+Each library has an adapter module in this folder that uses the library's public API.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""pika's AsyncioConnection, on a loop of asyncio."""
+"""pika's `AsyncioConnection`, on an asyncio event loop."""
 
 from __future__ import annotations
 

@@ -1,5 +1,6 @@
-"""What pika's SelectConnection and AsyncioConnection have in common: every call names what is to be
-called with the answer. The connection runs in a thread; the test's thread waits for the answers.
+"""The shared adapter for pika's `SelectConnection` and `AsyncioConnection`, which use callbacks.
+
+The connection runs in a thread, and the test's thread waits for the replies.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""pika's Connection, since 1.5: safe for threads, with callbacks in threads of its own."""
+"""pika's thread-safe `Connection` (since 1.5), which runs callbacks in its own threads."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""py-amqp, the library below Kombu."""
+"""py-amqp, the library that Kombu is built on."""
 
 from __future__ import annotations
 
