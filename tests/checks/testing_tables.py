@@ -1,4 +1,4 @@
-"""docs/testing-reference.md: tables of the test kit that stand in its code."""
+"""Generates docs/testing-reference.md from the tables in the test kit's source."""
 
 from __future__ import annotations
 
@@ -15,35 +15,37 @@ from minibroker.testing.lint import RULES
 __all__ = ["testing_tables"]
 
 PAGE = """
-## Rules of the lint
+## Lint rules
 
-What [`broker.lint()`](explain-journey-lint.md#what-is-wrong-although-the-test-passed) finds:
+[`broker.lint()`](explain-journey-lint.md#what-is-wrong-although-the-test-passed) checks these rules
+by default:
 {rules}
-Only where `also` names them:
+These rules are checked only if you list them in `also`:
 {optional}
 ## HTTP routes
 
-What [`minibroker serve --test`](testing-other-languages.md) is asked. Most routes have the field
-`vhost`, which is `/` when it is missing. A body is one of `body`, a text, `body_base64`, or
-`body_json`, any value: in assertions the latter is compared with what the message says, the others
-with its bytes.
+These are the routes of the control API of [`minibroker serve --test`](testing-other-languages.md).
+Most routes accept a `vhost` field, which defaults to `/`. A message body is given in one of three
+fields: `body` (a string), `body_base64` (bytes) or `body_json` (any JSON value). Assertions compare
+`body_json` with the decoded message body, and the other two with its bytes.
 {routes}
-## Events of a trace
+## Trace events
 
-Each line of [a trace](record-and-replay.md#the-file) has the keys {shared}, and its own:
+Each line of [a trace](record-and-replay.md#trace-format) has the keys {shared}, plus the keys of
+its event type:
 {events}"""
 UNWRITTEN = {"properties", "body"}
-"""What only a message that was published has in a trace."""
+"""The fields that a trace stores only for `published` events."""
 
 
 def testing_tables(table: Callable[[str, Iterable[Iterable[str]]], str]) -> str:
-    """The page below its title; `table` makes one of its heads and rows."""
+    """Return the page without its title. `table` formats a table from its header and rows."""
     return PAGE.format(
-        rules=table("rule|what it finds|what to do", _rules(optional=False)),
-        optional=table("rule|what it finds|what to do", _rules(optional=True)),
-        routes=table("request|what it does|fields", _routes()),
+        rules=table("Rule|Problem|Fix", _rules(optional=False)),
+        optional=table("Rule|Problem|Fix", _rules(optional=True)),
+        routes=table("Request|Description|Fields", _routes()),
         shared=", ".join(f"`{each.name}`" for each in fields(Event)),
-        events=table("event|what happened|keys", _events()),
+        events=table("Event|Description|Keys", _events()),
     )
 
 
@@ -58,7 +60,7 @@ def _routes() -> Iterator[tuple[str, ...]]:
         has_any = set(NAMES) <= set(route.fields)
         hidden = {*BODIES, *(NAMES if has_any else ())}
         named = [f"`{each}`" for each in route.fields if each not in hidden]
-        named += ["a body"] * (set(BODIES) <= set(route.fields)) + ["any property"] * has_any
+        named += ["a body field"] * (set(BODIES) <= set(route.fields)) + ["any property"] * has_any
         yield f"`{route.method} {route.path}`", cell(route.said), ", ".join(named)
 
 
