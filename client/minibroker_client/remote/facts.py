@@ -46,7 +46,7 @@ def read_key(key: str) -> tuple[str, str] | BindingFact:
         return BindingFact(*found[1:])
     if isinstance(found, list) and len(found) == 2 and found[0] in {"e", "q"}:
         return found[0], found[1]
-    raise ValueError(f"{key!r} is no fact of this version")
+    raise ValueError(f"{key!r} is not a topology key that this version supports")
 
 
 def names_in(key: str) -> set[Hashable]:

@@ -94,7 +94,7 @@ def message_of(fields: Mapping[str, str], body: bytes, queue: str) -> Message:
             try:
                 values[name] = READ[name](fields[name])
             except UNREADABLE as error:
-                text = "queue %r: a message has an unreadable %s %r: %s"
+                text = "queue %r: ignoring a message's unreadable %s %r: %s"
                 logger.warning(text, queue, name, fields[name], error)
     properties = Properties(**values) if values else PLAIN
     return Message(fields.get("exchange", ""), fields.get("routing_key", queue), properties, body)
@@ -120,7 +120,7 @@ def _timestamp(value: Any) -> datetime | FarTimestamp:
 def _headers(text: str) -> dict[str, Any]:
     headers = typed_json.decode(text)
     if not isinstance(headers, dict):
-        raise ValueError("not an object")
+        raise ValueError("not a JSON object")
     return headers
 
 

@@ -43,7 +43,7 @@ def is_asked_for(options: Mapping[str, Any]) -> bool:
     """
     asked = options.get("envelope")
     if asked not in {None, "kombu"}:
-        raise ValueError(f"envelope is 'kombu' or left out, not {asked!r}")
+        raise ValueError(f"envelope must be 'kombu' or omitted, not {asked!r}")
     return asked is not None
 
 
@@ -149,14 +149,14 @@ def _properties(given: Mapping[str, Any], queue: str) -> dict[str, Any]:
         try:
             values[name] = READ.get(name, _text)(value)
         except UNREADABLE as error:
-            text = "queue %r: an envelope has an unreadable %s %r: %s"
+            text = "queue %r: ignoring a Kombu envelope's unreadable %s %r: %s"
             logger.warning(text, queue, name, value, error)
     return values
 
 
 def _text(value: Any) -> str:
     if isinstance(value, (dict, list)):
-        raise ValueError("not a text")
+        raise ValueError("not a string")
     return value.decode() if isinstance(value, bytes) else str(value)
 
 

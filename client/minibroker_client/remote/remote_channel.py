@@ -34,11 +34,11 @@ TOPOLOGY = (
 )  # fmt: skip
 """The methods that depend on topology that other clients may have changed."""
 REFUSED = {
-    "x-max-length": "a limit on a queue's length",
-    "x-max-length-bytes": "a limit on a queue's length",
-    "x-overflow": "a limit on a queue's length",
+    "x-max-length": "a queue length limit",
+    "x-max-length-bytes": "a queue length limit",
+    "x-overflow": "a queue length limit",
     "x-single-active-consumer": "a single active consumer",
-    "x-expires": "a queue that expires",
+    "x-expires": "queue expiry",
 }
 """Queue arguments that need a central broker that sees every operation on the queue."""
 
@@ -83,7 +83,7 @@ class RemoteChannel(MemoryChannel):
             features, queues = self.remote.driver.features, self.remote.vhost.queues
             self._refuse(check_queue(method, features) or check_levels(method, queues, features))
         elif isinstance(method, spec.TxSelect):  # no backend can implement transactions faithfully
-            self._refuse("transactions are not supported here: use confirms")
+            self._refuse("transactions are not supported on this backend: use publisher confirms")
         answer = super().call(method)
         if isinstance(method, spec.BasicRecover):
             self.flush("basic.recover")
@@ -314,7 +314,10 @@ class RemoteChannel(MemoryChannel):
             raise exceptions.LeaseLost.expired(lost)
         if self.remote.losses:
             count = self.remote.take_losses()
-            text = f"{count} deliveries were acked after their leases had ended: they come again"
+            text = (
+                f"{count} deliveries were acked after their leases had expired and will be "
+                "redelivered"
+            )
             raise exceptions.LeaseLost(text)
 
     def close(self) -> None:
@@ -376,19 +379,28 @@ def check_queue(method: QueueDeclare, features: Features) -> str | None:
     name, arguments = method.queue, method.arguments
     for argument, what in REFUSED.items():
         if argument in arguments:
-            return f"queue {name!r}: {argument} is not supported here: no place could keep {what}"
+            return (
+                f"queue {name!r}: {argument} is not supported on this backend: enforcing {what} "
+                "requires a central broker"
+            )
     if arguments.get("x-queue-type") == "stream":
-        return f"queue {name!r}: streams are not supported here, use a classic queue"
+        return f"queue {name!r}: streams are not supported on this backend: use a classic queue"
     highest = arguments.get("x-max-priority")
     most = features.highest_priority if features.priority else HIGHEST
     if isinstance(highest, int) and highest > most:
-        return f"queue {name!r}: x-max-priority {highest} is not supported here, only up to {most}"
+        return (
+            f"queue {name!r}: x-max-priority {highest} is not supported on this backend: the "
+            f"maximum is {most}"
+        )
     if "x-delivery-limit" in arguments and not features.delivery_count:
-        return f"queue {name!r}: x-delivery-limit is not supported here: deliveries are not counted"
+        return (
+            f"queue {name!r}: x-delivery-limit is not supported on this backend, which does not "
+            "count deliveries"
+        )
     if method.auto_delete and not method.exclusive:
         return (
-            f"queue {name!r}: auto_delete is not supported here unless the queue is exclusive, as "
-            "nobody sees the last consumer of all connections go"
+            f"queue {name!r}: auto_delete is not supported on this backend unless the queue "
+            "is exclusive, because a client cannot detect when the last consumer is cancelled"
         )
     return None
 
@@ -406,17 +418,23 @@ def check_levels(method: QueueDeclare, queues: Mapping[str, Any], features: Feat
     shared += [(at, name) for at in levels_of(name, method.arguments, features) if at in queues]
     if not shared:
         return None
-    text = "queue {!r} is not supported here: {!r} is a queue and a priority level of {!r}"
+    text = (
+        "queue {!r} is not supported on this backend: {!r} would be both a queue and a priority "
+        "level of {!r}. Choose another name"
+    )
     return text.format(name, *shared[0])
 
 
 def check_consumer(queue: str, exclusive: bool) -> str | None:
     """Return the reason why a consumer is not supported, or `None` if it is."""
     if queue == PSEUDO_QUEUE:
-        return "basic.consume: direct reply-to is not supported here, declare an exclusive queue"
+        return (
+            "basic.consume: direct reply-to is not supported on this backend: declare an "
+            "exclusive reply queue"
+        )
     if exclusive:
         return (
-            "basic.consume: an exclusive consumer is not supported here, declare the queue "
-            "exclusive"
+            "basic.consume: an exclusive consumer is not supported on this backend: declare "
+            "the queue as exclusive"
         )
     return None

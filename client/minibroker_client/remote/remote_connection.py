@@ -282,7 +282,7 @@ class RemoteConnection(Connection):
             self.flush()
         except AMQPError:
             if unconfirmed:
-                text = "%d messages that were published and not confirmed may be lost"
+                text = "%d published messages were not confirmed and may be lost"
                 logger.exception(text, unconfirmed)
             raise
 
@@ -345,9 +345,7 @@ class RemoteConnection(Connection):
         for place, lost in left.items():
             if lost.full:
                 raise self.lost(DriverError(lost.reason))
-            logger.warning(
-                "queue %r did not take a dead letter: %s", going[place].queue, lost.reason
-            )
+            logger.warning("queue %r rejected a dead letter: %s", going[place].queue, lost.reason)
         return refused
 
     def _put_again(self, going: list[Outgoing], awaited: list[AwaitedPublish]) -> None:
@@ -666,7 +664,8 @@ class RemoteConnection(Connection):
         new connection.
         """
         text = (
-            f"the connection is that of the parent process {parent}: a forked child makes its own"
+            f"the connection belongs to the parent process {parent}: open a new connection in "
+            "the forked child"
         )
         guard = ParentsGuard(text)
         self.lock = guard

@@ -277,7 +277,10 @@ class RemoteVHost(VHost):
             self._add(key, there)
             found = self.queues[declaration.name]
             if found.owner is not None or owner is not None:
-                raise ResourceLocked(f"queue '{found.name}' is another connection's, or was")
+                raise ResourceLocked(
+                    f"queue '{found.name}' was declared by another connection, and one of the "
+                    "declarations is exclusive"
+                )
             check_equivalent_queue(found.declaration, declaration, self.profile)
             return found
         return self.install_queue(declaration, settings, owner, None)

@@ -26,15 +26,15 @@ def needed(module: str, extra: str) -> Any:
         package = module.partition(".")[0]
         how = f"pip install 'minibroker[{extra}]'"
         if getattr(sys, "frozen", False):
-            how = f"build this program where it is installed ({how})"
-        raise ImportError(f"this URL needs the package {package}: {how}") from error
+            how = f"rebuild this program in an environment that has it ({how})"
+        raise ImportError(f"this URL requires the package {package}: {how}") from error
 
 
 def lease_of(address: Address) -> float:
     """Return the `lease` option in seconds. Raises `ValueError` for an invalid value."""
     seconds = float(address.options.get("lease", 30))
     if not 0 < seconds < float("inf"):
-        raise ValueError(f"lease is a time above 0 s, not {seconds:g}")
+        raise ValueError(f"lease must be a finite time above 0 s, not {seconds:g}")
     return seconds
 
 

@@ -106,16 +106,20 @@ def get_transport(scheme: str) -> Transport:
         ImportError: The transport's module or an optional dependency is missing.
     """
     if is_end(scheme):
-        raise ValueError(f"{scheme}:// is an end of a bridge only, see docs/bridges.md")
+        raise ValueError(
+            f"{scheme}:// can only be the source or target of a bridge, see docs/bridges.md"
+        )
     module = _MODULES.get(scheme)
     if module is None and scheme in _installed():
         module = _installed()[scheme].value
     if module is None and "." in scheme:
-        raise ValueError(f"Invalid transport scheme: {scheme!r}, a URL does not name a module")
+        raise ValueError(
+            f"Invalid transport scheme: {scheme!r}, a URL scheme cannot be a module name"
+        )
     if module is None:
         names = ", ".join(f"{name}://" for name in known())
-        instead = " (for a directory write file:///directory)" if scheme == "filesystem" else ""
-        raise ValueError(f"no transport for URL scheme {scheme!r}{instead}; there is: {names}")
+        instead = " (for a data directory, use file:///directory)" if scheme == "filesystem" else ""
+        raise ValueError(f"no transport for URL scheme {scheme!r}{instead}; available: {names}")
     return _imported(scheme, module)
 
 
@@ -128,8 +132,8 @@ def _imported(scheme: str, module: str) -> Transport:
             raise  # a dependency of the module is missing
         there = ", ".join(f"{name}://" for name, each in _MODULES.items() if _is_there(each))
         raise ImportError(
-            f"{scheme}:// needs the module {module}, which is not there; there is: {there}. "
-            "A frozen program is to be built with all modules of minibroker_client",
+            f"{scheme}:// requires the module {module}, which is missing; available: {there}. "
+            "A frozen program must be built with all modules of minibroker_client",
             name=error.name,
         ) from error
     if type(transport).__module__.startswith("minibroker_client."):

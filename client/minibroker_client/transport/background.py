@@ -112,7 +112,7 @@ class Background:
             try:
                 busy |= each.attend(now)
             except Exception:  # keep polling the other connections
-                logger.exception("looking after %r", each)
+                logger.exception("background poll of %r failed", each)
         return busy
 
     def leave(self) -> None:

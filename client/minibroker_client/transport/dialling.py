@@ -48,7 +48,7 @@ def dial(address: Address, default_port: int, tls: bool) -> socket.socket:
         return context.wrap_socket(made, server_hostname=server_name(address))
     except OSError as error:
         made.close()
-        raise explained(error, f"no TLS connection to {where}") from error
+        raise explained(error, f"TLS handshake with {where} failed") from error
 
 
 def _connected(address: Address, default_port: int) -> socket.socket:
@@ -95,7 +95,9 @@ def tls_context(options: bool | Mapping[str, Any]) -> ssl.SSLContext:
     given = dict(options) if not isinstance(options, bool) else {}
     unknown = sorted(set(given) - TLS_OPTIONS)
     if unknown:
-        raise ValueError(f"unknown TLS option {unknown[0]!r} (there is: {sorted(TLS_OPTIONS)})")
+        raise ValueError(
+            f"unknown TLS option {unknown[0]!r} (valid options: {sorted(TLS_OPTIONS)})"
+        )
     if given.get("context") is not None:
         context: ssl.SSLContext = given["context"]
         return context
@@ -110,7 +112,9 @@ def tls_context(options: bool | Mapping[str, Any]) -> ssl.SSLContext:
             context.load_cert_chain(certificate, key, given.get("password"))
         except ssl.SSLError as error:
             key = f" and keyfile {key!r}" if key else ""
-            text = f"TLS option certfile {certificate!r}{key}: no certificate with its key"
+            text = (
+                f"TLS option certfile {certificate!r}{key}: cannot load the certificate and its key"
+            )
             raise ssl.SSLError(error.errno, f"{text}: {error.strerror or error}") from None
     return context
 
@@ -128,7 +132,7 @@ def _with_authorities(file: str | None) -> ssl.SSLContext:
     try:
         return ssl.create_default_context(cafile=file)
     except ssl.SSLError as error:
-        text = f"TLS option ca_certs {file!r}: no certificates in PEM"
+        text = f"TLS option ca_certs {file!r}: no PEM certificates found"
         raise ssl.SSLError(error.errno, f"{text}: {error.strerror or error}") from None
 
 

@@ -40,7 +40,9 @@ def _acquire(address: Address) -> tuple[Broker, Release]:
         ValueError: An option is invalid.
     """
     if not address.hostname:
-        raise ValueError("file:// needs a directory, as in file:///var/lib/app/queue or file:queue")
+        raise ValueError(
+            "file:// requires a directory, as in file:///var/lib/app/queue or file:queue"
+        )
     directory = os.path.realpath(path_of(address.hostname))
     warn_of_shorter(directory)
     options = address.options
@@ -62,10 +64,11 @@ def _acquire(address: Address) -> tuple[Broker, Release]:
 def _way_in(directory: str, error: LogLocked) -> str:
     """Return advice on how to reach a broker whose data directory is already open."""
     if error.process == os.getpid():
-        return "connect to that broker, by Connection(broker)"
+        return "connect to the open broker with Connection(broker)"
     return (
-        "one process at a time can open it. Let that one serve it, by broker.listen() or "
-        f"`minibroker serve --data {directory}`, and connect to it by amqp:// or minibroker://"
+        "only one process at a time can open it. Run that process as a server, with "
+        f"broker.listen() or `minibroker serve --data {directory}`, and connect to it with "
+        "amqp:// or minibroker://"
     )
 
 

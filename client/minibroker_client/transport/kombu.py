@@ -135,7 +135,7 @@ class KombuTransport:
     def register_with_event_loop(self, connection: Any, loop: Any) -> NoReturn:
         """Raise `NotImplementedError`. Use `minibroker_client.aio` with an event loop."""
         raise NotImplementedError(
-            "there is no event loop of Kombu's here: use minibroker_client.aio with asyncio, or "
+            "Kombu's event loop is not supported: use minibroker_client.aio with asyncio, or "
             "drain_events in a thread"
         )
 
@@ -156,7 +156,7 @@ class KombuTransport:
             pyrabbit: Any = import_module("pyrabbit")
         except ImportError as error:
             raise ImportError(
-                "connection.manager needs the package pyrabbit: pip install pyrabbit"
+                "connection.manager requires the package pyrabbit: pip install pyrabbit"
             ) from error
         option = self.client.transport_options.get
         host = hostname or option("manager_hostname") or self.client.hostname or "localhost"
@@ -182,7 +182,7 @@ def class_of(
         (KombuTransport,),
         {
             "__module__": __name__,
-            "__doc__": f"Connections by {scheme}://.",
+            "__doc__": f"The transport for {scheme}:// connections.",
             "driver_type": family_of(scheme),
             "default_port": default_port,
             "implements": Implements(

@@ -556,10 +556,10 @@ def new_broker(address: Address) -> Broker:
     url = f"memory://{address.hostname or ''}"
     if brokers.inherited.pop(address.hostname or "", None) is not None:
         warnings.warn(
-            f"{url} was in use in the process that this one was forked from, and here it is "
-            "another broker: nothing that is published to one of them comes to the other. Let one "
-            "process serve a broker, by broker.listen(), for all to connect to; or use another "
-            "name here",
+            f"{url} was in use in the parent of this forked process. Here it is a separate "
+            "broker, which shares no messages with the parent's. To share a broker, call "
+            "broker.listen() in one process and connect to it from all processes. Otherwise "
+            "use a different name here",
             RuntimeWarning,
             stacklevel=2,
         )

@@ -39,7 +39,7 @@ logger = logging.getLogger(__name__)
 def level_name(level: int, prefix: str | None = None) -> str:
     """Return the name of the exchange and queue that delay messages by `2 ** level` seconds."""
     if level < 0:
-        raise ValueError(f"level is {level}, not 0 or more")
+        raise ValueError(f"level must be at least 0, not {level}")
     return _named(f"celery_delayed_{level}", prefix)
 
 
@@ -55,7 +55,7 @@ def declare_native_delayed_delivery_exchanges_and_queues(
     `queue_type` is "quorum" or "classic".
     """
     if queue_type not in TYPES:
-        raise ValueError(f"queue_type is {queue_type!r}, not {' or '.join(TYPES)}")
+        raise ValueError(f"queue_type must be {' or '.join(TYPES)}, not {queue_type!r}")
     with closing(connection.channel()) as channel:
         end = Exchange(_named(CELERY_DELAYED_DELIVERY_EXCHANGE, prefix), "topic")(channel)
         end.declare()
@@ -95,7 +95,9 @@ def bind_queue_to_native_delayed_delivery_exchange(
         for each in bindings:
             if each.exchange is None or each.exchange.type == "direct":
                 logger.warning(
-                    "%s is reached by its whole routing key: nothing can be delayed there", each
+                    "skipping %s: a direct exchange matches the entire routing key, so it "
+                    "cannot route delayed messages",
+                    each,
                 )
                 continue
             key = each.routing_key
@@ -112,8 +114,8 @@ def calculate_routing_key(countdown: int, routing_key: str) -> str:
     `routing_key` is replaced.
     """
     if countdown < 1:
-        raise ValueError(f"countdown is {countdown}, not 1 or more seconds")
+        raise ValueError(f"countdown must be at least 1 second, not {countdown}")
     if not routing_key:
-        raise ValueError("a message that is to be delayed needs a routing key")
+        raise ValueError("a delayed message requires a routing key")
     digits = f"{countdown:0{MAX_NUMBER_OF_BITS_TO_USE}b}"
     return ".".join([*digits, _DELAY.sub("", routing_key, count=1)])

@@ -120,7 +120,7 @@ class _TLSCalls:
 
     def _call(self, function: Callable[[A], R], argument: A) -> R:
         if self._calling:
-            raise OSError("a signal interrupted TLS at work")
+            raise OSError("a signal interrupted a TLS operation")
         self._calling = True
         try:
             result = function(argument)

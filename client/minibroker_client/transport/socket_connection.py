@@ -303,7 +303,7 @@ class SocketConnection:
         Threads that are waiting on the connection get `ConnectionLost`.
         """
         self._failure = self._failure or exceptions.ConnectionLost(
-            f"the connection to {self._where} was given up"
+            f"the connection to {self._where} was aborted"
         )
         self._wire.interrupt()
 
@@ -405,9 +405,9 @@ class SocketConnection:
         with self.guard:
             if self._reading:
                 raise _Interrupted(
-                    "a signal handler cannot wait for an answer while the connection that it has "
-                    "interrupted is reading; what it sent is on its way. Set a flag there, and do "
-                    "this afterwards"
+                    "a signal handler cannot wait for a reply while it has interrupted a "
+                    "read on the same connection; its request is still sent. Set a flag in "
+                    "the handler, and make the call afterwards"
                 )
         if self.protocol.size:
             self.written(end)
@@ -443,7 +443,7 @@ class SocketConnection:
                 self._lost(error)
             except BaseException:  # raised by a signal handler
                 if came or placed:  # it is unknown how much of the data was parsed
-                    self._lost(InterruptedError("a signal interrupted it while it was read"))
+                    self._lost(InterruptedError("a signal interrupted a read"))
                 raise
             finally:
                 self._reading = False
@@ -524,7 +524,7 @@ class SocketConnection:
                 self._heard = now
                 return
         self._failure = exceptions.ConnectionLost(
-            f"the connection to {self._where} was lost: nothing came for "
+            f"the connection to {self._where} was lost: no data received for "
             f"{self.protocol.heartbeat * SILENT:g} seconds, heartbeats were missed"
         )
         self._wire.interrupt()
@@ -565,8 +565,8 @@ class SocketConnection:
         self._sending.forget()
         self.protocol.end(
             exceptions.ConnectionLost(
-                f"the connection to {self._where} is that of the parent process: "
-                "a forked child makes its own"
+                f"the connection to {self._where} belongs to the parent process: open a new "
+                "connection in the forked child"
             ),
             arrived=True,  # unconfirmed data is the parent's concern
         )

@@ -78,7 +78,7 @@ def test_mongodb_gets_them_by_its_own_names(files: dict[str, str]) -> None:
         "tlsCAFile": files["ca"], "tlsCertificateKeyFile": files["client"],
         "tlsAllowInvalidHostnames": True,
     }  # fmt: skip
-    with pytest.raises(ValueError, match="wants the key in the file of certfile"):
+    with pytest.raises(ValueError, match="put the private key in certfile"):
         MongoDriver(address("mongodb://h/", {**own, "keyfile": files["server"]}))
 
 
@@ -86,5 +86,5 @@ def test_service_bus_gets_the_authority_and_knows_no_clients(files: dict[str, st
     url = "azureservicebus://name:key@h/"
     assert for_azure(address(url, {"ca_certs": files["ca"]})) == {"connection_verify": files["ca"]}
     assert for_azure(address(url, True)) == {}
-    with pytest.raises(ValueError, match="knows no certificates of clients"):
+    with pytest.raises(ValueError, match="does not support client certificates"):
         for_azure(address(url, {"certfile": files["client"]}))

@@ -24,7 +24,7 @@ def test_what_is_not_installed_says_how_to_install_it() -> None:
     with pytest.raises(ImportError) as caught:
         needed("minibroker_not_there.errors", "extra")
     assert str(caught.value) == (
-        "this URL needs the package minibroker_not_there: pip install 'minibroker[extra]'"
+        "this URL requires the package minibroker_not_there: pip install 'minibroker[extra]'"
     )
 
 
@@ -53,9 +53,9 @@ def test_a_system_that_is_lost_while_it_is_read_is_a_connection_error_and_closed
 
 def test_an_invalid_option_is_the_callers_error() -> None:
     def make(_: Address) -> Driver:
-        raise ValueError("lease is 1 to 43200 seconds")
+        raise ValueError("lease must be 1 to 43200 seconds")
 
-    with pytest.raises(ValueError, match="lease is 1 to"):
+    with pytest.raises(ValueError, match="lease must be 1 to"):
         RemoteTransport(make, FEATURES).connect(Address("fake"))
 
 
@@ -65,13 +65,15 @@ def test_a_lease_that_is_no_time_is_refused_before_connecting(scheme: str, secon
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
         address = Address(scheme, *unused.getsockname(), options={"lease": seconds})
-        with pytest.raises(ValueError, match=f"lease is a time above 0 s, not {seconds:g}"):
+        with pytest.raises(
+            ValueError, match=f"lease must be a finite time above 0 s, not {seconds:g}"
+        ):
             get_transport(scheme).connect(replace(address, connect_timeout=0.1))
 
 
 def test_facts_that_cannot_be_read_close_the_driver() -> None:
     driver = FakeDriver(FakeSystem(facts={'["x","of a later version"]': ""}))
-    with pytest.raises(ValueError, match="is no fact of this version"):
+    with pytest.raises(ValueError, match="is not a topology key that this version supports"):
         RemoteTransport(lambda _: driver, FEATURES).connect(Address("fake"))
     assert driver.calls[-1] == ("close",)
 

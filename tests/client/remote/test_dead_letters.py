@@ -156,7 +156,7 @@ def test_a_dead_letter_that_is_refused_is_logged_and_harms_no_consumer(
     with caplog.at_level(logging.WARNING):
         assert side.drain_all() == [b"good"]
     assert [each.getMessage() for each in caplog.records] == [
-        "queue 'graves' did not take a dead letter: b'bad' is refused"
+        "queue 'graves' rejected a dead letter: b'bad' is refused"
     ]
 
 

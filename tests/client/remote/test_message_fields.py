@@ -100,7 +100,7 @@ def test_what_another_program_wrote_and_is_not_readable_is_left_out_with_a_warni
         found = message_of({name: value, "type": "kept"}, b"body", "q")
     assert found.properties == Properties(type="kept")
     [record] = caplog.records
-    assert f"queue 'q': a message has an unreadable {name} {value!r}" in record.getMessage()
+    assert f"queue 'q': ignoring a message's unreadable {name} {value!r}" in record.getMessage()
 
 
 def test_a_foreign_message_has_the_queue_as_its_routing_key() -> None:

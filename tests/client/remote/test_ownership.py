@@ -164,7 +164,7 @@ def test_a_forked_child_has_nothing_of_its_parent(opened: Opened, filled: Side) 
             try:
                 call()
             except exceptions.RecoverableConnectionError as error:
-                refused += "is that of the parent process" in str(error)
+                refused += "belongs to the parent process" in str(error)
         filled.connection.close()
         return refused
 
@@ -187,7 +187,7 @@ def test_a_fork_waits_for_nobody(opened: Opened, filled: Side) -> None:
     try:
         for _ in range(3):
             told = in_a_child(lambda: filled.publish("q", b"child"))
-            assert "is that of the parent process" in told
+            assert "belongs to the parent process" in told
     finally:
         done.set()
         thread.join(SECONDS)

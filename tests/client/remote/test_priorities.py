@@ -126,7 +126,7 @@ def test_a_queue_and_a_level_of_another_cannot_have_one_name(
     one, other = (opened(replace(FEATURES, priority=False)) for _ in range(2))
     one.channel.call(there)
     one.channel.call(QueueDeclare("jobs.p3"))
-    with pytest.raises(exceptions.NotSupported, match="'jobs.p2' is .* level of 'jobs'"):
+    with pytest.raises(exceptions.NotSupported, match="'jobs.p2' would be .* level of 'jobs'"):
         other.channel.call(wanted)
     assert other.driver.taken("declare") == []
 

@@ -191,7 +191,7 @@ def test_what_was_published_and_cannot_be_sent_is_logged_where_nobody_is_told(
             with pytest.raises(ConnectionForced):
                 confirming.remote.flush_or_log()
     [record] = caplog.records
-    assert record.getMessage() == "2 messages that were published and not confirmed may be lost"
+    assert record.getMessage() == "2 published messages were not confirmed and may be lost"
     assert "put failed" in caplog.text
 
 

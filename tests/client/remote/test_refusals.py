@@ -32,13 +32,13 @@ NONE = Features(priority=False, delivery_count=False)
 def test_what_needs_one_place_that_sees_all_is_refused_by_every_system(argument: str) -> None:
     text = check_queue(QueueDeclare("jobs", arguments={argument: 1}), ALL)
     assert text is not None
-    assert text.startswith(f"queue 'jobs': {argument} is not supported here")
+    assert text.startswith(f"queue 'jobs': {argument} is not supported on this backend")
 
 
 def test_a_stream_is_refused_and_a_quorum_queue_is_not() -> None:
     text = check_queue(QueueDeclare("q", arguments={"x-queue-type": "stream"}), ALL)
     assert text is not None
-    assert "streams are not supported here" in text
+    assert "streams are not supported on this backend" in text
     assert check_queue(QueueDeclare("q", arguments={"x-queue-type": "quorum"}), ALL) is None
 
 
@@ -46,7 +46,7 @@ def test_what_some_systems_can_do_is_refused_by_the_others_alone() -> None:
     assert check_queue(QueueDeclare("q", arguments={"x-delivery-limit": 5}), ALL) is None
     text = check_queue(QueueDeclare("q", arguments={"x-delivery-limit": 5}), NONE)
     assert text is not None
-    assert "x-delivery-limit is not supported here" in text
+    assert "x-delivery-limit is not supported on this backend" in text
 
 
 def test_more_levels_than_a_system_can_have_are_refused() -> None:
@@ -54,13 +54,13 @@ def test_more_levels_than_a_system_can_have_are_refused() -> None:
     few = Features(highest_priority=9)
     assert check_queue(QueueDeclare("q", arguments={"x-max-priority": 9}), few) is None
     text = check_queue(QueueDeclare("q", arguments={"x-max-priority": 10}), few)
-    assert text == "queue 'q': x-max-priority 10 is not supported here, only up to 9"
+    assert text == "queue 'q': x-max-priority 10 is not supported on this backend: the maximum is 9"
 
 
 def test_a_queue_goes_with_its_consumers_only_where_one_connection_has_them_all() -> None:
     text = check_queue(QueueDeclare("q", auto_delete=True), ALL)
     assert text is not None
-    assert "auto_delete is not supported here unless the queue is exclusive" in text
+    assert "auto_delete is not supported on this backend unless the queue is exclusive" in text
     assert check_queue(QueueDeclare("q", exclusive=True, auto_delete=True), ALL) is None
     assert check_queue(QueueDeclare("q", exclusive=True), ALL) is None
 
@@ -73,10 +73,11 @@ def test_what_every_system_does_is_not_refused() -> None:
 def test_consumers_of_direct_replies_and_exclusive_ones_are_refused() -> None:
     method = "basic.consume"
     text = check_consumer("amq.rabbitmq.reply-to", False)
-    assert text == f"{method}: direct reply-to is not supported here, declare an exclusive queue"
+    advice = "declare an exclusive reply queue"
+    assert text == f"{method}: direct reply-to is not supported on this backend: {advice}"
     text = check_consumer("q", True)
     assert text is not None
-    assert text.startswith(f"{method}: an exclusive consumer is not supported here")
+    assert text.startswith(f"{method}: an exclusive consumer is not supported on this backend")
     assert check_consumer("q", False) is None
 
 

@@ -101,8 +101,9 @@ def test_a_file_of_tls_that_is_not_there_is_named_with_its_option(url: str, opti
 def test_a_file_that_is_no_certificate_is_named_with_its_option(tmp_path: Path) -> None:
     file = tmp_path / "notes.txt"
     file.write_text("no certificate")
-    for option in ("ca_certs", "certfile"):
-        with pytest.raises(ssl.SSLError, match=f"{option} '.*notes.txt': no certificate"):
+    problems = {"ca_certs": "no PEM certificates", "certfile": "cannot load the certificate"}
+    for option, problem in problems.items():
+        with pytest.raises(ssl.SSLError, match=f"{option} '.*notes.txt': {problem}"):
             tls_context({option: file})
 
 

@@ -307,7 +307,7 @@ def test_a_transaction_publishes_and_settles_at_its_commit(
 ) -> None:
     side.channel.call(QueueDeclare("q"))
     if not transport.capabilities.transactions:
-        with pytest.raises(exceptions.NotSupported, match="use confirms"):
+        with pytest.raises(exceptions.NotSupported, match="use publisher confirms"):
             side.channel.call(TxSelect())
         return
     side.channel.call(TxSelect())

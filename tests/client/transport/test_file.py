@@ -92,9 +92,12 @@ def test_options_say_how_the_log_is_written(tmp_path: Path) -> None:
 
 
 def test_a_url_without_a_directory_or_with_a_host_is_refused() -> None:
-    with Connection("file://") as connection, pytest.raises(ValueError, match="needs a directory"):
+    with (
+        Connection("file://") as connection,
+        pytest.raises(ValueError, match="requires a directory"),
+    ):
         connection.connect()
-    with pytest.raises(ValueError, match="three slashes"):
+    with pytest.raises(ValueError, match="names a host: use file:///var/lib"):
         Connection("file://var/lib")
 
 

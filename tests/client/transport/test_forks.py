@@ -108,7 +108,7 @@ def test_a_name_that_the_parent_uses_is_another_broker_in_a_child_which_is_told_
         connection.connect()
         told = in_a_child(use)
     assert told.count("memory://") == 1
-    assert "another broker" in told
+    assert "separate broker" in told
 
 
 def test_an_asyncio_connection_says_so_too(url: str) -> None:

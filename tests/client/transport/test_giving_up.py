@@ -95,7 +95,7 @@ def test_who_waits_for_a_connection_that_is_given_up_is_told_at_once(
     assert thread.is_alive()
     link.abort()
     thread.join(SECONDS)
-    assert [str(error) for error in errors] == [f"the connection to {link._where} was given up"]
+    assert [str(error) for error in errors] == [f"the connection to {link._where} was aborted"]
     assert link.closed
 
 
@@ -108,9 +108,9 @@ def test_what_was_not_confirmed_when_it_was_given_up_is_told(
     proxy.stopped = True
     raw.publish("", "q", b"1", raw.properties({}))
     link.abort()
-    with pytest.raises(ConnectionLost, match="was given up"):
+    with pytest.raises(ConnectionLost, match="was aborted"):
         link.drain(SECONDS)
-    assert "may not have arrived (messages: 1)" in caplog.text
+    assert "may have been lost (messages: 1)" in caplog.text
 
 
 def test_closing_ends_in_time_though_the_broker_reads_nothing(

@@ -72,7 +72,7 @@ def test_one_that_fails_does_not_keep_the_others_from_being_looked_at(
     background.add(whole)
     assert looked(broken, 2)
     assert looked(whole, 1)
-    assert "looking after" in caplog.text
+    assert "background poll of" in caplog.text
     background.remove(broken)
     background.remove(whole)
 

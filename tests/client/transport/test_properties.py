@@ -107,14 +107,14 @@ def test_what_has_an_obvious_form_arrives_so_on_every_url(urls: list[str]) -> No
 @pytest.mark.parametrize(
     ("values", "said"),
     [
-        ({"priority": 256}, "property 'priority': 256 is not from 0 to 255"),
+        ({"priority": 256}, "property 'priority': 256 is not between 0 and 255"),
         ({"priority": 5.0}, "property 'priority': 5.0 is not an integer"),
         ({"correlation_id": "x" * 256}, "property 'correlation_id': .* is longer than 255 bytes"),
         ({"correlation_id": "ä" * 128}, "property 'correlation_id': .* is longer than 255 bytes"),
         ({"message_id": 42}, "property 'message_id': 42 is not a string"),
         ({"type": "\ud800"}, "property 'type': .* is not Unicode text"),
         ({"timestamp": datetime(2024, 1, 1)}, "property 'timestamp': .* has no time zone"),  # noqa: DTZ001 -- it is what is wrong
-        ({"headers": {"on": date(2024, 1, 1)}}, "field 'on': .* of type date is no AMQP field"),
+        ({"headers": {"on": date(2024, 1, 1)}}, "field 'on': .* of type date is not an AMQP field"),
         ({"headers": {"a": {"b": [{1}]}}}, "field 'a.b\\[0\\]': \\{1\\} of type set"),
         ({"headers": {"n": 1 << 63}}, "field 'n': 9223372036854775808 does not fit 64 bits"),
         ({"headers": {1: 2}}, "field name 1 in a table is not a string"),
@@ -155,7 +155,7 @@ def test_arguments_are_converted_as_headers_are(urls: list[str]) -> None:
     odd = Queue("odd", consumer_arguments={"x-on": date(2024, 1, 1)})
     with (
         Connection("memory://") as connection,
-        pytest.warns(UsageWarning, match="field 'x-on': .* is no AMQP field value"),
+        pytest.warns(UsageWarning, match="field 'x-on': .* is not an AMQP field value"),
         connection.Consumer(odd, callbacks=[print]),
     ):
         pass

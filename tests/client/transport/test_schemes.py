@@ -18,7 +18,7 @@ def test_a_scheme_names_a_transport() -> None:
 
 
 def test_an_unknown_scheme_is_refused_with_the_known_ones() -> None:
-    with pytest.raises(ValueError, match=r"'gopher'; there is: amqp://, .*memory://"):
+    with pytest.raises(ValueError, match=r"'gopher'; available: amqp://, .*memory://"):
         transport.get_transport("gopher")
 
 
@@ -30,7 +30,7 @@ def test_a_package_adds_a_scheme_by_an_entry_point(monkeypatch: pytest.MonkeyPat
 
 
 def test_a_dotted_name_is_no_scheme() -> None:
-    with pytest.raises(ValueError, match="does not name a module"):
+    with pytest.raises(ValueError, match="cannot be a module name"):
         transport.get_transport("minibroker_client.transport.memory")
 
 

@@ -103,7 +103,9 @@ def for_pymongo(address: Address) -> dict[str, Any]:
     """Convert the address's TLS options to `MongoClient` arguments."""
     given = tls_options(address)
     if given.get("keyfile") not in {None, given.get("certfile")}:
-        raise ValueError("ssl: MongoDB's library wants the key in the file of certfile, too")
+        raise ValueError(
+            "ssl: pymongo does not support a separate keyfile: put the private key in certfile"
+        )
     named = {
         "tlsCAFile": given.get("ca_certs"),
         "tlsCertificateKeyFile": given.get("certfile"),

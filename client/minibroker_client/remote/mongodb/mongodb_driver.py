@@ -122,7 +122,11 @@ class MongoDriver:
         except DriverError as error:  # not permitted, or the index is still being built
             if not isinstance(error.__cause__, errors.OperationFailure | errors.NetworkTimeout):
                 raise
-            logger.warning("collection %r may lack an index: %s", self.messages.name, error)
+            logger.warning(
+                "could not create the indexes of collection %r, leasing may be slow: %s",
+                self.messages.name,
+                error,
+            )
 
     def delete(self, queue: str) -> None:
         """Delete the queue's messages. If it is redeclared meanwhile, keep the newer ones."""
@@ -209,7 +213,7 @@ class MongoDriver:
             size = len(each.get("payload") or each["body"]) + len(each.get("headers", ""))
             # A character takes up to four bytes.
             if size > 3 * MIB and len(needed("bson", "mongodb").encode(each)) > LARGEST:
-                reason = "the message with its headers is larger than a document of MongoDB, 16 MiB"
+                reason = "the message with its headers exceeds MongoDB's document limit of 16 MiB"
                 answer.refused.append(Refused(place, reason))
             else:
                 documents.append(each)

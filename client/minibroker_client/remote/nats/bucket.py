@@ -70,7 +70,7 @@ class Bucket:
             except self._errors.BadRequestError as error:
                 if error.err_code != NEEDS_LIMIT:
                     raise
-                text = "NATS: each stream of this account needs a limit: say one by "
+                text = "NATS: this account requires a size limit for each stream: set "
                 raise DriverError(text + "transport_options={'max_bytes': ...}") from error
         self._seen = (await self._state())["last_seq"]
         watcher = await within(self._store.watchall())
@@ -131,7 +131,9 @@ class Bucket:
                     await self._came.wait()
                     self._wire.check()
         except TimeoutError:
-            raise self._wire.lose(f"the bucket {self._bucket} tells no news") from None
+            raise self._wire.lose(
+                f"timed out waiting for updates of the bucket {self._bucket}"
+            ) from None
         return self.changes
 
     async def change(self, wait: float) -> None:
@@ -168,7 +170,10 @@ class Bucket:
             self._apply(mark, revision, data)
             there: str = json.loads(data)[1]
             return there
-        raise DriverError(f"NATS: {key} is added and removed all the time")
+        raise DriverError(
+            f"NATS: cannot store the topology entry {key}: other clients keep adding and removing "
+            "it"
+        )
 
     def remove(self, keys: Sequence[str]) -> None:
         """Remove the entries with the given keys, if they exist."""

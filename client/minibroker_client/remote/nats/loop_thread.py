@@ -50,7 +50,7 @@ class LoopThread:
                 self._loop.call_soon_threadsafe(_cancel, tasks)
             raise
         if task.cancelled():
-            raise LoopEndedError("the connection was closed meanwhile")
+            raise LoopEndedError("the connection was closed during the call")
         return task.result()
 
     def close(self) -> None:

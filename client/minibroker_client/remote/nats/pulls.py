@@ -228,7 +228,9 @@ class Puller:
                 self._hand_out(wanted, taken)
         except TimeoutError:
             if not taken:
-                raise self._wire.lose(f"a pull of {wait} s does not end") from None
+                raise self._wire.lose(
+                    f"the server did not end a pull request of {wait} s in time"
+                ) from None
         finally:
             self._events.discard(event)
             inbox.taken = None

@@ -192,11 +192,14 @@ class Streams:
             size = size_of(question[2] or {}, question[1])
             kept = self.of(outgoing.queue).kept
             if 0 < kept <= outgoing.delay:
-                text = f"NATS deletes what is in queue {outgoing.queue!r} after {kept / 1000:g} s"
-                refused.append(Refused(index, f"{text}, so it cannot be delayed for longer"))
+                text = f"NATS deletes messages in queue {outgoing.queue!r} after {kept / 1000:g} s"
+                refused.append(Refused(index, f"{text}, so the delay must be shorter"))
             elif size > self._wire.client.max_payload:
                 most = self._wire.client.max_payload
-                text = f"the message has {size} bytes with its properties, NATS takes {most}"
+                text = (
+                    f"the message is {size} bytes with its properties, but the NATS server's "
+                    f"max_payload is {most}"
+                )
                 refused.append(Refused(index, text))
             else:
                 questions.append(question)
@@ -205,7 +208,7 @@ class Streams:
         for index, answer in zip(places, answers, strict=True):
             if status_of(answer) == NO_RESPONDERS:
                 stream = self.of(batch[index].queue)
-                text = "has no leader" if stream.known else "is not there"
+                text = "has no leader" if stream.known else "does not exist"
                 text = f"queue {batch[index].queue!r} {text} in NATS"
                 refused.append(Refused(index, text, stream.known))
             elif b'"error"' in answer.data:

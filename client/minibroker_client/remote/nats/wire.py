@@ -89,7 +89,7 @@ class Wire:
                     name="minibroker",
                 )
         except TimeoutError:
-            text = f"NATS: {shown(address)} does not answer within {seconds} s"
+            text = f"NATS: {shown(address)} did not respond within {seconds} s"
             raise DriverError(text) from None
         except self._errors as error:
             raise DriverError(f"NATS: {shown(address)}{_said(self._complaint or error)}") from error
@@ -110,7 +110,7 @@ class Wire:
         if not reading.cancelled():
             reading.exception()  # otherwise asyncio logs it as never retrieved
         error = self.client.last_error or self._complaint
-        self.lose(f"the connection is lost{_said(error)}")
+        self.lose(f"the connection was lost{_said(error)}")
 
     def lose(self, text: str) -> DriverError:
         """Mark the connection as lost, wake all waiters, and return the error to raise."""
@@ -147,7 +147,7 @@ class Wire:
                     await self.client.publish(subject, body, token, headers)
                 await flight.done
         except TimeoutError:
-            raise self.lose(f"no answer within {PATIENCE} s{_said(self._complaint)}") from None
+            raise self.lose(f"no reply within {PATIENCE} s{_said(self._complaint)}") from None
         finally:
             for token in tokens:
                 self._flights.pop(token, None)
@@ -202,7 +202,7 @@ class Wire:
         try:
             return await asyncio.wait_for(task, PATIENCE)
         except TimeoutError:
-            raise self.lose(f"no answer within {PATIENCE} s{_said(self._complaint)}") from None
+            raise self.lose(f"no reply within {PATIENCE} s{_said(self._complaint)}") from None
         except asyncio.CancelledError:
             self.check()
             raise
@@ -226,7 +226,7 @@ def status_of(message: Any) -> str:
 def read(answer: Any, what: str) -> dict[str, Any]:
     """Parse a JetStream reply. Raises `APIError` for an error reply."""
     if status_of(answer) == NO_RESPONDERS:
-        raise APIError(f"NATS: {what}: nobody answers there, is JetStream on?", 503, 0)
+        raise APIError(f"NATS: {what}: no responders. Check that JetStream is enabled", 503, 0)
     found: dict[str, Any] = json.loads(answer.data)
     error = found.get("error")
     if error is not None:

@@ -101,7 +101,7 @@ def _by_sentinel(redis: Any, address: Address, settings: dict[str, Any]) -> Any:
             raise DriverError(f"Redis Sentinel: {error}") from error
         if len(names) != 1:
             raise ValueError(
-                f"this Sentinel watches {', '.join(names) or 'no server'}: say which one by "
+                f"this Sentinel monitors {', '.join(names) or 'no master'}: select a master with "
                 "transport_options={'master_name': ...}"
             )
         (name,) = names
@@ -115,7 +115,8 @@ def database(virtual_host: str) -> int:
         return 0
     if not name.isdecimal():
         raise ValueError(
-            f"redis:// takes the number of a database, as in redis://localhost/0, not {name!r}"
+            "the path of a redis:// URL must be a database number, as in "
+            f"redis://localhost/0, not {name!r}"
         )
     return int(name)
 

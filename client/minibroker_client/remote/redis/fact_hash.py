@@ -25,7 +25,7 @@ time in microseconds.
 _COUNT = """
 local function count(keys)
     local number = redis.call('INCR', KEYS[2])
-    if number == 1 then -- from the time on: an emptied server must not reach an old number again
+    if number == 1 then -- start at the current time, so an emptied server never reuses a number
         local clock = redis.call('TIME')
         number = redis.call('INCRBY', KEYS[2], clock[1] .. string.format('%06d', clock[2]))
     end

@@ -39,7 +39,7 @@ class KombuNames(NamedTuple):
             return None
         steps = tuple(sorted(int(step) for step in options.get("priority_steps", PRIORITY_STEPS)))
         if not steps or steps[0] != 0:
-            raise ValueError(f"priority_steps begin with 0, not {steps}")
+            raise ValueError(f"priority_steps must start with 0, got {steps}")
         prefix = str(options.get("global_keyprefix", ""))
         return cls(prefix, str(options.get("sep", SEPARATOR)), steps)
 
@@ -80,7 +80,7 @@ local function list_of(id) return KEYS[tonumber(string.match(id, '^%d+'))] end
 local function number_of(id) return tonumber(string.match(id, '^%d+:(%d+)')) end
 local function count_of(text) return bodies .. ':count:' .. redis.sha1hex(text) end
 local function order_of(text) return bodies .. ':order:' .. redis.sha1hex(text) end
--- To the end that is taken from, behind what was leased earlier and given back before.
+-- Requeue at the consuming end, behind requeued messages that were first leased earlier.
 local function return_to(list, text, number)
     local earlier = {}
     while #earlier < 1000 do
@@ -93,13 +93,13 @@ local function return_to(list, text, number)
     redis.call('RPUSH', list, text)
     for place = #earlier, 1, -1 do redis.call('RPUSH', list, earlier[place]) end
 end
--- End a lease: the message is ready after a delay, or with `give_back`.
+-- End a lease. The message becomes ready after the delay, or when `requeue` runs.
 local back = {}
 local function release(id, delay)
     if redis.call('ZREM', leases, id) == 0 then return end
     if delay == '0' then back[#back + 1] = id else redis.call('ZADD', delayed, now + delay, id) end
 end
-local function give_back()
+local function requeue()
     table.sort(back, function(one, other) return number_of(one) > number_of(other) end)
     for _, id in ipairs(back) do
         local text = redis.call('HGET', bodies, id)
@@ -109,7 +109,7 @@ local function give_back()
         end
     end
 end
--- How many are ready.
+-- Return the number of ready messages.
 local function size()
     local count = redis.call('ZCOUNT', leases, '-inf', now)
     count = count + redis.call('ZCOUNT', delayed, '-inf', now)
@@ -120,14 +120,14 @@ end
 
 LIST_STEPS = {
     "hold": """
-        -- A message for later. ARGV: delay, the place of its list, text.
+        -- Store a delayed message. ARGV: delay, list index, text.
         local id = ARGV[2] .. ':' .. redis.call('INCR', seq) .. ':'
         redis.call('HSET', bodies, id, ARGV[3])
         redis.call('ZADD', delayed, now + ARGV[1], id)
     """,
     "take": """
-        -- ARGV: consumer, how many, lease, whether to look for leases that have ended, and whether
-        -- to count what is left.
+        -- ARGV: consumer, limit, lease duration, whether to reclaim expired leases, and whether
+        -- to count the remaining messages.
         for _, id in ipairs(redis.call('ZRANGEBYSCORE', delayed, '-inf', now)) do
             redis.call('ZREM', delayed, id)
             if string.sub(id, -1) == ':' then
@@ -140,7 +140,7 @@ LIST_STEPS = {
                 release(id, '0')
             end
         end
-        give_back()
+        requeue()
         local most, out, size_of_out = tonumber(ARGV[2]), {}, 0
         for place = 1, lists do
             while #out < most and size_of_out < room do
@@ -173,13 +173,13 @@ LIST_STEPS = {
     """,
     "nack": """
         settle(function(id) release(id, ARGV[2]) end)
-        give_back()
+        requeue()
     """,
     "abandon": """
         for _, id in ipairs(redis.call('ZRANGE', leases, 0, -1)) do
             if string.match(id, '%x+$') == ARGV[1] then release(id, '0') end
         end
-        give_back()
+        requeue()
     """,
     "renew": """
         return settle(function(id)

@@ -31,7 +31,7 @@ def layout_of(queue: QueueInfo, prefix: str) -> Layout:
     asked = queue.arguments.get("x-redis-layout")
     if asked not in {None, "stream", "sorted"}:
         raise ValueError(
-            f"queue {queue.name!r}: x-redis-layout is 'stream' or 'sorted', not {asked!r}"
+            f"queue {queue.name!r}: x-redis-layout must be 'stream' or 'sorted', not {asked!r}"
         )
     highest = queue.arguments.get("x-max-priority")
     if highest is not None or asked == "sorted":

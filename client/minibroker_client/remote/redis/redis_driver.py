@@ -35,7 +35,7 @@ LIST_FEATURES = replace(FEATURES, strict_order=False, max_message_size=384 * MIB
 PREFIX = "minibroker"
 FORGOTTEN = 600_000
 """Milliseconds after which an idle group consumer without pending entries is deleted."""
-FULL = "Redis is full (maxmemory): it takes nothing until something is removed"
+FULL = "Redis is full (maxmemory): it rejects new messages until memory is freed"
 LOOK = 100
 """Milliseconds between polls of Kombu's lists. Only one list at a time can be waited on."""
 
@@ -82,7 +82,7 @@ class RedisDriver:
         elif in_one_slot(self.names.prefix) != self.names.prefix:
             tagged = in_one_slot(self.names.prefix.rstrip(":"))
             raise ValueError(
-                "in a Redis Cluster all of Kombu's keys have to be in one slot: choose a "
+                "in a Redis Cluster, all of Kombu's keys must be in one slot: choose a "
                 f"global_keyprefix with a hash tag, such as '{tagged}:'"
             )
         owner = self._call(owner_of, self.redis, client, f"{self.prefix}:version", address)
@@ -193,7 +193,7 @@ class RedisDriver:
     def _note_change(self, batch: Sequence[Outgoing], version: bytes | None) -> None:
         if self._hash.known and not self._hash.is_counted(version):
             # The pool reconnects silently. Raise, so that the client reconnects and redeclares.
-            raise DriverError("Redis has lost all that was declared: it was emptied or restarted")
+            raise DriverError("Redis has lost all declarations: it was flushed or restarted")
         self._hash.known = version or b""
         self._unsure = {each.queue: version for each in batch}
 

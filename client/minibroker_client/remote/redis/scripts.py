@@ -24,7 +24,7 @@ local now = clock[1] * 1000 + math.floor(clock[2] / 1000)
 
 # Functions shared by the scripts of all layouts.
 _COMMON = """
--- An answer has no more bytes than that, and a few messages: the server takes seconds for 100 MiB.
+-- A reply exceeds this size by at most a few messages: 100 MiB would take the server seconds.
 local room = 8388608
 local function until_due(key)
     local first = redis.call('ZRANGE', key, 0, 0, 'WITHSCORES')
@@ -41,12 +41,12 @@ local function last_of(key)
         if info[place] == 'last-generated-id' then return {key, info[place + 1]} end
     end
 end
--- The ARGV of ack, nack and renew: `tokens_of` the leases, then a delay or the time of a lease.
+-- ARGV of ack, nack and renew: the packed lease tokens, then a delay or the lease duration.
 local function tokens()
     local columns = cmsgpack.unpack(ARGV[1])
     return columns[1], columns[2] or {}, columns[3] or {}
 end
--- Calls `act` with each token; the places of those for which it says that the lease was lost.
+-- Call `act` with each token, and return the indexes of the leases that it reports as lost.
 local function settle(act)
     local lost, ids, owners, counts = {}, tokens()
     for place = 1, #ids do
@@ -83,63 +83,63 @@ def scripts_of(functions: str, steps: dict[str, str]) -> dict[str, str]:
 # a requeued entry, or the ID of a new message in the held hash.
 STREAM_FUNCTIONS = """
 local group = 'minibroker'
--- By the order of the stream. There are milliseconds and a number in an id, and 53 bits in a score.
-local function give_back(id)
+-- Requeue in stream order. The ID's milliseconds and sequence number must fit a 53-bit score.
+local function requeue(id)
     local clock, number = string.match(id, '(%d+)-(%d+)')
     local score = clock * 2048 + math.min(tonumber(number), 2047)
     redis.call('ZADD', KEYS[2], string.format('%.0f', score), id)
 end
--- End a lease: the message is ready now, or after a delay.
+-- End a lease, making the message ready now or after a delay.
 local function release(id, delay)
     if not redis.call('XCLAIM', KEYS[1], group, '-', 0, id, 'JUSTID')[1] then return end
-    if delay == '0' then give_back(id) else redis.call('ZADD', KEYS[3], now + delay, 'r:' .. id) end
+    if delay == '0' then requeue(id) else redis.call('ZADD', KEYS[3], now + delay, 'r:' .. id) end
 end
--- The id, its owner, for how long, and how often it was handed out, which claiming counts.
+-- Return the ID, owner, idle time and delivery count (which XCLAIM increments).
 local function pending(id)
     return redis.call('XPENDING', KEYS[1], group, id, id, 1)[1] or {}
 end
--- A token is an id, the owner and that count.
+-- A token consists of the ID, the owner and the delivery count.
 local function stands(row, owner, count) return row[2] == owner and row[4] == count end
 local function delete(ids)
     if #ids == 0 then return end
     redis.call('XACK', KEYS[1], group, unpack(ids))
     redis.call('XDEL', KEYS[1], unpack(ids))
 end
--- How many are ready.
+-- Return the number of ready messages.
 local function size()
     local pending = redis.call('XPENDING', KEYS[1], group)[1]
-    -- What somebody has deleted while it was leased is still pending.
+    -- An entry that was deleted while it was leased still counts as pending.
     return math.max(redis.call('XLEN', KEYS[1]) - pending, 0) + redis.call('ZCARD', KEYS[2])
 end
 """
 
 STREAM_STEPS = {
     "declare": """
-        -- The group, unless it is there.
+        -- Create the consumer group unless it exists.
         local made = redis.pcall('XGROUP', 'CREATE', KEYS[1], group, '0', 'MKSTREAM')
         local failed = type(made) == 'table' and made.err
         if failed and not string.find(failed, 'BUSYGROUP') then return made end
     """,
     "hold": """
-        -- A message for later. ARGV: delay, packed fields.
+        -- Store a delayed message. ARGV: delay, packed fields.
         local id = redis.call('INCR', KEYS[1] .. ':held-ids')
         redis.call('HSET', KEYS[4], id, ARGV[2])
         redis.call('ZADD', KEYS[3], now + ARGV[1], id)
         wake(KEYS[5])
     """,
     "take": """
-        -- ARGV: consumer, how many, lease, whether to look for leases that have ended, and whether
-        -- to count what is left.
+        -- ARGV: consumer, limit, lease duration, whether to reclaim expired leases, and whether
+        -- to count the remaining messages.
         local most, out, taken, size_of_out, before = tonumber(ARGV[2]), {}, 0, 0, {}
-        local function differ_in_body_only(fields, others)
-            if #fields ~= #others or fields[1] ~= 'body' or others[1] ~= 'body' then return end
+        local function differ_in_body_only(fields, previous)
+            if #fields ~= #previous or fields[1] ~= 'body' or previous[1] ~= 'body' then return end
             for place = 3, #fields do
-                if fields[place] ~= others[place] then return end
+                if fields[place] ~= previous[place] then return end
             end
             return true
         end
-        -- The answer has three values for an entry: its id, its fields, and how often it was handed
-        -- out. Where the other fields are those of the entry before, the body stands for them.
+        -- The reply has three values per entry: its ID, its fields, and its earlier deliveries.
+        -- If the other fields equal the previous entry's, only the body is sent.
         local function add(got, count)
             local fields = got[2]
             if differ_in_body_only(fields, before) then
@@ -158,7 +158,7 @@ STREAM_STEPS = {
         for _, id in ipairs(redis.call('ZRANGEBYSCORE', KEYS[3], '-inf', now, 'LIMIT', 0, 100)) do
             redis.call('ZREM', KEYS[3], id)
             if string.sub(id, 1, 2) == 'r:' then
-                give_back(string.sub(id, 3))
+                requeue(string.sub(id, 3))
             else
                 local packed = redis.call('HGET', KEYS[4], id)
                 redis.call('HDEL', KEYS[4], id)
@@ -170,7 +170,7 @@ STREAM_STEPS = {
         local function claim(id, count)
             local got = redis.call('XCLAIM', KEYS[1], group, ARGV[1], 0, id)[1]
             if got then add(got, count)
-            else redis.call('XACK', KEYS[1], group, id) end -- somebody has deleted it
+            else redis.call('XACK', KEYS[1], group, id) end -- the entry was deleted
         end
         while taken < most and size_of_out < room do
             local id = redis.call('ZPOPMIN', KEYS[2])[1]
@@ -193,8 +193,8 @@ STREAM_STEPS = {
             for _, got in ipairs(read[1][2]) do add(got, 0) end
         end
         if taken > 0 then
-            -- Clients read one string much faster than a dozen for each message. Large bodies are
-            -- not copied.
+            -- Clients parse one packed string much faster than a dozen strings per message. Large
+            -- replies are not packed, to avoid copying the bodies.
             if size_of_out < 1048576 then out = cmsgpack.pack(out) end
             return {out, ARGV[5] == '1' and size()}
         end
@@ -202,11 +202,11 @@ STREAM_STEPS = {
     """,
     "ack": """
         local ids, owners, counts = tokens()
-        -- Most come in order, with nobody else's between them: asked for together.
+        -- The IDs are usually consecutive pending entries, so fetch them as one range.
         local rows = redis.pcall('XPENDING', KEYS[1], group, ids[1], ids[#ids], #ids)
         if rows.err then
             if not string.find(rows.err, 'NOGROUP') then return rows end
-            return settle(function() return false end) -- the server was emptied
+            return settle(function() return false end) -- the server lost its data
         end
         local mine, lost = {}, {}
         for place = 1, #ids do
@@ -225,7 +225,7 @@ STREAM_STEPS = {
         wake(KEYS[5])
     """,
     "abandon": """
-        -- Give back all that a consumer has. ARGV: which one.
+        -- Requeue all pending entries of a consumer. ARGV: consumer.
         local most = math.max(redis.call('XPENDING', KEYS[1], group)[1], 1)
         for _, row in ipairs(redis.call('XPENDING', KEYS[1], group, '-', '+', most, ARGV[1])) do
             release(row[1], '0')
@@ -239,8 +239,8 @@ STREAM_STEPS = {
         end)
     """,
     "dismiss": """
-        -- Delete consumers that have nothing. ARGV: which one, or '' for any; for how many
-        -- milliseconds they have asked for nothing, at least. Who may not do that goes on without.
+        -- Delete consumers without pending entries. ARGV: consumer, or '' for all; minimum idle
+        -- time in milliseconds. Permission errors are ignored.
         local found = redis.pcall('XINFO', 'CONSUMERS', KEYS[1], group)
         if found.err then return end
         for _, row in ipairs(found) do
@@ -279,11 +279,11 @@ STREAM_STEPS = {
 # KEYS: ready (sorted set), leases (sorted set), delayed (sorted set), bodies, scores, counts,
 # owners (hashes), wake (stream).
 SORTED_FUNCTIONS = """
--- A token is a message's number and its owner.
+-- A token consists of the message number and the owner.
 local function end_lease(id, owner)
     return redis.call('HGET', KEYS[7], id) == owner and redis.call('ZREM', KEYS[2], id)
 end
--- What has no lease any more is ready now, or after a delay.
+-- Make a message whose lease has ended ready, now or after a delay.
 local function release(id, delay)
     redis.call('HDEL', KEYS[7], id)
     if delay == '0' then redis.call('ZADD', KEYS[1], redis.call('HGET', KEYS[5], id), id)
@@ -292,7 +292,7 @@ end
 local function delete(id)
     for key = 4, 7 do redis.call('HDEL', KEYS[key], id) end
 end
--- How many are ready.
+-- Return the number of ready messages.
 local function size()
     local back = redis.call('ZCOUNT', KEYS[2], '-inf', now)
     return redis.call('ZCARD', KEYS[1]) + back + redis.call('ZCOUNT', KEYS[3], '-inf', now)
@@ -311,7 +311,7 @@ SORTED_STEPS = {
         wake(KEYS[8])
     """,
     "take": """
-        -- ARGV: consumer, how many, lease; the fifth: whether to count what is left.
+        -- ARGV: consumer, limit, lease duration, unused, whether to count the remaining messages.
         for _, key in ipairs({KEYS[3], KEYS[2]}) do
             for _, id in ipairs(redis.call('ZRANGEBYSCORE', key, '-inf', now)) do
                 redis.call('ZREM', key, id)

@@ -105,7 +105,7 @@ class FactLog:
         try:
             self._send(old)
         except DriverError as error:  # another client may have the Send right
-            logger.info("what is declared could not be sent again: %s", error)
+            logger.info("could not resend topology records to keep them from expiring: %s", error)
             return False
         return True
 
@@ -163,7 +163,9 @@ class FactLog:
             self._read()
             while key not in self._facts:
                 if time.monotonic() > end:
-                    raise DriverError("Service Bus: the queue of facts does not show what was sent")
+                    raise DriverError(
+                        "Service Bus: a sent record did not appear in the topology queue"
+                    )
                 time.sleep(0.05)
                 self._read()
         return self._facts[key]
@@ -182,15 +184,15 @@ class FactLog:
         messages = [kind(record.text(), content_type="application/json") for record in records]
         refused = self._ask(self._namespace.sender(self._queue).send, messages)
         if refused:
-            raise DriverError(f"Service Bus: a fact was refused: {refused[0].reason}")
+            raise DriverError(f"Service Bus: a topology record was rejected: {refused[0].reason}")
 
     def _ask(self, function: Callable[..., Any], *arguments: Any) -> Any:
         try:
             return function(*arguments)
         except QueueGone as error:
             raise DriverError(
-                f"Service Bus: the queue {self._namespace.name(self._queue)!r}, which says what is"
-                f" declared, is not there: create it, or use the option create=False ({error})"
+                f"Service Bus: the topology queue {self._namespace.name(self._queue)!r} does "
+                f"not exist: create it, or use the option create=False ({error})"
             ) from error
 
     def compact(self) -> None:

@@ -41,7 +41,9 @@ class Azure:
         version = self.bus.__version__
         if tuple(map(int, version.split(".")[:2])) < OLDEST:
             oldest = ".".join(map(str, OLDEST))
-            raise ImportError(f"azureservicebus:// needs azure-servicebus {oldest}, not {version}")
+            raise ImportError(
+                f"azureservicebus:// requires azure-servicebus {oldest} or later, found {version}"
+            )
         self.errors = needed("azure.servicebus.exceptions", "azure")
         self.core = needed("azure.core.exceptions", "azure")
         self.amqp = needed("azure.servicebus._pyamqp.error", "azure")
@@ -131,7 +133,7 @@ class Link:
                 while time.monotonic() < deadline:
                     if is_ready():
                         return True
-                raise TimeoutError("no answer")
+                raise TimeoutError("no reply")
 
             handler.client_ready = client_ready
 

@@ -115,7 +115,9 @@ class Namespace:
         except core.AzureError as error:
             if getattr(error, "status_code", None) not in {401, 403}:
                 raise DriverError(f"Service Bus: queue {name!r}: {error}") from error
-            logger.info("azureservicebus:// may not create queues: they have to be there")
+            logger.info(
+                "azureservicebus:// is not permitted to create queues: they must already exist"
+            )
             self.admin = None
 
     def delete(self, queue: str) -> bool:
@@ -213,7 +215,7 @@ def for_azure(address: Address) -> dict[str, Any]:
     """Convert the address's TLS options to `ServiceBusClient` arguments."""
     given = tls_options(address)
     if given.get("certfile"):
-        raise ValueError("ssl: Service Bus knows no certificates of clients (certfile)")
+        raise ValueError("ssl: Service Bus does not support client certificates (certfile)")
     return {"connection_verify": given["ca_certs"]} if given.get("ca_certs") else {}
 
 

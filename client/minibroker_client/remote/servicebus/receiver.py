@@ -96,7 +96,7 @@ class Receiver(Link):
         while not is_done():
             if time.monotonic() > end:
                 self._drop()
-                raise DriverError(f"Service Bus: no answer within {links.PATIENCE:g} s")
+                raise DriverError(f"Service Bus: no reply within {links.PATIENCE:g} s")
             self.azure.ask(self._listen)
 
     def _listen(self) -> None:

@@ -66,7 +66,10 @@ class ServiceBusDriver:
         lock = options.get("peek_lock_seconds", KOMBUS_LOCK) if self.wraps else LEASE
         self.lease_seconds = float(options.get("lease", lock))
         if not 0 < self.lease_seconds <= LONGEST_LOCK:
-            raise ValueError(f"lease is up to {LONGEST_LOCK:g} s, not {self.lease_seconds:g}")
+            raise ValueError(
+                f"lease must be more than 0 and at most {LONGEST_LOCK:g} s, not "
+                f"{self.lease_seconds:g}"
+            )
         creates = bool(options.get("create", True))
         prefix = prefix_of_names(address)
         named = entity_name if self.wraps else queue_name
@@ -99,7 +102,7 @@ class ServiceBusDriver:
         """Create the queue if permitted. An existing queue is not changed."""
         other = self._claim(queue.name)
         if other != queue.name:
-            text = "Service Bus takes queue {!r} for {!r}: it knows no upper and lower case"
+            text = "Service Bus: queue {!r} conflicts with {!r}, because names are case-insensitive"
             raise DriverError(text.format(queue.name, other))
         self.namespace.create(queue.name)
 
@@ -150,7 +153,7 @@ class ServiceBusDriver:
         try:
             return self.namespace.sender(queue).send(messages)
         except QueueGone as error:
-            text = f"queue {queue!r} is not there: {error}"
+            text = f"queue {queue!r} does not exist: {error}"
             return [Refused(place, text) for place in range(len(messages))]
 
     def lease(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:
@@ -190,7 +193,7 @@ class ServiceBusDriver:
             seconds = until.timestamp() - time.time()
             if seconds < self.lease_seconds * 0.8:  # trust the queue's actual lock over the option
                 shorter = max(seconds, SHORTEST_LOCK)
-                text = "queue %r locks for %.0f s, so leases are renewed as for lease=%.0f, not %g"
+                text = "queue %r locks messages for %.0f s, so using lease=%.0f instead of %g"
                 logger.info(text, queue, shorter, shorter, self.lease_seconds)
                 self.lease_seconds = shorter
         return unwrapped(found) if self.wraps else found

@@ -84,7 +84,9 @@ class SQSDriver:
         options = address.options
         self.lease_seconds = float(options.get("lease", 30))
         if not 1 <= self.lease_seconds <= LONGEST_LEASE:
-            raise ValueError(f"lease is 1 to {LONGEST_LEASE} seconds, not {self.lease_seconds:g}")
+            raise ValueError(
+                f"lease must be 1 to {LONGEST_LEASE} seconds, not {self.lease_seconds:g}"
+            )
         self.kombu = KombuForm.of(options)
         self.prefix = prefix_of_names(address)
         predefined = options.get("predefined_queues") or {}
@@ -218,7 +220,10 @@ class SQSDriver:
                 if reason := self._why_no_delay(queue, batch[place].delay // 1000):
                     refused.append(Refused(place, reason))
                 elif _bytes_of(entry) > MOST_BYTES:
-                    reason = f"the message is over {MOST_BYTES} bytes as SQS counts them"
+                    reason = (
+                        f"the message with its attributes exceeds the SQS limit of {MOST_BYTES} "
+                        "bytes"
+                    )
                     refused.append(Refused(place, reason))
                 else:
                     entries.append(entry)
@@ -245,13 +250,14 @@ class SQSDriver:
         if not kept or seconds < kept:
             return None
         return (
-            f"SQS deletes what is in queue {queue!r} after {kept} s, so no delay can be {seconds} s"
+            f"SQS deletes messages in queue {queue!r} after {kept} s, so a delay of {seconds} "
+            "s is too long"
         )
 
     def _send(self, queue: str, entries: list[dict[str, Any]]) -> list[Refused]:
         failed = self._ask_for_each(queue, self.client.send_message_batch, entries)
         if failed is None:
-            reason = f"queue {queue!r} is not there in SQS"
+            reason = f"queue {queue!r} does not exist in SQS"
             return [Refused(int(entry["Id"]), reason) for entry in entries]
         return [Refused(int(each["Id"]), reason_of(each)) for each in failed]
 

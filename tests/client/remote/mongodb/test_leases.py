@@ -125,7 +125,7 @@ def test_the_largest_message_that_is_taken_can_be_leased_and_a_larger_one_is_ref
     room = 16 * MIB - len(bson.encode(driver.form.documents([with_header(0)])[0]))
     refused = driver.put([with_header(room), outgoing(b"small"), with_header(room - 1024)]).refused
     assert [each.place for each in refused] == [0]
-    assert "larger than a document of MongoDB" in refused[0].reason
+    assert "exceeds MongoDB's document limit" in refused[0].reason
     assert len(driver.put([with_header(2 * room)]).refused) == 1
     assert [len(each) for each in bodies(lease(driver))] == [5, len(body)]
 

@@ -64,7 +64,7 @@ def test_a_server_that_is_silent_is_waited_for_as_long_as_is_allowed() -> None:
         bound.bind(("127.0.0.1", 0))
         bound.listen()
         address = replace(address_at(bound.getsockname()[1]), connect_timeout=0.2)
-        with pytest.raises(DriverError, match="does not answer within 0.2 s"):
+        with pytest.raises(DriverError, match="did not respond within 0.2 s"):
             NatsDriver(address)
 
 
@@ -120,7 +120,7 @@ def test_without_jetstream_it_says_so(tmp_path: Path) -> None:
         pytest.skip("a real service has settings of its own")
     server.start()
     try:
-        with pytest.raises(APIError, match="is JetStream on"):
+        with pytest.raises(APIError, match="JetStream is enabled"):
             NatsDriver(address_at(server.port))
     finally:
         server.close()
@@ -137,7 +137,7 @@ def test_a_message_over_the_servers_limit_is_refused_and_the_others_are_not(
     answer = driver.put([outgoing(b"1"), outgoing(b"2" * 990), outgoing(b"3")])
     [refused] = answer.refused
     assert refused[0] == 1
-    assert "NATS takes 1000" in refused.reason
+    assert "max_payload is 1000" in refused.reason
     assert [each.message.body for each in driver.lease([("q", 5)], 0)] == [b"1", b"3"]
     driver.close()
 
@@ -157,5 +157,5 @@ def test_a_connection_that_is_reset_with_something_still_to_be_sent_is_lost_at_o
 
     driver._call(reset())
     assert lost.wait(5)
-    with pytest.raises(DriverError, match="the connection is lost: reset by peer"):
+    with pytest.raises(DriverError, match="the connection was lost: reset by peer"):
         driver.size("q")

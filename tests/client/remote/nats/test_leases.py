@@ -215,7 +215,7 @@ def test_purge_takes_what_is_ready_and_leaves_what_is_leased(driver: NatsDriver)
 def test_a_queue_that_is_not_there_refuses_and_is_empty(driver: NatsDriver) -> None:
     [refused] = driver.put([outgoing(), outgoing(queue="nowhere")]).refused
     assert refused[0] == 1
-    assert refused.reason == "queue 'nowhere' is not there in NATS"
+    assert refused.reason == "queue 'nowhere' does not exist in NATS"
     assert (driver.size("nowhere"), driver.purge("nowhere")) == (0, 0)
 
 

@@ -58,7 +58,7 @@ def test_what_waits_while_the_loop_is_closed_is_told() -> None:
     assert begun.wait(10)
     looping.close()
     thread.join(10)
-    assert [str(error) for error in errors] == ["the connection was closed meanwhile"]
+    assert [str(error) for error in errors] == ["the connection was closed during the call"]
 
 
 def test_a_wait_that_is_broken_off_cancels_its_coroutine() -> None:

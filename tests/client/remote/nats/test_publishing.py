@@ -23,8 +23,8 @@ def test_what_nats_does_not_take_is_refused_and_the_others_of_the_batch_are_ther
     batch = [outgoing(b"1"), outgoing(large), outgoing(b"2"), outgoing(b"3", "nowhere")]
     answer = driver.put(batch)
     assert [each.place for each in answer.refused] == [1, 3]
-    assert "NATS takes" in answer.refused[0].reason
-    assert "not there" in answer.refused[1].reason
+    assert "max_payload is" in answer.refused[0].reason
+    assert "does not exist" in answer.refused[1].reason
     assert [each.message.body for each in driver.lease([("q", 9)], 1)] == [b"1", b"2"]
 
 
@@ -56,7 +56,7 @@ def test_a_delay_that_a_message_would_not_outlive_is_refused(
     batch = [outgoing(queue="short")._replace(delay=delay) for delay in (0, 59_999, 60_000)]
     [refused] = driver.put(batch).refused
     assert refused.place == 2
-    assert "deletes what is in queue 'short' after 60 s" in refused.reason
+    assert "deletes messages in queue 'short' after 60 s" in refused.reason
 
 
 @pytest.mark.parametrize(("silent", "reasons"), [(2, []), (9, ["queue 'q' has no leader in NATS"])])

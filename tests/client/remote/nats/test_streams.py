@@ -87,7 +87,7 @@ def limited(other_programs: None, tmp_path: Path) -> Iterator[LimitedServer]:
 
 def test_an_account_may_want_a_limit_for_each_queue(limited: LimitedServer) -> None:
     url = Parameters().with_url(f"nats://me:pw@{limited.host}:{limited.port}")
-    with pytest.raises(DriverError, match="needs a limit: .*'max_bytes'"):
+    with pytest.raises(DriverError, match="requires a size limit for each stream: .*'max_bytes'"):
         NatsDriver(url.address({}))
     driver = NatsDriver(url.address({"max_bytes": 10_000}))
     declare(driver, "q")

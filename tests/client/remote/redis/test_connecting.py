@@ -116,7 +116,7 @@ def test_the_virtual_host_is_the_number_of_the_database(
 
 @pytest.mark.parametrize("name", ["orders", "-1", "1.5"])
 def test_a_virtual_host_that_is_no_number_is_refused_by_name(address: Address, name: str) -> None:
-    with pytest.raises(ValueError, match=f"number of a database, .* not '{name}'"):
+    with pytest.raises(ValueError, match=f"database number, .* not '{name}'"):
         RedisDriver(replace(address, virtual_host=name))
 
 
@@ -198,6 +198,6 @@ def test_sentinel_says_which_server_is_written_to(server: SocketRedis, tmp_path:
         with pytest.raises(OperationalError, match="No master found for 'other'"):
             there_and_back(url, master_name="other", max_retries=0)
     with sentinel_of(tmp_path / "two", a=server.port, b=server.port + 1) as two:
-        with pytest.raises(ValueError, match="watches a, b: say which one by .*'master_name'"):
+        with pytest.raises(ValueError, match="monitors a, b: select a master with .*'master_name'"):
             there_and_back(f"sentinel://{two.host}:{two.port}")
         assert there_and_back(f"sentinel://{two.host}:{two.port}", master_name="a") == "hello"

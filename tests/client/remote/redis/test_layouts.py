@@ -36,7 +36,7 @@ def test_priorities_or_the_argument_ask_for_sorted_sets(
 
 
 def test_another_layout_is_refused_by_name() -> None:
-    with pytest.raises(ValueError, match="queue 'q': x-redis-layout is 'stream' or 'sorted'"):
+    with pytest.raises(ValueError, match="queue 'q': x-redis-layout must be 'stream' or 'sorted'"):
         layout(**{"x-redis-layout": "list"})
 
 

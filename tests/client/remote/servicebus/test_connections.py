@@ -116,7 +116,9 @@ def test_without_a_server_there_is_no_connection(own_place: Callable[..., Place]
 def test_an_older_library_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     bus = pytest.importorskip("azure.servicebus")
     monkeypatch.setattr(bus, "__version__", "7.14.3")
-    with pytest.raises(ImportError, match=r"needs azure-servicebus 7\.15, not 7\.14\.3"):
+    with pytest.raises(
+        ImportError, match=r"requires azure-servicebus 7\.15 or later, found 7\.14\.3"
+    ):
         links.Azure()
 
 

@@ -75,7 +75,7 @@ def test_a_fact_that_is_not_seen_is_an_error(
 ) -> None:
     monkeypatch.setattr(driver.facts, "_read", lambda: None)
     monkeypatch.setattr(fact_log, "PATIENCE", 0.01)
-    with pytest.raises(DriverError, match="does not show"):
+    with pytest.raises(DriverError, match="did not appear"):
         driver.facts.add("k", "1")
 
 
@@ -192,7 +192,7 @@ def test_what_another_program_puts_among_the_facts_is_passed_over(place: Place) 
 
 
 def test_a_fact_that_is_too_large_is_an_error(driver: ServiceBusDriver) -> None:
-    with pytest.raises(DriverError, match="was refused"):
+    with pytest.raises(DriverError, match="was rejected"):
         driver.facts.add("k", "x" * 300_000)
 
 

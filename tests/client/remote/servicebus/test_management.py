@@ -109,7 +109,7 @@ def test_what_else_fails_in_management_ends_the_connection(driver: ServiceBusDri
 def test_two_queues_that_differ_in_case_alone_are_not_mixed(driver: ServiceBusDriver) -> None:
     driver.declare(QueueInfo("Orders", {}))
     driver.declare(QueueInfo("Orders", {}))
-    with pytest.raises(DriverError, match="'orders' for 'Orders'"):
+    with pytest.raises(DriverError, match="'orders' conflicts with 'Orders'"):
         driver.declare(QueueInfo("orders", {}))
     driver.delete("Orders")
     driver.declare(QueueInfo("orders", {}))

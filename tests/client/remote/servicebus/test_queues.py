@@ -102,7 +102,7 @@ def test_a_queue_that_is_not_there_is_empty_and_takes_nothing(
     going = [Outgoing(queue, message()) for queue in ("nowhere", "q", "nowhere")]
     refused = driver.put(going).refused
     assert [each.place for each in refused] == [0, 2]
-    assert "'nowhere' is not there" in refused[0].reason
+    assert "'nowhere' does not exist" in refused[0].reason
     leases = driver.lease([("nowhere", 1), ("q", 1)], WAIT)
     assert [each.queue for each in leases] == ["q"]
     assert driver.lease([("nowhere", 1)], 0.01) == []

@@ -62,7 +62,9 @@ def test_without_region_and_endpoint_it_says_what_is_missing(
 
 @pytest.mark.parametrize("seconds", [0, 0.5, LONGEST_LEASE + 1])
 def test_a_lease_that_sqs_does_not_have_is_refused(opened: Opened, seconds: float) -> None:
-    with pytest.raises(ValueError, match=f"lease is 1 to {LONGEST_LEASE} seconds, not {seconds:g}"):
+    with pytest.raises(
+        ValueError, match=f"lease must be 1 to {LONGEST_LEASE} seconds, not {seconds:g}"
+    ):
         opened(lease=seconds)
 
 

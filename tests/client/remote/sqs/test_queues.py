@@ -62,7 +62,7 @@ def test_a_queue_that_another_deleted_is_empty_and_takes_nothing(
     assert lease(driver) == []
     assert driver.ack(leased) == []
     assert driver.size("q") == 0
-    assert driver.put([outgoing()]).refused == [Refused(0, "queue 'q' is not there in SQS")]
+    assert driver.put([outgoing()]).refused == [Refused(0, "queue 'q' does not exist in SQS")]
     driver.delete("q")
 
 
@@ -80,7 +80,7 @@ def test_a_put_to_a_queue_that_another_has_just_deleted_is_refused(
     driver.put([outgoing()])
     opened().delete("q")
     [refused] = driver.put([outgoing()]).refused
-    assert (refused.place, refused.reason) == (0, "queue 'q' is not there in SQS")
+    assert (refused.place, refused.reason) == (0, "queue 'q' does not exist in SQS")
     assert driver.size("q") == 0
 
 
@@ -91,7 +91,7 @@ def test_without_create_queues_are_used_and_neither_made_nor_deleted(
     declare(user)
     declare(user, "not there")
     assert user.put([outgoing(), outgoing(queue="not there")]).refused == [
-        Refused(1, "queue 'not there' is not there in SQS")
+        Refused(1, "queue 'not there' does not exist in SQS")
     ]
     user.delete("q")
     assert bodies(lease(driver)) == [b"hello"]
@@ -152,7 +152,7 @@ def test_a_delay_that_a_message_would_not_outlive_is_refused(
     batch = [outgoing(delay=delay) for delay in (0, days * day - 1000, days * day)]
     [refused] = driver.put(batch).refused
     assert refused.place == 2
-    assert f"SQS deletes what is in queue 'q' after {kept} s" in refused.reason
+    assert f"SQS deletes messages in queue 'q' after {kept} s" in refused.reason
 
 
 def test_who_may_not_ask_about_a_queue_uses_it(driver: SQSDriver) -> None:
@@ -186,7 +186,7 @@ def test_a_request_is_no_larger_than_sqs_takes(driver: SQSDriver) -> None:
     assert sent == [2, 2, 1]
     answered = driver.put([outgoing(b"small"), outgoing(b"x" * MOST_BYTES), outgoing(b"small")])
     assert [each.place for each in answered.refused] == [1]
-    assert f"over {MOST_BYTES} bytes" in answered.refused[0].reason
+    assert f"exceeds the SQS limit of {MOST_BYTES} bytes" in answered.refused[0].reason
 
 
 def test_what_fails_in_a_batch_is_refused_unless_the_fault_is_sqs_own(
