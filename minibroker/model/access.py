@@ -25,7 +25,9 @@ def _compiled(what: str, pattern: str) -> re.Pattern[str]:
     try:
         return re.compile(pattern or "^$")  # an empty pattern matches no non-empty name
     except re.error as error:
-        raise ValueError(f"{what} permission {pattern!r} is no pattern: {error}") from None
+        raise ValueError(
+            f"{what} permission {pattern!r} is not a valid regular expression: {error}"
+        ) from None
 
 
 @dataclass(slots=True, eq=False)

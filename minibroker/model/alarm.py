@@ -66,5 +66,7 @@ class Alarm:
 
     def _check(self) -> None:
         bodies = sum(len(message.body) for message in self.places)
-        assert self.used == bodies + ENTRY_BYTES * sum(self.places.values()), "the count is off"
-        assert self.on == (self.used > self.limit), "the alarm is wrong"
+        assert self.used == bodies + ENTRY_BYTES * sum(self.places.values()), (
+            "memory usage is miscounted"
+        )
+        assert self.on == (self.used > self.limit), "alarm state does not match usage"

@@ -1434,7 +1434,10 @@ def _cannot_be_carried(channel: Channel, error: Exception) -> None:
     """Raise an encoding error, or only warn if the value never reaches a socket or the disk."""
     if not channel.is_in_memory:
         raise error
-    warn_user(f"{error}: only a broker in memory takes that, and no server or log")
+    warn_user(
+        f"{error}: only an in-memory broker accepts this value; a server or a broker with a data "
+        "directory would reject it"
+    )
 
 
 def checked_message(

@@ -160,10 +160,10 @@ class Commit(Work):
 
         If the write failed (`ok` is false), the transaction may or may not be persisted later.
         """
-        error = self.error if ok else InternalError("the log cannot be written")
+        error = self.error if ok else InternalError("the transaction could not be written to disk")
         if error is not None and not isinstance(error, AMQPError):
-            self.channel.vhost.broker.failed("the commit of a transaction", error)
-            error = InternalError("an error of the broker, see its log")
+            self.channel.vhost.broker.failed("committing a transaction", error)
+            error = InternalError("internal broker error; see the broker's log for details")
         if not self.channel.closed:
             event: Any = Committed(self.channel, error)  # only requested with `send_event`
             self.channel.connection.send(event)

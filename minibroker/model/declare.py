@@ -46,7 +46,7 @@ def check_text(what: str, text: str) -> bytes:
     try:
         return text.encode()
     except UnicodeEncodeError:
-        raise ValueError(f"{what} {text!r} is not Unicode text") from None
+        raise ValueError(f"{what} {text!r} cannot be encoded as UTF-8") from None
 
 
 def check_name(what: str, name: str) -> str:

@@ -97,7 +97,7 @@ class Gate:
             try:
                 each()
             except Exception as error:  # noqa: BLE001 -- reported below
-                self._failed("telling a publisher to go on", error)
+                self._failed("resuming a blocked publisher", error)
 
     def wait(self, timeout: float | None, ended: Callable[[], bool]) -> None:
         """Block until publishing may resume or `is_cancelled` returns true.
@@ -114,7 +114,7 @@ class Gate:
             seconds = None
         if not self._waiting.wait_for(lambda: not self.holds or ended(), seconds):
             raise PublisherBlocked(
-                f"{self.detail}, and that did not change within {seconds} seconds"
+                f"{self.detail}; publishing was still blocked after {seconds} seconds"
             )
         if self.on and not self.holds and not ended():
             raise PublisherRefused(self.detail)
@@ -145,6 +145,6 @@ class Gate:
         return f"{self.words}: {said}" if self.words else said
 
     def _check(self) -> None:
-        assert self.on == bool(self._reasons), "the gate is wrong"
-        assert self.holds == (self.on and not self._lasting), "it holds the wrong ones"
-        assert self._lasting <= self._reasons.keys(), "a reason that is none lasts"
+        assert self.on == bool(self._reasons), "blocked flag does not match the reasons"
+        assert self.holds == (self.on and not self._lasting), "wait flag is inconsistent"
+        assert self._lasting <= self._reasons.keys(), "a permanent reason is not set"

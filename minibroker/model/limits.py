@@ -49,7 +49,7 @@ def check_limit(what: str, limit: object) -> None:
     if not isinstance(limit, int) or isinstance(limit, bool):
         raise TypeError(f"the limit of {what} must be an integer or None, not {limit!r}")
     if not -LARGEST <= limit <= LARGEST:
-        raise ValueError(f"the limit of {what} does not fit 64 bits: {limit!r:.60}")
+        raise ValueError(f"the limit of {what} does not fit in 64 bits: {limit!r:.60}")
 
 
 def check_queue_limits(vhost: VHost, name: str) -> None:

@@ -26,7 +26,7 @@ def hash_password(password: str, salt: bytes) -> str:
     if not password:
         raise ValueError("a password must not be empty: no client could log in with it")
     if len(salt) != SALT_SIZE:
-        raise ValueError(f"a salt has {SALT_SIZE} bytes, not {len(salt)}")
+        raise ValueError(f"a salt must be {SALT_SIZE} bytes long, not {len(salt)}")
     return base64.b64encode(_salted(password.encode(), salt, "sha256")).decode()
 
 

@@ -129,7 +129,7 @@ class Policy:
             )
             if operator and not for_operators:
                 raise ValueError(
-                    f"operator policy {self.name!r}: {key!r} is not for operator policies"
+                    f"operator policy {self.name!r}: {key!r} is not allowed in operator policies"
                 )
             if argument is not None and not _is_valid(key, value):
                 raise ValueError(f"policy {self.name!r}: {value!r} is not a valid {key}")

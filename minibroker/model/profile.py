@@ -297,7 +297,7 @@ def get_profile(name: str | Profile = DEFAULT) -> Profile:
         return PROFILES[name]
     except KeyError:
         known = ", ".join(PROFILES)
-        raise ValueError(f"no profile {name!r}; there are {known}") from None
+        raise ValueError(f"unknown profile {name!r}; choose one of {known}") from None
 
 
 def taken_by(takes: Callable[[Profile], object]) -> str:
@@ -311,7 +311,7 @@ def taken_by(takes: Callable[[Profile], object]) -> str:
         except AMQPError:
             continue
         if taken:
-            return f"the profile {profile.name} takes it"
+            return f"the profile {profile.name} accepts it"
     return ""
 
 

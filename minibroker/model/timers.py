@@ -141,5 +141,5 @@ class Timers:
         entries = list(self._deadlines)
         assert entries == sorted(entries, key=lambda entry: entry[:2]), "out of order"
         for when, order, timer in entries:
-            assert timer._timers is self, f"{timer!r} is a stranger"
+            assert timer._timers is self, f"{timer!r} belongs to another collection"
             assert (timer.when, timer._order) == (when, order), f"{timer!r} is not at {when}"

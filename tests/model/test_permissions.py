@@ -140,9 +140,13 @@ def test_what_was_allowed_is_remembered_within_bounds() -> None:
 
 
 def test_a_pattern_that_is_no_regular_expression_is_named() -> None:
-    with pytest.raises(ValueError, match=r"write permission '\(' is no pattern"):
+    with pytest.raises(
+        ValueError, match=r"write permission '\(' is not a valid regular expression"
+    ):
         Permissions(".*", "(", ".*")
-    with pytest.raises(ValueError, match=r"topic read permission '\[' is no pattern"):
+    with pytest.raises(
+        ValueError, match=r"topic read permission '\[' is not a valid regular expression"
+    ):
         TopicPermissions("x", ".*", "[")
 
 

@@ -139,7 +139,7 @@ def test_operator_policies_are_kept_apart_and_may_only_limit() -> None:
     assert policies.match_queue("q", "quorum", operator=True) is limit
     limit.check(V4_2, operator=True)
     for key in ("dead-letter-exchange", "alternate-exchange"):
-        with pytest.raises(ValueError, match=f"'{key}' is not for operator policies"):
+        with pytest.raises(ValueError, match=f"'{key}' is not allowed in operator policies"):
             Policy("more", ".*", {key: "x"}).check(V4_2, operator=True)
     assert policies.delete("limit", operator=True)
     assert not policies.delete("limit", operator=True)
@@ -305,7 +305,7 @@ def test_operator_policies_have_no_settings_for_clusters_but_the_size_of_a_group
     Policy("p", ".*", {"target-group-size": 3, "max-in-memory-length": 5}).check(
         V4_2, operator=True
     )
-    with pytest.raises(ValueError, match="'queue-mode' is not for operator policies"):
+    with pytest.raises(ValueError, match="'queue-mode' is not allowed in operator policies"):
         Policy("p", ".*", {"queue-mode": "lazy"}).check(V4_2, operator=True)
 
 

@@ -33,7 +33,7 @@ def test_a_profile_is_found_by_name_and_a_profile_is_its_own() -> None:
 
 
 def test_an_unknown_profile_is_refused_with_the_names_there_are() -> None:
-    with pytest.raises(ValueError, match="no profile 'rabbitmq-9'") as caught:
+    with pytest.raises(ValueError, match="unknown profile 'rabbitmq-9'") as caught:
         get_profile("rabbitmq-9")
     for name in ORDER:
         assert name in str(caught.value)
@@ -117,8 +117,8 @@ def test_the_versions_differ_as_the_semantics_page_says(
 @pytest.mark.parametrize(
     ("takes", "note"),
     [
-        (lambda profile: profile.frame_min <= 4096, ["the profile rabbitmq-3.13 takes it"]),
-        (lambda profile: profile.global_qos, ["the profile rabbitmq-4.2 takes it"]),
+        (lambda profile: profile.frame_min <= 4096, ["the profile rabbitmq-3.13 accepts it"]),
+        (lambda profile: profile.global_qos, ["the profile rabbitmq-4.2 accepts it"]),
         (lambda _: False, []),
         (refusing, []),
     ],

@@ -150,7 +150,7 @@ def test_a_password_that_rabbitmq_hashed_by_any_algorithm_matches(algorithm: str
 def test_an_empty_password_and_a_salt_of_another_size_are_refused() -> None:
     with pytest.raises(ValueError, match="must not be empty"):
         hash_password("", bytes(4))
-    with pytest.raises(ValueError, match="a salt has 4 bytes, not 3"):
+    with pytest.raises(ValueError, match="a salt must be 4 bytes long, not 3"):
         hash_password("x", bytes(3))
 
 

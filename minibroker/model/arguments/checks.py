@@ -66,10 +66,10 @@ def integer(
 
 
 check_integer = integer("An integer of any width")
-check_not_negative = integer("An integer from 0", 0)
-check_positive = integer("An integer from 1", 1)
-check_expiry = integer("Milliseconds from 0 up to ten years", 0, MAX_EXPIRY, "value_too_large")
-check_expires = integer("Milliseconds from 1 up to ten years", 1, MAX_EXPIRY, "value_too_large")
+check_not_negative = integer("An integer, at least 0", 0)
+check_positive = integer("An integer, at least 1", 1)
+check_expiry = integer("Milliseconds, from 0 to ten years", 0, MAX_EXPIRY, "value_too_large")
+check_expires = integer("Milliseconds, from 1 to ten years", 1, MAX_EXPIRY, "value_too_large")
 check_max_priority = integer("An integer from 0 to 255", 0, 255, "max_value_exceeded")
 
 

@@ -108,7 +108,9 @@ def _stream_offset(value: FieldValue, where: str) -> StreamOffset:
         return value
     if not isinstance(value, str) or not begins_with_number(value):
         # RabbitMQ converts the value without validating it, which closes the connection (observed).
-        raise InternalError(f"x-stream-offset of {where} is no offset: {erlang_term(value)}")
+        raise InternalError(
+            f"x-stream-offset of {where} is not a valid offset: {erlang_term(value)}"
+        )
     age = parse_age(value)
     if age is not None:
         return timedelta(milliseconds=age)

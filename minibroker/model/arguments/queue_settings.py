@@ -105,7 +105,7 @@ def _check_value(declaration: QueueDeclaration, key: str, stricter: Check | None
         return
     value = declaration.arguments[key]
     if key == "x-max-age" and isinstance(value, str) and not begins_with_number(value):
-        raise InternalError(f"x-max-age of {declaration} is no age: '{value}'")
+        raise InternalError(f"x-max-age of {declaration} is not a valid age: '{value}'")
     reason = check(value)
     if key == "x-dead-letter-routing-key" and "x-dead-letter-exchange" not in declaration.arguments:
         reason = reason or "routing_key_but_no_dlx_defined"
@@ -137,7 +137,7 @@ def _check_master_locator(declaration: QueueDeclaration, profile: Profile) -> No
     if profile.master_locator_refused and "x-queue-master-locator" in declaration.arguments:
         raise _deprecated("queue_master_locator")
     if profile.master_locator_must_be_text and not isinstance(where, str):
-        raise InternalError(f"x-queue-master-locator of {declaration} is no text: {where!r}")
+        raise InternalError(f"x-queue-master-locator of {declaration} is not a string: {where!r}")
 
 
 def _deprecated(feature: str) -> InternalError:

@@ -60,7 +60,7 @@ def _number_or_container(value: object) -> str:
         return f"[{','.join(f'{{{_typed(element)}}}' for element in value)}]"
     if isinstance(value, int):
         return str(int(value))
-    raise TypeError(f"{value!r} is no AMQP field value")
+    raise TypeError(f"{value!r} is not a valid AMQP field value")
 
 
 def _typed(value: object) -> str:

@@ -158,4 +158,4 @@ def _content(value: object) -> object:
         return [(type_name(element), _content(element)) for element in value]
     if isinstance(value, bytearray):
         return bytes(value)
-    raise TypeError(f"{value!r} is no AMQP field value")
+    raise TypeError(f"{value!r} is not a valid AMQP field value")

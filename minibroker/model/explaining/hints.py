@@ -34,7 +34,7 @@ def _difference(one: str, other: str) -> str:
         return ""
     if one.casefold() == other.casefold():
         return "case"
-    return "white space" if _spaceless(one) == _spaceless(other) else "case and white space"
+    return "whitespace" if _spaceless(one) == _spaceless(other) else "case and whitespace"
 
 
 def _spaceless(text: str) -> str:

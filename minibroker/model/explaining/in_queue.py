@@ -20,7 +20,9 @@ def report(queue: BaseQueue, message: Message) -> QueueReport:
         made.takes = False
         made.notes.append(_refusal(queue, full))
     elif queue.waiting:
-        made.notes.append(f"hands it to a consumer at once; {len(queue.consumers.all)} there")
+        made.notes.append(
+            f"delivers it to a consumer immediately (consumers: {len(queue.consumers.all)})"
+        )
     else:
         _without_consumer(queue, message, full, made)
     return made
@@ -31,15 +33,15 @@ def _without_consumer(queue: Queue, message: Message, full: str, made: QueueRepo
     gone = _given_up(queue)
     if queue.settings.max_length == 0:
         made.takes = False
-        made.notes.append(f"has max-length 0 and no consumer that could take it: {gone}")
+        made.notes.append(f"has max-length 0 and no available consumer, so the message is {gone}")
     elif full:
-        which = "the most important one" if queue.settings.max_priority else "the oldest one"
-        made.notes.append(f"is full ({full}): to make room the head, {which}, is {gone}")
+        which = "highest-priority" if queue.settings.max_priority else "oldest"
+        made.notes.append(f"is full ({full}): to make room, its {which} message is {gone}")
     elif _ttl(queue, message) == 0:
         made.takes = False
-        made.notes.append(f"has no consumer that could take it, and its time to live is 0: {gone}")
+        made.notes.append(f"has no available consumer and the TTL is 0, so the message is {gone}")
     elif queue.consumers.all:
-        made.notes.append("keeps it: its consumers have no credit, or stand by")
+        made.notes.append("stores it: its consumers are at their prefetch limit or on standby")
 
 
 def _full(queue: Queue, message: Message) -> str:
@@ -58,7 +60,7 @@ def _full(queue: Queue, message: Message) -> str:
 def _refusal(queue: Queue, full: str) -> str:
     overflow, exchange = queue.settings.overflow, queue.settings.dead_letter_exchange
     text = (
-        f"is full ({full}) and refuses it, as its overflow is {overflow}: the publisher gets a nack"
+        f"is full ({full}) and rejects it because overflow is {overflow}: the publisher gets a nack"
     )
     if overflow == "reject-publish-dlx" and exchange is not None:
         return f"{text}, and it is dead-lettered to exchange {exchange!r}"
@@ -68,7 +70,7 @@ def _refusal(queue: Queue, full: str) -> str:
 def _given_up(queue: Queue) -> str:
     exchange = queue.settings.dead_letter_exchange
     if exchange is None:
-        return "dropped, as there is no dead-letter exchange"
+        return "dropped (no dead-letter exchange)"
     return f"dead-lettered to exchange {exchange!r}"
 
 

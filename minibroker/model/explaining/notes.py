@@ -22,9 +22,9 @@ def notes_on(
         notes.append(_on_delay(exchange, question))
         inner = exchange.inner
     if isinstance(inner, ConsistentHashExchange) and inner.routes_by_key and len(question.keys) > 1:
-        notes.append("only the routing key is hashed, not those of CC and BCC")
+        notes.append("only the routing key is hashed, not the CC and BCC keys")
     if not matches:
-        notes.append("nothing is bound to it")
+        notes.append("the exchange has no bindings")
     if any(each.by for each in matches):
         return notes
     bound = {each.binding.destination for each in matches}
@@ -32,8 +32,8 @@ def notes_on(
         queue = vhost.queues.get(key.text)
         if queue is not None and queue not in bound:
             notes.append(
-                f"there is a queue {key.text!r}, but it is not bound here: only the default "
-                "exchange leads to a queue by its name"
+                f"queue {key.text!r} exists but is not bound to this exchange; only the "
+                "default exchange routes by queue name"
             )
     return notes
 
@@ -44,21 +44,21 @@ def _on_default(vhost: VHost, question: Question, found: set[str]) -> list[str]:
         if key in found:
             continue
         if is_reply_address(key):
-            notes.append(f"the direct reply-to address {key!r} is dead: its consumer is gone")
+            notes.append(f"the direct reply-to address {key!r} is inactive: its consumer is gone")
             continue
         notes.append(f"there is no queue {key!r}{suggestion(key, vhost.queues)}")
         if key and key in vhost.exchanges:
-            notes.append(f"{key!r} is an exchange; the default exchange leads to queues alone")
+            notes.append(f"{key!r} is an exchange; the default exchange routes only to queues")
     return notes
 
 
 def _on_delay(exchange: DelayedExchange, question: Question) -> str:
     headers = question.message.headers
-    routed = f"it is routed at once, as {exchange.inner.type}"
+    routed = f"it is routed immediately, as {exchange.inner.type}"
     if X_DELAY not in headers:
         return f"there is no header {X_DELAY!r}: {routed}"
     if milliseconds_in(headers[X_DELAY]) < 0:
-        return f"header {X_DELAY!r} is {headers[X_DELAY]!r}, so the delay is over: {routed}"
+        return f"header {X_DELAY!r} is {headers[X_DELAY]!r}, so the delay has elapsed: {routed}"
     return f"header {X_DELAY!r} is {headers[X_DELAY]!r}, not a number from 1 to {LONGEST}: {routed}"
 
 

@@ -58,7 +58,7 @@ class Alternate(Record):
     """The alternate exchange's hop, if the message first reached it this way."""
 
     def __str__(self) -> str:
-        sign, what = ("+", "is taken") if self.taken else ("-", "is not taken")
+        sign, what = ("+", "is used") if self.taken else ("-", "is not used")
         return f"{sign} alternate exchange {self.exchange!r} {what}: {self.because}"
 
 
@@ -150,7 +150,7 @@ class Explanation(Record):
             f"a message to {exchange_name(self.exchange)} with {', '.join(self.keys)}{headers}"
         ]
         if self.refused is not None:
-            lines.append(f"  is refused: {self.refused}; the channel would be closed")
+            lines.append(f"  is rejected: {self.refused}; the channel would be closed")
         if self.hops:
             lines += _tree(self.hops[0], 1)
         lines += [f"  note: {note}" for note in self.notes]
@@ -164,7 +164,7 @@ class Explanation(Record):
         ]
         if self.held:
             lines.append(f"  later to {queue_names(self.later) or 'no queue'}")
-        lines += [f"  at once to reply address {name!r}" for name in self.replies]
+        lines += [f"  immediately to reply address {name!r}" for name in self.replies]
         if self.unroutable:
             lines.append("  goes to no queue: unroutable, returned if it is mandatory")
         if self.reports:

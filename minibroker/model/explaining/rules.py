@@ -79,7 +79,9 @@ def matches_of(exchange: Exchange, question: Question) -> list[BindingMatch]:
             return [_by_headers(binding, headers, exchange.exact) for binding in bindings]
         case _:
             assert isinstance(exchange, FanoutExchange)
-            return [BindingMatch(binding, "fanout takes everything", [0]) for binding in bindings]
+            return [
+                BindingMatch(binding, "fanout matches every message", [0]) for binding in bindings
+            ]
 
 
 def _by_key(binding: Binding, keys: list[Key]) -> BindingMatch:
@@ -93,7 +95,7 @@ def _by_key(binding: Binding, keys: list[Key]) -> BindingMatch:
         return BindingMatch(binding, f"none of {', '.join(map(str, keys))} is {wanted!r}", [])
     because = f"{keys[0]} is not {wanted!r}{only_in(keys[0].text, wanted)}"
     if wildcards(wanted, keys[0].text) is not None:
-        because += "; only a topic exchange would take it for a pattern"
+        because += "; only a topic exchange treats the binding key as a pattern"
     return BindingMatch(binding, because, [])
 
 
@@ -129,11 +131,13 @@ def _by_headers(binding: Binding, headers: Table, exact: bool) -> BindingMatch:
     else:
         matched, said = bool(hits), hits[:1] or misses
     if not said:
-        said = [f"it asks for no header, so it takes {'everything' if matched else 'nothing'}"]
-    start = f"x-match {mode}" if X_MATCH in arguments else "without x-match all count"
+        said = [
+            f"the binding names no headers, so it matches {'everything' if matched else 'nothing'}"
+        ]
+    start = f"x-match {mode}" if X_MATCH in arguments else "x-match defaults to all"
     because = f"{start}: {'; '.join(said)}"
     if passed:
-        because += f" ({', '.join(map(repr, passed))} would count only with x-match {mode}-with-x)"
+        because += f" ({', '.join(map(repr, passed))} ignored unless x-match is {mode}-with-x)"
     return BindingMatch(binding, because, [0] if matched else [])
 
 
@@ -141,9 +145,9 @@ def _header(name: str, value: FieldValue, headers: Table, is_there: bool) -> str
     if name not in headers:
         return f"header {name!r} is missing"
     if is_there:
-        return f"header {name!r} is {'there' if value is None else repr(value)}"
+        return f"header {name!r} is {'present' if value is None else repr(value)}"
     there = headers[name]
-    text = f"header {name!r} is {there!r}, wanted {value!r}"
+    text = f"header {name!r} is {there!r}, expected {value!r}"
     if isinstance(there, str) and isinstance(value, str):
         return text + only_in(there, value)
     return text
@@ -154,7 +158,7 @@ def _by_hash(exchange: ConsistentHashExchange, question: Question) -> list[Bindi
         return []
     owner = exchange.owner(question.message, tuple(key.text for key in question.keys))
     total = sum(int(binding.routing_key) for binding in exchange.bindings)
-    what = f"the hash of {_hashed(exchange, question)} falls to"
+    what = f"the hash of {_hashed(exchange, question)} maps to"
     falls = f"{what} {_destination(owner.destination)}"
     matches: list[BindingMatch] = []
     for binding in exchange.bindings:
@@ -171,7 +175,7 @@ def _by_pick(exchange: PickingExchange, question: Question) -> list[BindingMatch
     if picked is None:
         return []
     by_hash = isinstance(exchange, ModulusHashExchange)
-    how = f"the hash of {question.keys[0]} falls to" if by_hash else "it is the turn of"
+    how = f"the hash of {question.keys[0]} maps to" if by_hash else "round-robin selects"
     because = f"{how} {_destination(picked)}"
     return [
         BindingMatch(binding, because, [0] if binding.destination is picked else [])

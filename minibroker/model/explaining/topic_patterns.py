@@ -36,7 +36,7 @@ def wildcards(pattern: str, key: str) -> Wildcards | None:
 def wildcards_text(found: Wildcards) -> str:
     """Describe wildcard matches, as in "'*' matches 'a', '#' matches nothing"."""
     return ", ".join(
-        f"{word!r} takes {'.'.join(words)!r}" if words else f"{word!r} takes nothing"
+        f"{word!r} matches {'.'.join(words)!r}" if words else f"{word!r} matches nothing"
         for word, words in found
     )
 
@@ -51,9 +51,9 @@ def mismatch(pattern: str, key: str) -> str:
             return f"word {number} {word!r} is not {want!r}{only_in(word, want)}"
     least = len(wanted) - wanted.count("#")
     if "#" not in wanted:
-        return f"it has {_count(len(words))}, and the pattern {least}"
+        return f"it has {_count(len(words))}, but the pattern has {least}"
     if len(words) < least:
-        return f"it has {_count(len(words))}, and the pattern at least {least}"
+        return f"it has {_count(len(words))}, but the pattern needs at least {least}"
     last = len(wanted) - wanted[::-1].index("#")
     after = wanted[last:]
     for back, want in enumerate(reversed(after)):

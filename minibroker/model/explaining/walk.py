@@ -151,7 +151,7 @@ class Walk:
             because = f"{key} is the name of the queue"
             if queue is None:
                 queue = default.replies.get(key.text)
-                because = f"{key} is a direct reply-to address that is alive"
+                because = f"{key} is an active direct reply-to address"
             if queue is not None:
                 binding = Binding(default, queue, key.text, {})
                 found[key.text] = BindingMatch(binding, because, [place])
@@ -171,7 +171,7 @@ class Walk:
                     said.hop = self._enter(destination, f"bound to {exchange_name(hop.exchange)}")
                     following.append(destination)
                 elif said.hop is None and place == each.by[0]:
-                    said.because += "; the message has been there"
+                    said.because += "; already visited"
         return following
 
     def _enter(self, exchange: Exchange, came: str) -> Hop:
@@ -185,16 +185,18 @@ class Walk:
         if matched:
             said.because = "a binding matched"
             if all(binding.kind == "exchange" for binding in hop.bindings if binding.matched):
-                said.because += ", even if that exchange leads nowhere"
+                said.because += ", even if that exchange routes to no queue"
         elif exchange is None:
-            said.because += f", but there is none{suggestion(name, named_exchanges(self.vhost))}"
+            said.because += (
+                f", but it does not exist{suggestion(name, named_exchanges(self.vhost))}"
+            )
         else:
             said.taken = True
             if exchange not in self.hops:
                 came = f"the alternate of {exchange_name(hop.exchange)}"
                 said.hop = self._enter(exchange, came)
                 return [exchange]
-            said.because += "; the message has been there"
+            said.because += "; already visited"
         return []
 
 

@@ -546,12 +546,12 @@ class Queue(BaseQueue):
             assert self._has_to_wait(), "a consumer waits while entries are ready"
         if self.weighs:
             weight = sum(len(entry.message.body) for entry in self.ready)
-            assert self.ready_bytes == weight, f"{self.ready_bytes} bytes kept, {weight} there"
+            assert self.ready_bytes == weight, f"{self.ready_bytes} bytes tracked, {weight} found"
         if not self.expiring:
-            assert all(entry.expires is None for entry in self.ready), "an expiry nobody watches"
+            assert all(entry.expires is None for entry in self.ready), "untracked expiry"
         head = self.ready.head()
         due = None if head is None else head.expires
         # With priorities, another entry may have overtaken the one that the timer was set for.
         if due is not None and isinstance(self.ready, Fifo) and self.later is None:
-            assert self.deadline is not None, "no deadline"
-            assert self.deadline.when == due, "deadline off"
+            assert self.deadline is not None, "head timer is missing"
+            assert self.deadline.when == due, "head timer is wrong"

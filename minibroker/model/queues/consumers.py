@@ -338,22 +338,24 @@ class Consumers:
         return gone
 
     def _check(self) -> None:
-        assert {*self.waiting, *self.stopped} <= set(self.all), "a stranger is waiting"
-        assert not {*self.waiting} & {*self.stopped}, "one waits and is stopped"
-        assert len(set(self.waiting)) == len(self.waiting), "one waits twice"
+        assert {*self.waiting, *self.stopped} <= set(self.all), "an unknown consumer is waiting"
+        assert not {*self.waiting} & {*self.stopped}, "a consumer is both waiting and stopped"
+        assert len(set(self.waiting)) == len(self.waiting), "a consumer is waiting twice"
         turns = [(-consumer.priority, consumer.turn) for consumer in self.waiting]
         if not self.keeps_places:  # streams do not serve consumers round-robin
             turns = [(priority, 0) for priority, _ in turns]
-        assert turns == sorted(turns), "out of turn"
+        assert turns == sorted(turns), "consumers are out of order"
         if self.single_active and self.all:
-            assert sum(consumer.active for consumer in self.all) == 1, "not one active consumer"
+            assert sum(consumer.active for consumer in self.all) == 1, (
+                "expected one active consumer"
+            )
         yielding = self.yielding
-        assert yielding is None or yielding.credit < yielding.full, "nobody has taken over"
+        assert yielding is None or yielding.credit < yielding.full, "handover was not completed"
         for consumer in self.all:
             ready = consumer.active and consumer.channel.may_take(consumer)
             ready &= consumer is not yielding
             waits = consumer in self.waiting or consumer in self.stopped
-            assert waits == ready, f"{consumer!r} waits wrongly"
+            assert waits == ready, f"{consumer!r} has the wrong waiting state"
             assert consumer.paused == (consumer.active and not ready), f"{consumer!r} paused"
 
 

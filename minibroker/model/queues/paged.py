@@ -312,9 +312,9 @@ class PagedFifo(Fifo):
             numbers += piece.seqs if isinstance(piece, Page) else [piece.seq]
         assert numbers == sorted(set(numbers)), f"out of order: {numbers}"
         counted = sum(len(piece) if isinstance(piece, Page) else 1 for piece in self.behind)
-        assert counted == self.paged, f"{self.paged} paged, {counted} there"
+        assert counted == self.paged, f"{self.paged} entries tracked, {counted} found"
         joins = self.tail if self.behind or self.tail else None
-        assert joins is None or self.append == joins.append, "new entries would push in"
+        assert joins is None or self.append == joins.append, "new entries would bypass the tail"
 
 
 def _last_number(piece: Piece) -> int:

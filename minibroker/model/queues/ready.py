@@ -156,7 +156,7 @@ class Fifo:
         heap = self.numbers.copy()
         heapify(heap)
         assert heap == self.numbers, "the heap is out of order"
-        assert sorted(heap) == sorted(self.returned), "the heap has other numbers"
+        assert sorted(heap) == sorted(self.returned), "heap and dict do not match"
         numbers = [entry.seq for entry in self.fresh]
         assert numbers == sorted(set(numbers)), f"out of order: {numbers}"
 
@@ -297,7 +297,7 @@ class Levels:
             yield from level
 
     def _check(self) -> None:
-        assert self.size == sum(len(level) for _, level in self._all()), "size is off"
+        assert self.size == sum(len(level) for _, level in self._all()), "size is wrong"
         for priority, level in self._all():
             assert level, f"empty level {priority}"
             level._check()

@@ -320,5 +320,5 @@ class Stream(BaseQueue):
         super()._check()
         self.offsets._check()
         entries = map(self.offsets.at, range(self.offsets.first, self.offsets.next))
-        assert self.size == sum(len(entry.message.body) for entry in entries), "size is off"
-        assert set(self.positions) == set(self.consumers.all), "a reader without a position"
+        assert self.size == sum(len(entry.message.body) for entry in entries), "size is wrong"
+        assert set(self.positions) == set(self.consumers.all), "a consumer has no offset"

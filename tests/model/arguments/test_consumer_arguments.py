@@ -62,7 +62,7 @@ def test_a_consumer_of_a_quorum_queue_may_have_a_timeout_of_its_own_from_4_3_on(
     assert parse(own, kind="classic").timeout is None
     with pytest.raises(PreconditionFailed, match="queue type rabbit_classic_queue") as caught:
         parse(own, kind="classic", profile=V4_3)
-    assert caught.value.log_text.endswith("; the profile rabbitmq-4.2 takes it")
+    assert caught.value.log_text.endswith("; the profile rabbitmq-4.2 accepts it")
     assert refusal("x-consumer-timeout", -1, "quorum").endswith("{value_negative,-1}")
     assert refusal("x-consumer-timeout", "1", "quorum").endswith('"expected integer, got longstr"')
 
@@ -100,7 +100,9 @@ def test_an_offset_that_is_no_age_is_refused(value: FieldValue, term: str) -> No
 
 @pytest.mark.parametrize("value", ["soon", "", "m", True, 1.5, None, [1], {}, b"first"])
 def test_an_offset_without_a_number_ends_the_connection_as_in_rabbitmq(value: FieldValue) -> None:
-    with pytest.raises(InternalError, match="x-stream-offset of queue 'q' in vhost '/' is no"):
+    with pytest.raises(
+        InternalError, match="x-stream-offset of queue 'q' in vhost '/' is not a valid offset"
+    ):
         parse({"x-stream-offset": value}, kind="stream")
 
 

@@ -45,7 +45,7 @@ def test_a_value_is_printed_as_an_erlang_term(value: object, term: str) -> None:
 
 
 def test_what_is_no_field_value_is_not_printed() -> None:
-    with pytest.raises(TypeError, match="no AMQP field value"):
+    with pytest.raises(TypeError, match="not a valid AMQP field value"):
         erlang_term({1, 2})
 
 

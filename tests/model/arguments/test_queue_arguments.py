@@ -288,13 +288,15 @@ def test_the_locator_of_mirrored_queues_is_refused_where_it_is_deprecated() -> N
     parse_queue(declaration, V4_2)
     with pytest.raises(InternalError, match="Feature `queue_master_locator` is deprecated") as got:
         parse_queue(declaration, V4_3)
-    assert got.value.log_text.endswith("; the profile rabbitmq-4.2 takes it")
+    assert got.value.log_text.endswith("; the profile rabbitmq-4.2 accepts it")
 
 
 @pytest.mark.parametrize("age", ["", "week", "m"])
 def test_an_age_without_a_number_ends_the_connection_as_in_rabbitmq(age: str) -> None:
     arguments: dict[str, FieldValue] = {"x-queue-type": "stream", "x-max-age": age}
-    with pytest.raises(InternalError, match="x-max-age of queue 'q' in vhost '/' is no age"):
+    with pytest.raises(
+        InternalError, match="x-max-age of queue 'q' in vhost '/' is not a valid age"
+    ):
         parse_queue(QueueDeclaration("q", durable=True, arguments=arguments), V4_2)
 
 

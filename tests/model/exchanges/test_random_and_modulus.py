@@ -40,7 +40,7 @@ def test_versions_know_the_types_that_they_have(make_broker: Callable[..., Broke
                 channel.declare_exchange("x", kind)
             except Exception as error:  # noqa: BLE001 -- either of two, by the profile
                 assert str(error) == f"unknown exchange type '{kind}'"
-                assert error.__notes__ == ["the profile rabbitmq-4.3 takes it"]
+                assert error.__notes__ == ["the profile rabbitmq-4.3 accepts it"]
             else:
                 profiles.append(profile)
     assert known == {

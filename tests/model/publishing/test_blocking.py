@@ -186,7 +186,7 @@ def test_one_publisher_that_cannot_be_told_holds_up_no_other(watched: Watched) -
     gate.when_open(fail)
     gate.when_open(lambda: told.append("another one"))
     gate.open(MEMORY)
-    assert told == ["telling a publisher to go on: on purpose", "another one"]
+    assert told == ["resuming a blocked publisher: on purpose", "another one"]
 
 
 # -- the memory alarm

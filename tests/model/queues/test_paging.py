@@ -234,7 +234,7 @@ def test_a_page_that_cannot_be_read_stays_where_it_is_and_is_read_again_later(
     world.broker.sync()
     held = taken(channel, PAGE)
     world.files.fail(kinds={"read"}, code=errno.EIO)
-    with pytest.raises(InternalError, match="cannot be read from the log"):
+    with pytest.raises(InternalError, match="cannot be read from the data directory"):
         channel.get("q")
     assert len(fifo(world)) == 1000 - PAGE
     world.broker._check()

@@ -367,7 +367,7 @@ def test_a_policy_for_what_the_version_does_not_have_is_refused(
     make_broker: Callable[..., Broker], profile: str, key: str
 ) -> None:
     broker = make_broker(profile=profile)
-    text = f"{profile} has no setting '{key}'; the profile rabbitmq-4.3 takes it"
+    text = f"{profile} has no setting '{key}'; the profile rabbitmq-4.3 accepts it"
     with pytest.raises(ValueError, match=text):
         broker.set_policy("mine", ".*", {key: 5})
     assert broker.vhosts["/"].policies.list() == ()

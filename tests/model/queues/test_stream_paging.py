@@ -178,7 +178,7 @@ def test_a_page_that_cannot_be_read_is_read_again_later(world: Restarts, channel
     world.broker.sync()
     offsets = stream(world.broker).offsets
     world.files.fail(kinds={"read"}, code=errno.EIO)
-    with pytest.raises(InternalError, match="cannot be read from the log"):
+    with pytest.raises(InternalError, match="cannot be read from the data directory"):
         offsets.let_go()
     assert offsets.first == 0
     assert offsets.let_go().seq == 0
