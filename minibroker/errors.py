@@ -24,6 +24,7 @@ __all__ = [
     "FrameInvalid",
     "InternalError",
     "InvalidPath",
+    "LogCorrupt",
     "LogDamaged",
     "LogError",
     "LogLocked",
@@ -59,7 +60,7 @@ class LogError(MiniBrokerError):
     """A broker's data directory cannot be opened or written."""
 
 
-class LogDamaged(LogError):
+class LogCorrupt(LogError):
     """The data directory is corrupt. The broker never guesses at the original data.
 
     `LogDamaged` is an alias of this class. The arguments are available as attributes.
@@ -75,6 +76,10 @@ class LogDamaged(LogError):
         self.what = what
         self.file = file
         self.offset = offset
+
+
+LogDamaged = LogCorrupt
+"""The earlier name of `LogCorrupt`."""
 
 
 class LogVersionUnknown(LogError):

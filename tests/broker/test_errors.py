@@ -67,3 +67,9 @@ def test_a_reply_text_is_cut_to_255_bytes_of_whole_characters(letter: str) -> No
     text = NotFound(letter * 300).reply_text
     assert text.startswith("NOT_FOUND - " + letter)
     assert 255 - len(letter.encode()) < len(text.encode()) <= 255
+
+
+def test_log_damaged_is_an_alias_of_log_corrupt() -> None:
+    assert errors.LogDamaged is errors.LogCorrupt
+    error = errors.LogDamaged(what="the record is corrupt", file="0.segment", offset=56)
+    assert (error.what, error.file, error.offset) == ("the record is corrupt", "0.segment", 56)
